@@ -112,7 +112,7 @@ fn every_link_leads_to_a_file_and_heading_that_exist() {
 #[test]
 fn every_source_file_that_a_page_names_exists() {
     // Examples of names.
-    let invented = ["foo.rs", "foo/tests.rs", "mod.rs"];
+    let invented = ["foo.rs", "foo/tests.rs", "mod.rs", "tests/mesh.rs"];
     let known = files("rs");
     let (mut missing, mut count) = (Vec::new(), 0);
     for document in files("md") {

@@ -61,7 +61,7 @@ const WORKERS: [&str; 3] = ["words-1", "words-2", "words-3"];
 const REPLACEMENT: &str = "words-4";
 
 /// What to try while the mesh runs.
-const NEXT: [NextStep; 2] = [("top", "who calls whom, live"), ("trace", "slow and failed calls")];
+const NEXT: [NextStep; 2] = [("top", "who calls whom, live"), ("trace", "calls that failed or took 100ms")];
 
 /// How to run the demo.
 #[derive(Debug, clap::Args)]

@@ -87,7 +87,7 @@ pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
             let width = error_width();
             let message = format!("{} {}", alarm("error:"), harmless(&message));
             eprintln!("{}", wrap(&message, "error: ".len(), width));
-            for line in harmless(hint.unwrap_or_default()).lines() {
+            for line in text::as_typed(&harmless(hint.unwrap_or_default())).lines() {
                 eprintln!("{}", wrap(&format!("  {line}"), 4, width));
             }
         }

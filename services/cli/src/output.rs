@@ -54,6 +54,21 @@ pub(crate) fn line(text: impl AsRef<str>) -> io::Result<()> {
     bytes(format!("{}\n", harmless(text.as_ref())).as_bytes())
 }
 
+/// Prints a line of words, broken at spaces where the terminal ends.
+///
+/// # Errors
+/// As [`line`].
+pub(crate) fn prose(text: impl AsRef<str>) -> io::Result<()> {
+    line(wrapped(text.as_ref()))
+}
+
+/// The same text, broken at spaces where the terminal ends. The rest of a line stands a little further
+/// right than its beginning.
+pub(crate) fn wrapped(text: &str) -> String {
+    let indent = wrap::indent(text) + 2;
+    wrap(text, indent, terminal_width())
+}
+
 /// Prints a remark to standard error, beside the result.
 pub(crate) fn notice(text: &str, output: OutputFormat) {
     match output {

@@ -41,6 +41,12 @@ pub(crate) fn program() -> String {
     env::args().next().map_or_else(|| "qmesh".to_owned(), |typed| quoted(&typed))
 }
 
+/// A hint with its commands as this program was called, so that they can be copied. In the hint, they stand
+/// in backticks and begin with `qmesh`.
+pub(crate) fn as_typed(hint: &str) -> String {
+    hint.replace("`qmesh ", &format!("`{} ", program()))
+}
+
 /// A path, quoted for a shell if necessary.
 pub(crate) fn path(path: &Path) -> String {
     quoted(&path.display().to_string())

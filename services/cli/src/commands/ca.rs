@@ -120,7 +120,7 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
     Authority::init(&dir, mesh).map_err(|error| {
         let exists = matches!(error, IdentityError::AuthorityExists(_));
         let problem = Problem::new(Exit::Failed, error.to_string());
-        if exists { problem.hint("issue certificates with it: qmesh ca issue NAME") } else { problem }
+        if exists { problem.hint("issue certificates with it: `qmesh ca issue NAME`") } else { problem }
     })?;
     if output == OutputFormat::Json {
         return Ok(output::json(&json!({"mesh": mesh, "dir": dir}))?);
@@ -165,7 +165,7 @@ fn read_renewal(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Re
     if revoked.is_some_and(|list| list.revokes(&before.peer_identity())) {
         let what = format!("the certificate in {} was revoked, and its key with it", certificate.display());
         return Err(Problem::new(Exit::Failed, what)
-            .hint("issue one with a new key, in a new directory: qmesh ca issue NAME --out DIR")
+            .hint("issue one with a new key, in a new directory: `qmesh ca issue NAME --out DIR`")
             .into());
     }
     let mut order = IssueOptions::renewal_of(&before.peer_identity())?;

@@ -20,10 +20,10 @@ use crate::{
 const NEXT: [NextStep; 6] = [
     (r#"call echo.Echo/Say '{"text":"hello"}'"#, "a first call"),
     (r#"call clock.Clock/Ticks '{"every_ms":1000}'"#, "a stream"),
-    ("serve echo.Echo --name b", "a second node"),
     ("nodes", "all nodes"),
     ("tree", "what this node runs"),
     ("events --follow", "events as they happen"),
+    ("serve echo.Echo --name b", "a second node"),
 ];
 
 /// Which node to run.
@@ -91,7 +91,9 @@ async fn start(
     if output == OutputFormat::Table {
         let room = usize::from(output::terminal_width().unwrap_or(80));
         let commands = next_steps::format(data_dir, room, &NEXT, output::has_colours(&io::stdout()));
-        output::line(format!("\nIn another terminal, in this directory:\n\n{commands}"))?;
+        output::line(format!(
+            "\nIn another terminal, in this directory (Ctrl-C ends what goes on):\n\n{commands}"
+        ))?;
     }
     Ok((node, console))
 }

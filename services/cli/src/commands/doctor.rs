@@ -77,7 +77,7 @@ fn print(seen: &Seen, found: &[Finding]) -> anyhow::Result<()> {
         };
         let word = coloured(&format!("{word:<8}"), shade, colours);
         let what = output::wrap(&format!("{word} {}", finding.what), INDENT, width);
-        let advice = format!("{}{}", " ".repeat(INDENT), finding.advice);
+        let advice = format!("{}{}", " ".repeat(INDENT), text::as_typed(&finding.advice));
         output::line(format!("{what}\n{}", faint(&output::wrap(&advice, INDENT, width))))?;
     }
     let nodes = text::count(seen.abouts.len(), "node");

@@ -127,7 +127,9 @@ fn warn_of_silent(merge: &Merge, output: OutputFormat) {
 }
 
 fn print(events: &[Happened], output: OutputFormat, columns: &mut Columns) -> anyhow::Result<()> {
-    events.iter().for_each(|happened| columns.widen(0, &happened.node));
+    for happened in events {
+        columns.widen(0, &happened.node);
+    }
     for happened in events {
         match output {
             OutputFormat::Json => output::json(&happened.described())?,

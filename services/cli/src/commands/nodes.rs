@@ -45,7 +45,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     for node in nodes.iter().filter(|node| !node.blocked.is_empty()) {
         let (path, why) = (node.path.as_deref().unwrap_or_default(), node.blocked.values());
         let why = why.map(String::as_str).collect::<Vec<_>>().join("; ");
-        output::line(format!(
+        output::prose(format!(
             "{asked} talks to {} over {path}, as a better path does not work: {why}",
             node.name
         ))?;
@@ -53,10 +53,8 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     output::line(faint(&format!("\nas seen by node {asked}")))?;
     if refused > 0 {
         let are = if refused == 1 { "is" } else { "are" };
-        output::line(format!(
-            "{} {are} refused by others: qmesh doctor says why",
-            text::count(refused, "node")
-        ))?;
+        let (nodes, program) = (text::count(refused, "node"), text::program());
+        output::prose(format!("{nodes} {are} refused by others: {program} doctor says why"))?;
     }
     Ok(ExitCode::SUCCESS)
 }

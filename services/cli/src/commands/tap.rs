@@ -101,7 +101,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 return Ok(ExitCode::SUCCESS);
             }
         }
-        news.calls.iter().for_each(|call| widen(&mut columns, call));
+        // Where a column becomes wider, the headings come again, so that each row stands below its own.
+        let is_wider = news.calls.iter().fold(false, |wider, call| widen(&mut columns, call) || wider);
+        has_headings &= !is_wider || !io::stdout().is_terminal();
         if !has_headings && !news.calls.is_empty() && output == OutputFormat::Table {
             has_headings = true;
             printer.line(&headings(&mut columns)).await?;
@@ -148,7 +150,7 @@ async fn print(
 ) -> anyhow::Result<bool> {
     Ok(match output {
         OutputFormat::Json => printer.json(json).await?,
-        OutputFormat::Table => printer.line(&line()).await?,
+        OutputFormat::Table => printer.line(&output::wrapped(&line())).await?,
     })
 }
 
@@ -219,10 +221,9 @@ fn cells(call: &Tapped) -> [String; 5] {
     [trace, at, format!("{}/{}", call.service, call.method), from, to]
 }
 
-fn widen(columns: &mut Columns, call: &Tapped) {
-    for (column, cell) in cells(call).iter().enumerate() {
-        columns.widen(column, cell);
-    }
+/// Makes the columns wide enough for a call. Returns whether one became wider.
+fn widen(columns: &mut Columns, call: &Tapped) -> bool {
+    cells(call).iter().enumerate().fold(false, |wider, (column, cell)| columns.widen(column, cell) || wider)
 }
 
 /// The headings of the columns, which become at least as wide.

@@ -57,7 +57,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     let mut window = Window::new();
     let first = client.rates(&mut window).await?;
     let mut screen = Screen(ratatui::try_init()?);
-    show(&mut screen.0, async |told| follow((client, window), &target, told).await, first).await?;
+    show(&mut screen.0, async |told| follow(client, window, &target, told).await, first).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -130,11 +130,7 @@ async fn show(
 }
 
 /// Asks the mesh every second. Where the node that is asked goes away, it finds another one.
-async fn follow(
-    (mut client, mut window): (ControlClient, Window),
-    target: &Target,
-    told: mpsc::Sender<News>,
-) {
+async fn follow(mut client: ControlClient, mut window: Window, target: &Target, told: mpsc::Sender<News>) {
     let mut next = Instant::now() + SECOND;
     loop {
         sleep_until(next).await;

@@ -23,7 +23,7 @@ use crate::{
 /// Which traces.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  qmesh trace                                 slow and failed calls
+  qmesh trace                                 calls that failed, or took 100ms or longer
   qmesh trace --all --service echo.Echo       all kept calls of a service
   qmesh trace --outcome deadline_exceeded     calls that ended in this way
   qmesh trace 3f2a91                          one trace, over all nodes
@@ -121,7 +121,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
         let none = match args.slower {
             Some(slower) => format!("no kept call took {} or longer", HumanDuration(slower)),
             None if has_filter => "no kept call matches".to_owned(),
-            None => "no slow or failed call is kept; list the others with --all".to_owned(),
+            None => "no kept call failed or took 100ms; list the others with --all".to_owned(),
         };
         return Ok(output::line(faint(&none))?);
     }
@@ -135,7 +135,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
         let more = args.count.saturating_mul(5);
         output::line(faint(&format!("\nthere are older ones: -n {more}")))?;
     }
-    output::line(faint(&format!("\nshow a trace: {} trace ID; explain it: {0} why ID", text::program())))?;
+    output::prose(faint(&format!("\nshow a trace: {} trace ID; explain it: {0} why ID", text::program())))?;
     Ok(())
 }
 

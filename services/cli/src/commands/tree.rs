@@ -15,6 +15,12 @@ use crate::{
 
 /// Whose tree.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Rows:
+  connection/NAME  the session with another node, and the channels on it
+  client/NUMBER    a command line that is connected, such as this one
+  service/NAME     a service, and what it runs
+
+FOR is the time since the state began, OLDEST how long the oldest call in the queue waits.")]
 pub(crate) struct Args {
     /// The node whose tree it is, by name or by how its id begins (default: the one that is asked).
     #[arg(value_name = "NAME", conflicts_with = "all")]
@@ -67,12 +73,15 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         return Ok(ExitCode::SUCCESS);
     }
     print(actors)?;
-    output::line(faint(&format!("\nwhat {of} runs; another node: qmesh tree NAME; all of them: --all")))?;
+    let program = text::program();
+    output::prose(faint(&format!(
+        "\nwhat {of} runs, and for how long; another node: {program} tree NAME; all of them: --all; the rows in words: --help"
+    )))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn unanswered(node: &str, failure: &Failure) -> Problem {
-    let hint = "see who is there: qmesh nodes";
+    let hint = "see who is there: `qmesh nodes`";
     let silent = || Problem::new(Exit::NoNode, format!("{node} does not answer"));
     match failure.reason() {
         Reason::ConnectionLost | Reason::DeadlineExceeded => silent().hint(hint),

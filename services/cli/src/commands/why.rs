@@ -43,7 +43,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         return Ok(ExitCode::SUCCESS);
     }
     let trace = spans.first().map_or("", |span| &span.trace);
-    output::line(format!("trace {}", bold(trace)))?;
+    output::prose(format!("trace {}", bold(trace)))?;
     for call in &calls {
         explain(call)?;
     }
@@ -54,15 +54,15 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     let who = who(call);
     let method = &call.method;
     let ended = ended(&call.status, call.duration_us);
-    output::line(format!("\n{} {who}: {ended}", bold(method)))?;
+    output::prose(format!("\n{} {who}: {ended}", bold(method)))?;
     if !call.detail.is_empty() {
-        output::line(format!("  {}", call.detail))?;
+        output::prose(format!("  {}", call.detail))?;
     }
     if call.is_alone {
-        return Ok(output::line(faint("  the call was not sampled: only its end is known"))?);
+        return Ok(output::prose(faint("  the call was not sampled: only its end is known"))?);
     }
     if call.attempts.is_empty() && call.node.is_some() && !call.is_one_way {
-        output::line("  no attempt was made: no node served it")?;
+        output::prose("  no attempt was made: no node served it")?;
     }
     for attempt in &call.attempts {
         explain_attempt(attempt, call)?;
@@ -97,18 +97,18 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
         format!("{}{path}{round_trip}", attempt.peer)
     };
     let ended = ended(&attempt.status, attempt.duration_us);
-    output::line(format!("\n  attempt {} at {}: {ended}", attempt.number, bold(&at)))?;
+    output::prose(format!("\n  attempt {} at {}: {ended}", attempt.number, bold(&at)))?;
     if !attempt.detail.is_empty() && attempt.detail != call.detail {
-        output::line(format!("    {}", attempt.detail))?;
+        output::prose(format!("    {}", attempt.detail))?;
     }
     if attempt.after_us > 0 {
         let what = if attempt.number > 1 { "the previous attempt" } else { "the start of the call" };
-        output::line(faint(&format!("    started {} after {what}", text::duration_us(attempt.after_us))))?;
+        output::prose(faint(&format!("    started {} after {what}", text::duration_us(attempt.after_us))))?;
     }
     for why in &attempt.blocked {
-        output::line(faint(&format!("    no cheaper path: {why}")))?;
+        output::prose(faint(&format!("    no cheaper path: {why}")))?;
     }
-    output::line(format!("    {}", reason(attempt)))?;
+    output::prose(format!("    {}", reason(attempt)))?;
     if attempt.candidates.len() > 1 {
         let mut table = Table::new(["    CANDIDATE", "SCORE", "STATE", ""]).spare(&["SCORE"]);
         for candidate in &attempt.candidates {
@@ -116,12 +116,12 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
         }
         table.print()?;
         if attempt.candidates_left_out > 0 {
-            output::line(faint(&format!("    and {} more", attempt.candidates_left_out)))?;
+            output::prose(faint(&format!("    and {} more", attempt.candidates_left_out)))?;
         }
     }
     if let Some(left) = attempt.retries_left {
         let retries = if left == 1 { "retry" } else { "retries" };
-        output::line(faint(&format!("    the call had {left} {retries} left")))?;
+        output::prose(faint(&format!("    the call had {left} {retries} left")))?;
     }
     print_times(&attempt.served, attempt.duration_us, "    ")
 }
@@ -134,12 +134,12 @@ fn print_times(served: &story::Served, took: u64, indent: &str) -> anyhow::Resul
         } else {
             "no node recorded how long it waited or ran"
         };
-        return Ok(output::line(faint(&format!("{indent}{why}")))?);
+        return Ok(output::prose(faint(&format!("{indent}{why}")))?);
     };
     let rest = took.saturating_sub(queue).saturating_sub(handler);
     let times = [("queue", queue), ("handler", handler), ("network and rest", rest)];
     let times = times.map(|(what, us)| format!("{what} {}", text::duration_us(us)));
-    Ok(output::line(format!("{indent}time: {}", times.join(", ")))?)
+    Ok(output::prose(format!("{indent}time: {}", times.join(", ")))?)
 }
 
 /// Why an attempt went to its endpoint.

@@ -39,7 +39,9 @@ pub(crate) fn of_client(args: &IdentityArgs) -> anyhow::Result<NamedIdentity> {
     if certified.role != Role::Client {
         let what =
             format!("the certificate of `{}` is for a node, and this command is a client", certified.name);
-        return Err(Problem::usage(what).hint("issue one for a client: qmesh ca issue NAME --client").into());
+        return Err(Problem::usage(what)
+            .hint("issue one for a client: `qmesh ca issue NAME --client`")
+            .into());
     }
     Ok(NamedIdentity { identity: certified.identity, name: certified.name })
 }

@@ -8,12 +8,15 @@ pub(crate) struct Columns(Vec<usize>);
 const WIDTH_MAX: usize = 32;
 
 impl Columns {
-    /// Makes a column wide enough for a text.
-    pub(crate) fn widen(&mut self, column: usize, text: &str) {
+    /// Makes a column wide enough for a text. Returns whether it became wider.
+    pub(crate) fn widen(&mut self, column: usize, text: &str) -> bool {
         if self.0.len() <= column {
             self.0.resize(column + 1, 0);
         }
-        self.0[column] = self.0[column].max(text.chars().count().min(WIDTH_MAX));
+        let width = text.chars().count().min(WIDTH_MAX);
+        let is_wider = width > self.0[column];
+        self.0[column] = self.0[column].max(width);
+        is_wider
     }
 
     /// The spaces between the end of a text and the end of its column.
@@ -31,8 +34,7 @@ mod tests {
     fn a_column_never_becomes_narrower() {
         let mut columns = Columns::default();
         assert_eq!(columns.gap(1, "a"), "");
-        columns.widen(1, "alpha");
-        columns.widen(1, "ä");
+        assert!(columns.widen(1, "alpha") && !columns.widen(1, "ä"));
         assert_eq!((columns.gap(1, "ä"), columns.gap(1, "alphabet")), ("    ".to_owned(), String::new()));
         columns.widen(1, &"x".repeat(100));
         assert_eq!(columns.gap(1, "").len(), WIDTH_MAX);

@@ -54,6 +54,14 @@ fn words(line: &str, room: usize) -> Vec<&str> {
     words
 }
 
+/// How many spaces the first line that is not empty begins with.
+pub(super) fn indent(text: &str) -> usize {
+    let first = text.split('\n').find(|line| columns(line) > 0).unwrap_or_default();
+    let plain =
+        first.strip_prefix(ESCAPE).and_then(|rest| rest.split_once('m')).map_or(first, |(_, rest)| rest);
+    plain.len() - plain.trim_start_matches(' ').len()
+}
+
 /// How many columns a text takes. Colours take none.
 fn columns(text: &str) -> usize {
     let mut parts = text.split(ESCAPE);
@@ -74,6 +82,13 @@ mod tests {
         assert_eq!(wrap("one two three", 2, None), "one two three");
         assert_eq!(wrap("a quic://127.0.0.1:4433 b", 0, Some(8)), "a\nquic://127.0.0.1:4433\nb");
         assert_eq!(wrap("\u{1b}[1;31merror:\u{1b}[0m one", 7, Some(10)), "\u{1b}[1;31merror:\u{1b}[0m one");
+    }
+
+    #[test]
+    fn an_indent_is_found_behind_a_colour() {
+        for (text, spaces) in [("one", 0), ("\n  one", 2), ("\u{1b}[2m    one\u{1b}[0m", 4), ("", 0)] {
+            assert_eq!(indent(text), spaces, "{text:?}");
+        }
     }
 
     #[test]

@@ -194,7 +194,7 @@ impl Listed for NodeRow {
             |_| Tone::Plain,
         ),
         number(
-            head("TRIP", 7).spare(2),
+            head("RTT", 7).spare(2),
             |row| time(row.round_trip_us),
             |row| order(row.round_trip_us),
             |_| Tone::Plain,
@@ -311,7 +311,7 @@ impl Listed for qmesh::SessionLoad {
         name(head("SESSION WITH", 12), |row| row.peer.clone(), |row| Order::Name(row.peer.clone())),
         name(head("OVER", 7).spare(1), |row| row.path.clone(), |row| Order::Name(row.path.clone())),
         number(
-            head("TRIP", 7),
+            head("RTT", 7),
             |row| time(row.round_trip_us),
             |row| order(row.round_trip_us),
             |_| Tone::Plain,

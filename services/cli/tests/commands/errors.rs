@@ -16,10 +16,10 @@ fn assert_told(ran: &Ran, code: i32, parts: &[&str]) {
 async fn without_a_node_the_next_step_is_told() {
     let host = Host::new();
     let ran = host.run(&["nodes"]).await;
-    assert_told(&ran, 3, &["error: no node has run here", "start one with `qmesh dev`"]);
+    assert_told(&ran, 3, &["error: no node has run here", "start one with `", "qmesh dev`"]);
     assert!(!host.path().join(".qmesh").exists(), "a guest leaves nothing behind");
     host.json(&["ca", "init", "--mesh", "lonely"]).await;
-    assert_told(&host.run(&["tree"]).await, 3, &["no node of mesh `lonely` answers", "`qmesh dev`"]);
+    assert_told(&host.run(&["tree"]).await, 3, &["no node of mesh `lonely` answers", "qmesh dev`"]);
     let ran = host.run(&["nodes", "--node", "quic://127.0.0.1:1"]).await;
     assert_told(&ran, 3, &["at quic://127.0.0.1:1", "tried quic://127.0.0.1:1: "]);
 }

@@ -87,7 +87,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let list = match &name {
         Some(name) => authority.revoke(name, role)?,
         None => authority.revocations()?.ok_or_else(|| {
-            Problem::usage("nothing was revoked so far").hint("name a node or client: qmesh ca revoke NAME")
+            Problem::usage("nothing was revoked so far").hint("name a node or client: `qmesh ca revoke NAME`")
         })?,
     };
     let mut node = node.map_err(|error| not_told(&error, name.as_deref()))?;

@@ -55,7 +55,7 @@ pub(crate) async fn spans(
         0 => {
             let what = format!("no node keeps a trace whose id begins with {id}");
             let hint =
-                "nodes keep traces in memory until newer ones replace them: qmesh trace --all lists them";
+                "nodes keep traces in memory until newer ones replace them: `qmesh trace --all` lists them";
             Err(Problem::new(Exit::Failed, what).hint(hint).into())
         }
         1 => Ok(spans),
