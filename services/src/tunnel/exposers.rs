@@ -94,6 +94,11 @@ impl Exposers {
         }
     }
 
+    /// Whether this node exposes the tunnel now.
+    pub(super) fn has(&self, tunnel: &str, exposer: NodeId) -> bool {
+        self.node.directory().snapshot().endpoints(tunnel).iter().any(|record| record.id == exposer)
+    }
+
     fn pick(
         &self,
         exposers: &[Arc<NodeRecord>],

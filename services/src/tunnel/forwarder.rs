@@ -183,7 +183,7 @@ impl Port {
                 self.exposers.connect(tunnel, None, origin).await.map_err(Unserved::Tunnel)
             }
             (Some(tunnel), Protocol::Postgres) => {
-                let connecting = self.sessions.connect(&self.exposers, tunnel, (&socket, origin));
+                let connecting = self.sessions.connect(&self.exposers, tunnel, &socket, origin);
                 timeout(OPENING_MAX, connecting).await.unwrap_or(Err(Unserved::Client))
             }
         };

@@ -1,11 +1,14 @@
 //! Joins a connection with the two streams of a call, so that the client and the server at the far ends
 //! see what they would see without a tunnel: each direction ends by itself, and a reset is a reset.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use qmesh::{Failure, Reason, Receiver, Sender};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::tunnel::{
     End,
@@ -21,6 +24,9 @@ pub(super) const CHUNKS: usize = 2;
 const HALF_OPEN_MAX: Duration = Duration::from_secs(60 * 60);
 /// How often it is looked at in this time.
 const LOOKS: u32 = 60;
+/// How long what was sent before a reset may take to pass. A server may answer and close while its client
+/// still sends.
+const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// Which end of the tunnel a connection is at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +54,8 @@ enum Broken {
 /// Passes bytes on in both directions until both have ended, or the connection is broken at either end.
 pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: &Account) -> End {
     let broken = {
-        let reading = read(&socket, streams.to, side, account);
+        let is_reset = AtomicBool::new(false);
+        let reading = read(&socket, streams.to, side, account, &is_reset);
         let writing = write(&socket, streams.from, side, account);
         tokio::pin!(reading, writing);
         tokio::select! {
@@ -59,6 +66,11 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                     ended = &mut reading => ended,
                     () = stands_still(account) => Err(Broken::HalfOpen),
                 },
+                Err(Broken::Here) => {
+                    is_reset.store(true, Relaxed);
+                    let _either_way = timeout(LAST_WORDS, reading).await;
+                    Err(Broken::Here)
+                }
                 broken => broken,
             },
             ended = &mut reading => match ended {
@@ -69,6 +81,10 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                     () = socket.was_reset() => Err(Broken::Here),
                     () = stands_still(account) => Err(Broken::HalfOpen),
                 },
+                broken @ Err(Broken::There(_)) => {
+                    let _either_way = timeout(LAST_WORDS, writing).await;
+                    broken
+                }
                 broken => broken,
             },
         }
@@ -90,8 +106,15 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
     }
 }
 
-/// Passes on what the connection brings.
-async fn read(socket: &Socket, to: Sender<Bytes>, side: Side, account: &Account) -> Result<(), Broken> {
+/// Passes on what the connection brings. After a write has found that it `is_reset`, reads report no
+/// error any more, but an end.
+async fn read(
+    socket: &Socket,
+    to: Sender<Bytes>,
+    side: Side,
+    account: &Account,
+    is_reset: &AtomicBool,
+) -> Result<(), Broken> {
     let mut buffer = ReadBuffer::new();
     loop {
         let read = tokio::select! {
@@ -102,6 +125,9 @@ async fn read(socket: &Socket, to: Sender<Bytes>, side: Side, account: &Account)
         let Some(bytes) = read.map_err(|_reset| Broken::Here)? else { break };
         account.count(side, bytes.len());
         to.send(bytes).await.map_err(|why| Broken::There(Some(why)))?;
+    }
+    if is_reset.load(Relaxed) {
+        return Err(Broken::Here);
     }
     to.finish();
     Ok(())

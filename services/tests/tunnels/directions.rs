@@ -138,3 +138,22 @@ async fn a_client_that_reads_nothing_stops_the_server() {
     soon(client.read_to_end(&mut rest)).await.unwrap();
     assert_eq!(rest.len(), sent, "nothing is lost");
 }
+
+#[tokio::test]
+async fn the_last_answer_of_a_server_reaches_a_client_that_still_sends() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    let chunk = vec![1; 64 * 1024];
+    while let Ok(written) = timeout(Duration::from_millis(300), client.write(&chunk)).await {
+        written.unwrap();
+    }
+    stream.write_all(b"too large").await.unwrap();
+    // With unread bytes, this is a reset.
+    drop(stream);
+    let mut answer = Vec::new();
+    let ended = soon(client.read_to_end(&mut answer)).await;
+    assert_eq!((&answer[..], ended.unwrap_err().kind()), (&b"too large"[..], ErrorKind::ConnectionReset));
+}

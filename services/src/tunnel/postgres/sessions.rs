@@ -39,7 +39,8 @@ impl Sessions {
         self: &Arc<Self>,
         exposers: &Exposers,
         tunnel: &str,
-        (socket, origin): (&Socket, Origin),
+        socket: &Socket,
+        origin: Origin,
     ) -> Result<Connected, Unserved> {
         let (mut buffer, mut begun) = (ReadBuffer::new(), BytesMut::new());
         let mut asked: Option<Connected> = None;
@@ -57,8 +58,11 @@ impl Sessions {
             };
             let lost = |why| lost(tunnel, &server.exposer.name, why);
             server.streams.to.send(begun.clone().freeze()).await.map_err(lost)?;
+            // The exposer of the encrypted sessions keeps them if it is only full or slow.
+            let is_stand_in = wanted.is_some_and(|id| id != server.exposer.id && exposers.has(tunnel, id));
             match opening {
                 Opening::More | Opening::Cancels(_) => {}
+                Opening::IsEncrypted if is_stand_in => {}
                 Opening::IsEncrypted => *self.of_encrypted.lock() = Some(server.exposer.id),
                 Opening::Session => {
                     let mut session = Session::new(Arc::clone(self), server.exposer.id);
@@ -68,7 +72,7 @@ impl Sessions {
                     let answer =
                         server.streams.from.recv().await.map_err(lost)?.ok_or_else(|| lost(ended()))?;
                     let can_encrypt = matches!(answer[..], [byte] if is_encrypting(byte));
-                    if can_encrypt && !self.keep_encrypted_at(server.exposer.id, wanted) {
+                    if can_encrypt && !is_stand_in && !self.keep_encrypted_at(server.exposer.id, wanted) {
                         continue;
                     }
                     socket.write_all(&answer).await?;
