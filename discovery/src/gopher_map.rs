@@ -229,9 +229,10 @@ impl GopherMap {
         self.node.membership.greet(peer);
     }
 
-    /// Reports that the session with a peer has died. This alone does not make the peer dead, since
-    /// only the network path may be broken. The peer counts as dead here if no other node hears it
-    /// either for [`Config::silence_min`]. It counts as alive again when it is heard or
+    /// Reports that a session with a peer was lost, by this node or by another one that told of it.
+    /// This alone does not make the peer dead, since only the network path may be broken. The peer
+    /// counts as dead here if no other node hears it either for [`Config::silence_min`], and a little
+    /// longer in a mesh of more than 64 nodes. It counts as alive again when it is heard or
     /// [greeted](Self::greet).
     pub fn suspect(&self, peer: NodeId) {
         self.node.suspicions.fetch_add(1, Relaxed);

@@ -50,6 +50,7 @@ use crate::{
     membership::{Event, Membership},
     now::Now,
     record::Sealed,
+    suspects::Suspects,
     tally::Tally,
 };
 
@@ -76,8 +77,7 @@ struct Shared {
     /// Our newest record. The driver of the same generation gives it to chitchat.
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
-    /// Nodes whose last session with us has died.
-    suspects: Mutex<BTreeSet<NodeId>>,
+    suspects: Mutex<Suspects>,
     /// Nodes that have certainly ended, and have not spoken since.
     buried: Mutex<Buried>,
     pace: Mutex<Pace>,
@@ -109,7 +109,7 @@ impl Gossip {
             filter: Mutex::new(Filter::new(credentials, config.nodes_max)),
             announcement: Mutex::default(),
             wake_driver: Notify::new(),
-            suspects: Mutex::default(),
+            suspects: Mutex::new(Suspects::new(config.lateness_max())),
             buried: Mutex::new(Buried::new(config.lateness_max())),
             pace: Mutex::new(Pace::new(config.interval, Instant::now())),
             news: Mutex::default(),
@@ -220,14 +220,14 @@ impl Membership for Gossip {
     }
 
     fn greet(&self, peer: NodeId) {
-        self.shared.suspects.lock().remove(&peer);
+        self.shared.suspects.lock().remove(peer);
         self.shared.buried.lock().heard(peer);
         self.start_exchange(peer);
     }
 
     fn suspect(&self, peer: NodeId) {
         if self.shared.directory.snapshot().node(peer).is_some() {
-            self.shared.suspects.lock().insert(peer);
+            self.shared.suspects.lock().add(peer, Instant::now());
             self.shared.recheck_alive.notify_one();
         }
     }
@@ -370,6 +370,13 @@ impl Shared {
         for peer in reached.into_iter().filter(|peer| Some(*peer) != except) {
             self.send(peer, message.clone());
         }
+    }
+
+    /// The shortest silence that can count as death: longer in a large mesh, which hears each node
+    /// more rarely.
+    fn silence_min(&self) -> Duration {
+        let nodes = self.filter.lock().digest_nodes();
+        self.config.silence_min + self.pace.lock().longer_gap(nodes)
     }
 
     /// Whether an exchange with a peer may begin now.

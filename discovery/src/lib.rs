@@ -58,6 +58,7 @@ mod pulse;
 mod record;
 mod seeds;
 mod stats;
+mod suspects;
 #[cfg_attr(not(feature = "chitchat"), expect(dead_code, reason = "only chitchat has these events"))]
 mod tally;
 

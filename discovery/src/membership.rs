@@ -68,8 +68,8 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Starts gossip with a peer at once, because a session with it is open.
     fn greet(&self, peer: NodeId);
 
-    /// Reports that the session with a peer has died. The peer counts as dead unless others hear
-    /// it.
+    /// Reports that a session with a peer was lost, here or at another node. The peer counts as dead
+    /// unless others hear it.
     fn suspect(&self, peer: NodeId);
 
     /// Reports that the session with a peer has ended because neither node needs it.

@@ -26,7 +26,7 @@ pub struct GossipStats {
     pub unproven: u64,
     /// How often our own heartbeat had to be raised above a higher one that others reported for us.
     pub heartbeats_overtaken: u64,
-    /// How often a dead session made us suspect a node.
+    /// How often a lost session, of this node or of another one that told of it, made a node suspect.
     pub suspicions: u64,
     /// How many nodes gossip remembers, former runs included. Limited by
     /// [`Config::nodes_max`](crate::Config::nodes_max).

@@ -44,8 +44,10 @@ pub(super) struct Driver {
     given_version: u64,
     /// The living nodes that were last reported to the directory.
     alive: BTreeSet<NodeId>,
-    /// Until this time, the run is too young to report a silent node as dead.
+    /// Until this time, the run has not listened for long enough to report a silent node as dead.
     young_until: Instant,
+    /// When the driver ran last. chitchat lets it run in each interval.
+    ran_at: Instant,
     /// The latest time for the next check of which nodes are alive.
     check_at: Instant,
     /// When the filter next forgets what chitchat has forgotten.
@@ -72,6 +74,7 @@ impl Driver {
             given_version: 0,
             alive: shared.directory.snapshot().nodes().map(|record| record.id).collect(),
             young_until: now + shared.config.silence() * 2,
+            ran_at: now,
             check_at: now,
             clean_at: now,
             room_at: now,
@@ -86,6 +89,7 @@ impl Driver {
     /// chitchat cancels this at each of its ticks. The next call continues the work.
     async fn next(&mut self) -> Result<(SocketAddr, ChitchatMessage), GossipStopped> {
         loop {
+            self.allow_for_own_delay();
             self.update_chitchat().await;
             self.check_newest()?;
             if self.room_at <= Instant::now() && self.shared.filter.lock().is_short() {
@@ -103,6 +107,16 @@ impl Driver {
                 Ok(()) = self.liveness.changed() => self.check_at = Instant::now(),
                 () = sleep_until(news_at.map_or(self.check_at, |at| at.min(self.check_at))) => {}
             }
+        }
+    }
+
+    /// A node that stood still has heard nobody, which says nothing of the others. So it listens for as
+    /// long as it was late before it reports a death, at most as long as after its start.
+    fn allow_for_own_delay(&mut self) {
+        let (now, config) = (Instant::now(), &self.shared.config);
+        let late = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
+        if late > config.interval {
+            self.young_until = self.young_until.max(now + late.min(config.silence() * 2));
         }
     }
 
@@ -178,7 +192,6 @@ impl Driver {
         self.young_until = now + config.silence() * 2;
         *chitchat = next;
         drop(chitchat);
-        self.shared.suspects.lock().retain(|id| !gone.contains(id));
         self.shared.directory.apply(Event::Forgotten(gone));
         self.update_chitchat().await;
     }
@@ -204,7 +217,7 @@ impl Driver {
     fn report(&mut self, now: Instant, chitchat: &Chitchat) {
         let live = chitchat.live_nodes().filter_map(|member| node_of(member.gossip_advertise_addr));
         let mut alive: BTreeSet<_> = live.collect();
-        let silence_min = self.shared.config.silence_min;
+        let silence_min = self.shared.silence_min();
         let spoke = self.shared.filter.lock().spoke_at();
         // chitchat wants several heartbeats from a node, some intervals apart. A node that has just
         // sent us a message is alive already.
@@ -218,15 +231,14 @@ impl Driver {
         let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence_min).max(young_until));
         // chitchat reacts slowly to the silence of a node whose first signs of life had long gaps
         // between them. If the session with the node has died too, a short silence is enough.
-        for id in self.shared.suspects.lock().iter() {
-            let Some(dies_at) = dies_at(id).filter(|_| alive.contains(id)) else { continue };
-            if dies_at > now {
-                self.check_at = self.check_at.min(dies_at);
-            } else {
-                alive.remove(id);
-                self.check_at = self.check_at.min(now + self.shared.config.interval);
-            }
-        }
+        let suspects = self.shared.suspects.lock();
+        alive.retain(|id| {
+            let Some(dies_at) = dies_at(id).filter(|_| suspects.holds(*id, now)) else { return true };
+            let next_check = if dies_at > now { dies_at } else { now + self.shared.config.interval };
+            self.check_at = self.check_at.min(next_check);
+            dies_at > now
+        });
+        drop(suspects);
         // chitchat reacts too fast in a small mesh, where nodes are heard very often: a short pause
         // of a busy machine is not death.
         for id in &self.alive {
@@ -249,7 +261,6 @@ impl Driver {
         let kept = chitchat.node_states().keys().filter(|member| !dropped.contains(member));
         let kept = kept.filter_map(run_of);
         let forgotten = self.shared.filter.lock().forget_all_but(&kept.collect());
-        self.shared.suspects.lock().retain(|id| !forgotten.contains(id));
         self.shared.directory.apply(Event::Forgotten(forgotten));
     }
 }

@@ -15,6 +15,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How many exchanges chitchat begins in each interval.
 const AT_ONCE: f64 = 3.0;
 
+/// In so many mean pauses, a node hears of almost every living one.
+const GAP_PAUSES: u32 = 5;
+
 /// Which exchanges may begin.
 pub(super) struct Pace {
     /// The mean time between two exchanges in a small mesh.
@@ -41,17 +44,27 @@ impl Pace {
         if self.asked.remove(&peer) {
             return true;
         }
-        let size = nodes as f64 / SMALL_MESH;
-        if size <= 1.0 {
+        let pause = self.pause_among(nodes);
+        if pause == self.pause {
             return true;
         }
-        // A node sends fewer bytes, the larger the mesh is, until the longest pause is reached.
-        let pause = self.pause.mul_f64(size * size).min(PAUSE_MAX.max(self.pause));
         let earned = now.saturating_duration_since(self.since).div_duration_f64(pause);
         (self.credit, self.since) = ((self.credit + earned).min(AT_ONCE), now);
         let may_begin = self.credit >= 1.0;
         self.credit -= f64::from(u8::from(may_begin));
         may_begin
+    }
+
+    /// How much longer the gaps between two signs of life of a node can be than in a small mesh.
+    pub(super) fn longer_gap(&self, nodes: usize) -> Duration {
+        (self.pause_among(nodes) - self.pause) * GAP_PAUSES
+    }
+
+    /// The mean time between two exchanges in a mesh of so many nodes. A node sends fewer bytes, the
+    /// larger the mesh is, until the longest pause is reached.
+    fn pause_among(&self, nodes: usize) -> Duration {
+        let size = (nodes as f64 / SMALL_MESH).max(1.0);
+        self.pause.mul_f64(size * size).min(PAUSE_MAX.max(self.pause))
     }
 }
 

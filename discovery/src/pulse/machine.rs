@@ -246,7 +246,7 @@ impl Machine {
     pub(super) fn suspect(&mut self, peer: NodeId, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
         self.links.remove(&peer);
-        self.members.suspect(peer);
+        self.members.suspect(peer, now);
         self.check_alive(now, &mut outcome);
         outcome
     }

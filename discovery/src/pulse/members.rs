@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::wire::{Age, BUCKETS_MAX, Bucket, Entry, SentRecord, Unit};
-use crate::{NodeRecord, NodeState, buried::Buried, neighbours, record::Sealed};
+use crate::{NodeRecord, NodeState, buried::Buried, neighbours, record::Sealed, suspects::Suspects};
 
 /// Roughly how many nodes a bucket holds. If two peers disagree about the nodes of a bucket,
 /// neither learns anything from its ages.
@@ -25,8 +25,7 @@ pub(super) struct Members {
     known: BTreeMap<NodeId, Member>,
     /// How many of them are alive.
     living: usize,
-    /// Nodes whose last session with us has died.
-    suspects: BTreeSet<NodeId>,
+    suspects: Suspects,
     /// Nodes that have certainly ended, and have not spoken since.
     buried: Buried,
     /// Whether a node was heard after a long silence, so that others may be about to report it
@@ -80,7 +79,7 @@ impl Members {
             limits,
             known: BTreeMap::new(),
             living: 0,
-            suspects: BTreeSet::new(),
+            suspects: Suspects::new(limits.lateness),
             buried: Buried::new(limits.lateness),
             is_urgent: false,
         }
@@ -145,7 +144,6 @@ impl Members {
         let removed = self.known.extract_if(.., |id, member| *id != own && is_removed(member));
         let removed: Vec<_> = removed.map(|(id, _)| id).collect();
         self.living = self.living().count();
-        self.suspects.retain(|id| self.known.contains_key(id));
         removed
     }
 
@@ -168,9 +166,9 @@ impl Members {
         std::mem::take(&mut self.is_urgent)
     }
 
-    pub(super) fn suspect(&mut self, id: NodeId) {
+    pub(super) fn suspect(&mut self, id: NodeId, now: Instant) {
         if self.known.contains_key(&id) {
-            self.suspects.insert(id);
+            self.suspects.add(id, now);
         }
     }
 
@@ -182,7 +180,7 @@ impl Members {
     }
 
     pub(super) fn trust(&mut self, id: NodeId) {
-        self.suspects.remove(&id);
+        self.suspects.remove(id);
         self.buried.heard(id);
     }
 
@@ -211,7 +209,7 @@ impl Members {
         let (mut has_changed, mut next_death) = (false, None);
         self.living = 0;
         for (id, member) in &mut self.known {
-            let silence = if suspects.contains(id) { limits.silence_of_suspect } else { limits.silence };
+            let silence = if suspects.holds(*id, now) { limits.silence_of_suspect } else { limits.silence };
             let dies_at = member.spoke_at.filter(|_| *id != own).map(|at| at + silence);
             let is_here = *id == own || dies_at.is_some_and(|at| at > judged);
             let is_alive = is_here
@@ -229,7 +227,6 @@ impl Members {
             *id != own && !member.is_alive && now.saturating_duration_since(seen) > limits.memory
         };
         let forgotten: Vec<_> = self.known.extract_if(.., is_forgotten).map(|(id, _)| id).collect();
-        self.suspects.retain(|id| self.known.contains_key(id));
         let alive = has_changed.then(|| self.living().map(|(id, _)| *id).collect());
         AliveCheck { alive, forgotten, next_death }
     }

@@ -4,6 +4,7 @@
 use std::{
     fs,
     io::{self, ErrorKind},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -29,16 +30,19 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(addresses),
         entries => entries?,
     };
+    let owner = fs::metadata(data)?.uid();
     for entry in entries {
-        addresses.extend(best(read_one(&entry?.path().join("address"))));
+        addresses.extend(best(read_one(&entry?.path().join("address")), owner));
     }
     Ok(addresses)
 }
 
-/// The addresses of a node that are worth a dial: its Unix socket, if it has one here. Else all, but
-/// for TCP on the port of another address, which is dialled with that one.
-fn best(addresses: Vec<Address>) -> Vec<Address> {
-    let is_here = |address: &&Address| matches!(address, Address::Unix(path) if Path::new(path).exists());
+/// The addresses of a node that are worth a dial: its Unix socket, if it has one here that the `owner` of
+/// the data directory can open. Else all, but for TCP on the port of another address, which is dialled
+/// with that one.
+fn best(addresses: Vec<Address>, owner: u32) -> Vec<Address> {
+    let is_open = |path: &str| fs::metadata(path).is_ok_and(|socket| socket.uid() == owner);
+    let is_here = |address: &&Address| matches!(address, Address::Unix(path) if is_open(path));
     if let Some(socket) = addresses.iter().find(is_here) {
         return vec![socket.clone()];
     }
@@ -81,9 +85,11 @@ mod tests {
         let read = |text: &str| addresses_in(text).collect::<Vec<_>>();
         let ports = "quic://127.0.0.1:1\ntcp://127.0.0.1:1\ntcp://127.0.0.1:2";
         let gone = read(&format!("{ports}\nunix:///nowhere/socket"));
-        assert_eq!(best(gone), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
+        assert_eq!(best(gone, 0), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
         let file = tempfile::NamedTempFile::new().unwrap();
         let socket = format!("unix://{}", file.path().display());
-        assert_eq!(best(read(&format!("{ports}\n{socket}"))), read(&socket));
+        let (all, owner) = (read(&format!("{ports}\n{socket}")), file.path().metadata().unwrap().uid());
+        assert_eq!(best(all.clone(), owner), read(&socket));
+        assert_eq!(best(all, owner + 1), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
     }
 }
