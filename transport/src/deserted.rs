@@ -5,19 +5,15 @@ use std::io;
 use crate::Address;
 
 /// Whether the system says that nobody listens at the address, so that the process that did has ended.
-/// Only addresses of this host can prove that at once: Unix sockets, and TCP on a loopback address.
-/// False for all others, and if somebody listens.
+/// Only a Unix socket can prove that: a loopback address may be that of another host.
+/// False for all other addresses, and if somebody listens.
 ///
 /// # Cancel safety
 /// Cancel safe.
 pub async fn is_deserted(address: &Address) -> bool {
-    let refused = match address {
+    let refused: io::Result<()> = match address {
         #[cfg(unix)]
         Address::Unix(path) => tokio::net::UnixStream::connect(path).await.map(drop),
-        Address::Tcp { .. } if address.is_loopback() => match address.listening_socket() {
-            Some(socket) => tokio::net::TcpStream::connect(socket).await.map(drop),
-            None => return false,
-        },
         _ => return false,
     };
     let is_proof =
@@ -33,9 +29,8 @@ mod tests {
     async fn only_what_the_system_proves_counts() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::tcp(listener.local_addr().unwrap());
-        assert!(!is_deserted(&address).await, "somebody listens");
         drop(listener);
-        assert!(is_deserted(&address).await);
+        assert!(!is_deserted(&address).await, "each host has a loopback address");
         assert!(!is_deserted(&Address::memory("lobby")).await, "nothing is known");
         let quic: Address = "quic://127.0.0.1:1".parse().unwrap();
         assert!(!is_deserted(&quic).await, "silence proves nothing");

@@ -31,6 +31,8 @@ mod side;
 mod tcp;
 #[cfg(unix)]
 mod unix;
+#[cfg(unix)]
+mod unix_stream;
 mod visit;
 mod wire;
 

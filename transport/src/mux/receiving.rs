@@ -23,7 +23,6 @@ pub(super) struct Inbox {
     allowed: u32,
     /// Bytes that were read or dropped, but for which the peer has not got new room yet.
     ungranted: u32,
-    window: u32,
 }
 
 #[derive(Debug)]
@@ -36,7 +35,7 @@ enum Payload {
 
 impl Inbox {
     pub(super) fn new(window: u32) -> Self {
-        Self { decoder: Decoder::default(), payload: None, allowed: window, ungranted: 0, window }
+        Self { decoder: Decoder::default(), payload: None, allowed: window, ungranted: 0 }
     }
 
     /// Counts bytes that take no memory any more.
@@ -44,9 +43,10 @@ impl Inbox {
         self.ungranted += u32::try_from(bytes).expect("no more than the window was held");
     }
 
-    /// Whether the peer should hear of new room: in steps of half a window.
+    /// Whether the peer should hear of new room: in steps of half of what stalled readers leave of
+    /// the window.
     pub(super) fn has_room_to_tell(&self) -> bool {
-        self.ungranted > 0 && self.ungranted >= self.window.div_ceil(2)
+        self.ungranted > 0 && self.ungranted >= self.allowed
     }
 
     pub(super) fn tell_room(&mut self) -> Option<u32> {

@@ -107,6 +107,22 @@ fn a_writer_stops_at_the_window_and_goes_on_after_half_of_it_was_read() {
 }
 
 #[test]
+fn stalled_readers_that_hold_most_of_the_session_leave_the_rest_to_others() {
+    let mut pair = pair(Allowed { channel_window: 8, session_window: 32, channels_max: 4 });
+    for _ in 0..3 {
+        let stalled = open(&mut pair.dialer).unwrap();
+        assert!(write(&mut pair.dialer, stalled, "12345678").is_empty());
+    }
+    let id = open(&mut pair.dialer).unwrap();
+    for round in 0..20 {
+        assert!(write(&mut pair.dialer, id, "1234").is_empty(), "round {round}");
+        pair.exchange();
+        assert_eq!(read(&mut pair.acceptor, id, 8), Poll::Ready(Ok(b"1234".to_vec())));
+        pair.exchange();
+    }
+}
+
+#[test]
 fn what_nobody_will_read_gives_its_window_back() {
     let allowed = Allowed { channel_window: 8, session_window: 16, channels_max: 2 };
     let mut pair = pair(allowed);

@@ -21,7 +21,7 @@ const UNPROVEN_BYTES_MAX: u32 = 64 << 10;
 ///
 /// ```
 /// let mut config = qmesh_transport::QuicConfig::lan();
-/// config.mtu_max = 6400; // these hosts talk over jumbo frames
+/// config.channel_window = 4_000_000; // these hosts have a fast link
 /// config.validate()?;
 /// # Ok::<(), qmesh_transport::ConfigError>(())
 /// ```
@@ -58,8 +58,9 @@ pub struct QuicConfig {
     /// How many bytes of one session may be written but not acknowledged, over all channels.
     /// Default 8 MiB (wan 32 MiB). Cost: the memory that a slow peer can make us hold.
     pub send_window: u64,
-    /// The largest packet size to try, in bytes of UDP payload: 1200 to 6500. Default 1452, which
-    /// fits an Ethernet frame. Networks with jumbo frames and the loopback interface carry 6400.
+    /// The largest packet size to try, in bytes of UDP payload: 1200 to 6500. Default 6400, which
+    /// networks with jumbo frames and the loopback interface carry (wan 1452, which fits an Ethernet
+    /// frame). Packets begin at 1200 bytes, and grow to what the path carries and both nodes allow.
     /// Cost: receive buffers for 2048 packets per endpoint (3 MiB for 1452 bytes, 13 MiB for 6400).
     pub mtu_max: u16,
     /// The size of the UDP socket's buffer in each direction, in bytes. Default 4 MiB. The system
@@ -95,7 +96,7 @@ impl QuicConfig {
             channel_window: 1_250_000,
             session_window: 64 << 20,
             send_window: 8 << 20,
-            mtu_max: 1452,
+            mtu_max: 6400,
             udp_buffer: 4 << 20,
             segmentation_offload: true,
             incoming_max: 1024,
@@ -113,6 +114,7 @@ impl QuicConfig {
             channel_window: 6_000_000,
             session_window: 256 << 20,
             send_window: 32 << 20,
+            mtu_max: 1452,
             ..Self::lan()
         }
     }

@@ -22,6 +22,10 @@ use crate::{
     mux::{Batch, Mux, Side as _},
 };
 
+/// After a read of so many bytes, the channels read before the driver does again. The bytes are still in the
+/// processor's cache then, and no buffer grows.
+const LARGE_READ_BYTES: u64 = 32 << 10;
+
 pub(super) struct Driver {
     wire: Wire,
     side: StreamSide,
@@ -63,7 +67,11 @@ impl Driver {
             if has_ended {
                 return Poll::Ready(());
             }
-            if !has_received {
+            let is_large = self.wire.received - received >= LARGE_READ_BYTES;
+            if is_large {
+                cx.waker().wake_by_ref();
+            }
+            if !has_received || is_large {
                 return self.poll_liveness(cx);
             }
         }

@@ -12,6 +12,8 @@ use tracing::warn;
 
 #[cfg(unix)]
 use super::unix::{self, SocketFile};
+#[cfg(unix)]
+use super::unix_stream::QuietStream;
 use super::{connect::Connected, sessions::Sessions, tcp};
 use crate::{
     Address, BindError, HandshakeError, Incoming, Listener,
@@ -168,7 +170,7 @@ impl Socket {
             Self::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 let connected = match unix::ends(&stream, local)? {
-                    Ok(ends) => Ok(Connected { stream: Box::new(stream), ends }),
+                    Ok(ends) => Ok(Connected { stream: Box::new(QuietStream::new(stream)?), ends }),
                     Err(reason) => Err(HandshakeError::Refused { remote: local.clone(), reason }),
                 };
                 Ok(Accepted { remote: local.clone(), connected })

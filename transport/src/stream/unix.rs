@@ -13,11 +13,13 @@ use std::{
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::{connect::Connected, sessions::Ends};
+use super::{connect::Connected, sessions::Ends, unix_stream::QuietStream};
 use crate::{Address, DialError};
 
 /// The mode of a socket: for processes of our own user alone.
 const MODE: u32 = 0o600;
+/// The user id of root.
+const ROOT: u32 = 0;
 /// How often a path is taken over from a dead process before somebody else's luck is accepted.
 const ATTEMPTS: usize = 3;
 
@@ -65,8 +67,8 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
     let failed =
         |error: io::Error| DialError::Transport { address: address.clone(), reason: error.to_string() };
     let stream = UnixStream::from_std(stream.into()).map_err(failed)?;
-    match ends(&stream, address).map_err(failed)? {
-        Ok(ends) => Ok(Connected { stream: Box::new(stream), ends }),
+    match ends_if(&stream, address, |ours| ours == ROOT).map_err(failed)? {
+        Ok(ends) => Ok(Connected { stream: Box::new(QuietStream::new(stream).map_err(failed)?), ends }),
         Err(reason) => Err(DialError::RefusedPeer { address: address.clone(), reason }),
     }
 }
@@ -74,10 +76,19 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
 /// The ends of a connection, if the process at the other one belongs to our user or to root. Otherwise
 /// says why not.
 pub(super) fn ends(stream: &UnixStream, address: &Address) -> io::Result<Result<Ends, String>> {
+    ends_if(stream, address, |_ours| false)
+}
+
+/// As [`ends`]. `may_meet_all` says of our user whether any other one will do: root may dial everybody.
+fn ends_if(
+    stream: &UnixStream,
+    address: &Address,
+    may_meet_all: fn(u32) -> bool,
+) -> io::Result<Result<Ends, String>> {
     let peer = stream.peer_cred()?;
     // Both ends of this pair are ours.
     let (theirs, ours) = (peer.uid(), UnixStream::pair()?.0.peer_cred()?.uid());
-    if theirs != ours && theirs != 0 {
+    if theirs != ours && theirs != ROOT && !may_meet_all(ours) {
         return Ok(Err(format!("its process belongs to user {theirs}, ours to user {ours}")));
     }
     let process = peer.pid().and_then(|process| u32::try_from(process).ok());

@@ -1,0 +1,115 @@
+//! A connected Unix socket that wakes its task only for what the task waits for.
+//!
+//! Linux reports "writable" each time that the peer has read something. tokio's own stream always listens
+//! for that, so each message would wake its sender once more for nothing.
+
+use std::{
+    io::{self, ErrorKind, IoSlice, Read as _, Write as _},
+    net::Shutdown,
+    os::unix::net::UnixStream,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, unix::AsyncFd};
+
+/// After a write of fewer bytes, the socket is not likely to be full again soon.
+const BULK_BYTES: usize = 16 << 10;
+
+pub(super) struct QuietStream {
+    reading: AsyncFd<Arc<UnixStream>>,
+    /// A second descriptor of the same socket, since each one can be registered only once.
+    writing: Arc<UnixStream>,
+    /// Listens for room in the socket, since a write has found none.
+    room: Option<AsyncFd<Arc<UnixStream>>>,
+}
+
+#[expect(deprecated, reason = "it is unsound only for a type that does not own its descriptor")]
+fn register(socket: Arc<UnixStream>, interest: Interest) -> io::Result<AsyncFd<Arc<UnixStream>>> {
+    AsyncFd::with_interest(socket, interest)
+}
+
+// === impl QuietStream ===
+
+impl QuietStream {
+    pub(super) fn new(stream: tokio::net::UnixStream) -> io::Result<Self> {
+        let stream = stream.into_std()?;
+        let writing = Arc::new(stream.try_clone()?);
+        Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, room: None })
+    }
+
+    fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match slices {
+            [one] => (&*self.writing).write(one),
+            _ => (&*self.writing).write_vectored(slices),
+        }
+    }
+}
+
+impl AsyncRead for QuietStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            let mut readable = ready!(self.reading.poll_read_ready(cx))?;
+            let Ok(read) =
+                readable.try_io(|socket| socket.get_ref().as_ref().read(buffer.initialize_unfilled()))
+            else {
+                continue;
+            };
+            let read = read?;
+            // A short read has emptied the socket. That saves the read which would say so.
+            if 0 < read && read < buffer.remaining() {
+                readable.clear_ready();
+            }
+            buffer.advance(read);
+            return Poll::Ready(Ok(()));
+        }
+    }
+}
+
+impl AsyncWrite for QuietStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let Some(room) = &self.room else {
+                match self.write(slices) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    written => return Poll::Ready(written),
+                }
+                self.room = Some(register(Arc::clone(&self.writing), Interest::WRITABLE)?);
+                continue;
+            };
+            let Ok(written) = ready!(room.poll_write_ready(cx))?.try_io(|_| self.write(slices)) else {
+                continue;
+            };
+            let written = written?;
+            if written < BULK_BYTES {
+                self.room = None;
+            }
+            return Poll::Ready(Ok(written));
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.writing.shutdown(Shutdown::Write))
+    }
+}
