@@ -9,7 +9,8 @@ CALLS, STREAMS = "S1 S2 S3 S4", "S5 S6 S7 S7-6400 S10 S11-session flood"
 SHARED = f"{CALLS} {STREAMS} S9-alone S9 S12"
 PLACED = "S2 S3 S5 S6 S9-alone S9 S10 S12"
 EXPECTED = {
-    "qmesh": f"{SHARED} S8 S8-oneway S8-start S11-channel S11-service",
+    "qmesh": f"{SHARED} S7-auto S8 S8-oneway S8-start S11-channel S11-service",
+    "qmesh-unix": f"{CALLS} S5 S6 S7 S9-alone S9 S10 S12 flood",
     "qmesh-workers": PLACED,
     "qmesh-shard": PLACED,
     "qmesh-watched": "S1 S2 S3 S5",

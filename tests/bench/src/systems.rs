@@ -22,6 +22,7 @@ use qmesh_bench_harness::system::Entry;
 /// All systems, in the order in which a round measures them.
 pub(crate) static SYSTEMS: &[Entry] = &[
     Entry::of::<qmesh::Qmesh<qmesh::OneThread>>(),
+    Entry::of::<qmesh::Qmesh<qmesh::Unix>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Watched>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Workers>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Shard>>(),

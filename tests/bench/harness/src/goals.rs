@@ -2,13 +2,16 @@
 
 use crate::{compare::Cell, sample::Figures};
 
-/// The system that the goals are for.
+/// The system that most goals are for.
 const SUBJECT: &str = "qmesh";
+/// The same system over a Unix socket.
+const UNIX: &str = "qmesh-unix";
 /// The system that shows what is possible over this network.
 const LIMIT: &str = "quinn-pipelined";
 
 /// One goal.
 pub(crate) struct Goal {
+    system: &'static str,
     scenario: &'static str,
     figure: Figure,
     bound: Bound,
@@ -61,7 +64,7 @@ pub(crate) fn judge(cells: &[Cell]) -> Vec<Verdict> {
     goals().iter().map(|goal| goal.judge(cells)).collect()
 }
 
-/// The goals, in the order of the scenarios.
+/// The goals, in the order of the systems and scenarios.
 fn goals() -> Vec<Goal> {
     use Bound::{Above, Least, Most, Within};
     use Figure::{Cpu, IdleKb, Lost, OrderBreaks, P50, P99, Rate, ReceiverGrowthMb, SenderGrowthMb};
@@ -91,6 +94,7 @@ fn goals() -> Vec<Goal> {
         goal("S7", Rate, Least(0.8, peer(LIMIT, "S7", Rate))),
         goal("S7-6400", Rate, Least(0.8, peer(LIMIT, "S7-6400", Rate))),
         goal("S7-6400", Rate, Least(1.0, peer("tonic-mtls", "S7-6400", Rate))),
+        goal("S7-auto", Rate, Least(0.9, own("S7-6400", Rate))),
         goal("S8", P50, Above(1.0, peer("ractor", "S8", P50))),
         goal("S8-oneway", Rate, Least(0.5, peer("ractor", "S8-oneway", Rate))),
         goal("S9", P99, Most(2.0, own("S9-alone", P99))),
@@ -104,18 +108,25 @@ fn goals() -> Vec<Goal> {
         goal("flood", Lost, Within(0.0)),
         goal("flood", OrderBreaks, Within(0.0)),
     ]);
+    let on_one_host = [
+        goal("S1", P50, Most(1.5, peer("tcp-pipelined", "S1", P50))),
+        goal("S2", Rate, Least(1.3, own("S2", Rate))),
+        goal("S3", Rate, Least(1.3, own("S3", Rate))),
+        goal("S7", Rate, Least(0.7, peer("tcp-pipelined", "S7", Rate))),
+    ];
+    goals.extend(on_one_host.map(|goal| Goal { system: UNIX, ..goal }));
     goals
 }
 
 const fn goal(scenario: &'static str, figure: Figure, bound: Bound) -> Goal {
-    Goal { scenario, figure, bound }
+    Goal { system: SUBJECT, scenario, figure, bound }
 }
 
 // === impl Goal ===
 
 impl Goal {
     fn judge(&self, cells: &[Cell]) -> Verdict {
-        let value = self.figure.of(cells, SUBJECT, self.scenario);
+        let value = self.figure.of(cells, self.system, self.scenario);
         let name = self.figure.name();
         let (goal, reached) = match &self.bound {
             Bound::Least(times, mark) => {
@@ -137,6 +148,7 @@ impl Goal {
                 (format!("{name} at most {most}"), value.map(|value| (value, value <= *most)))
             }
         };
+        let goal = if self.system == SUBJECT { goal } else { format!("{}: {goal}", self.system) };
         Verdict { scenario: self.scenario, goal, reached }
     }
 }
@@ -150,10 +162,10 @@ impl Mark {
 
     /// The name of the mark in the text of `goal`, without what the goal already says.
     fn name(&self, goal: &Goal) -> String {
-        match (self.system, self.scenario == goal.scenario) {
-            (SUBJECT, true) => format!("its {}", self.figure.name()),
-            (SUBJECT, false) => format!("its {} in {}", self.figure.name(), self.scenario),
-            (system, _) => system.to_owned(),
+        match (self.system == goal.system, self.scenario == goal.scenario) {
+            (true, true) => format!("its {}", self.figure.name()),
+            (true, false) => format!("its {} in {}", self.figure.name(), self.scenario),
+            (false, _) => self.system.to_owned(),
         }
     }
 }

@@ -59,8 +59,8 @@ pub struct Scenario {
     pub placement: Placement,
     /// The number of processes that serve the same service.
     pub servers: usize,
-    /// The largest UDP payload that QUIC may try.
-    pub mtu: u16,
+    /// The largest UDP payload that QUIC may try, unless that is left to the system's default.
+    pub mtu: Option<u16>,
     /// The size of the messages on a bulk stream beside the calls, if there is one.
     pub bulk_bytes: Option<usize>,
 }
@@ -82,7 +82,7 @@ const UNARY: Scenario = Scenario {
     payload_bytes: 64,
     placement: Placement::Anywhere,
     servers: 1,
-    mtu: ETHERNET,
+    mtu: Some(ETHERNET),
     bulk_bytes: None,
 };
 const ONE_WAY: Scenario = Scenario { shape: Shape::OneWay, callers: 1, ..UNARY };
@@ -105,7 +105,7 @@ pub static SCENARIOS: &[Scenario] = &[
         id: "S4",
         title: "unary 16 KiB, 64 callers on one connection, MTU 6400",
         payload_bytes: 16 << 10,
-        mtu: JUMBO,
+        mtu: Some(JUMBO),
         ..UNARY
     },
     Scenario { id: "S5", title: "one-way 64 B flat out, counted in order by the receiver", ..ONE_WAY },
@@ -115,7 +115,14 @@ pub static SCENARIOS: &[Scenario] = &[
         id: "S7-6400",
         title: "bulk stream in 64 KiB chunks, MTU 6400",
         payload_bytes: 64 << 10,
-        mtu: JUMBO,
+        mtu: Some(JUMBO),
+        ..ITEMS
+    },
+    Scenario {
+        id: "S7-auto",
+        title: "bulk stream in 64 KiB chunks, MTU not set",
+        payload_bytes: 64 << 10,
+        mtu: None,
         ..ITEMS
     },
     Scenario { id: "S8", title: "in one node: call 64 B, 1 caller", ..IN_ONE_NODE },
@@ -234,7 +241,7 @@ mod tests {
         let named = |name: &str| -> Vec<_> {
             SCENARIOS.iter().filter(|scenario| scenario.is_named(name)).map(|scenario| scenario.id).collect()
         };
-        assert_eq!(named("s7"), ["S7", "S7-6400"]);
+        assert_eq!(named("s7"), ["S7", "S7-6400", "S7-auto"]);
         assert_eq!(named("S8-oneway"), ["S8-oneway"]);
         assert_eq!(named("S1"), ["S1"]);
         assert_eq!(named("FLOOD"), ["flood"]);

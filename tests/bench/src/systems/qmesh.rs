@@ -24,7 +24,7 @@ use self::{
     placement::Placement,
 };
 pub(super) use self::{
-    placement::{OneThread, Shard, Watched, Workers},
+    placement::{OneThread, Shard, Unix, Watched, Workers},
     tracing::{Sampled, SampledInPart, Unrecorded, Unsampled},
 };
 
@@ -53,7 +53,7 @@ impl<P: Placement> System for Qmesh<P> {
     type Client = Caller;
 
     async fn serve(host: Host) -> Result<()> {
-        let builder = node::builder::<P>(&format!("server-{}", host.index), host.scenario)
+        let builder = node::member::<P>(&format!("server-{}", host.index), host.scenario)
             .identity(node::identity(&host.certificates)?);
         let builder = match host.scenario.services() {
             1 => shelf::idle(builder, host.idle_services),
@@ -67,12 +67,13 @@ impl<P: Placement> System for Qmesh<P> {
     }
 
     async fn connect(target: Target) -> Result<Caller> {
-        let node = node::builder::<P>(&format!("client-{}", target.index), target.scenario)
+        let node = node::member::<P>(&format!("client-{}", target.index), target.scenario)
             .identity(node::identity(&target.certificates)?)
             .seeds(node::seeds(&target))
             .start()
             .await?;
         node::wait_for(&node, peer::NAME, target.addresses.len()).await?;
+        node::wait_for_path(&node, P::PATH).await?;
         node::look_at(&node, P::IS_WATCHED);
         let place = node.spawn(async { Handle::current() }).await?;
         Ok(Caller { peer: node.client(), services: target.scenario.services(), node, place })

@@ -1,11 +1,11 @@
 //! The settings of the nodes in all scenarios.
 
-use std::{hint::black_box, time::Duration};
+use std::{hint::black_box, net::Ipv4Addr, time::Duration};
 
 use anyhow::{Context, Result};
 use qmesh::{Address, Config, Identity, Node, NodeBuilder, SeedSource};
 use qmesh_bench_harness::{certificates::Certificates, scenarios::Scenario, system::Target};
-use tokio::time::{interval, timeout};
+use tokio::time::{interval, sleep, timeout};
 
 use super::placement::Placement;
 
@@ -18,9 +18,16 @@ pub(super) fn builder<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuil
     let mut config = Config::default();
     config.shards = P::SHARDS;
     P::TRACING.configure(&mut config);
-    config.quic.mtu_max = scenario.mtu;
+    config.quic.mtu_max = scenario.mtu.unwrap_or(config.quic.mtu_max);
     config.limits.message_bytes_max = config.limits.message_bytes_max.max(scenario.message_bytes_max());
     Node::builder(name).config(config).telemetry(P::TRACING.telemetry())
+}
+
+/// As [`builder`], for a node that talks to others. Nodes of one host take their Unix sockets by
+/// themselves, so a node that is to use QUIC listens on nothing else.
+pub(super) fn member<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuilder {
+    let builder = builder::<P>(name, scenario);
+    if P::PATH == "quic" { builder.listen(Address::quic((Ipv4Addr::LOCALHOST, 0).into())) } else { builder }
 }
 
 /// The identity of the nodes of one cell.
@@ -59,4 +66,14 @@ pub(super) async fn wait_for(node: &Node, service: &str, endpoints: usize) -> Re
         }
     };
     timeout(JOINING_MAX, all_there).await.with_context(|| format!("no {endpoints} endpoints of {service}"))
+}
+
+/// Waits until no session takes another path than this one.
+pub(super) async fn wait_for_path(node: &Node, path: &str) -> Result<()> {
+    let moved = async {
+        while node.nodes().into_iter().filter_map(|peer| peer.path).any(|taken| taken != path) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(JOINING_MAX, moved).await.with_context(|| format!("the sessions do not take {path}"))
 }

@@ -9,6 +9,8 @@ pub(crate) trait Placement: Send + Sync + 'static {
     const NAME: &'static str;
     const THREADS: Threads;
     const SHARDS: usize;
+    /// The path of the sessions, as `qmesh nodes` names it.
+    const PATH: &'static str = "quic";
     /// Whether the traffic of each node is watched.
     const IS_WATCHED: bool = false;
     const SCENARIOS: &'static [&'static str];
@@ -19,6 +21,9 @@ pub(crate) trait Placement: Send + Sync + 'static {
 
 /// Everything on one thread, which suits a process that does little else.
 pub(crate) enum OneThread {}
+
+/// Like [`OneThread`], on the path that two processes of one host take by themselves.
+pub(crate) enum Unix {}
 
 /// A runtime with a worker for each core, as `#[tokio::main]` makes it, and no shard.
 pub(crate) enum Workers {}
@@ -39,7 +44,16 @@ impl Placement for OneThread {
     const SHARDS: usize = 0;
     const SCENARIOS: &'static [&'static str] = OVER_A_NETWORK;
     const MORE_SCENARIOS: &'static [&'static str] =
-        &["S8", "S8-oneway", "S8-start", "S11-channel", "S11-service"];
+        &["S7-auto", "S8", "S8-oneway", "S8-start", "S11-channel", "S11-service"];
+}
+
+impl Placement for Unix {
+    const NAME: &'static str = "qmesh-unix";
+    const THREADS: Threads = Threads::One;
+    const SHARDS: usize = 0;
+    const PATH: &'static str = "unix";
+    const SCENARIOS: &'static [&'static str] =
+        &["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S9-alone", "S9", "S10", "S12", "flood"];
 }
 
 impl Placement for Watched {

@@ -63,7 +63,9 @@ pub(super) async fn connect(
 /// larger windows make no difference on loopback. Segmentation offload stays on.
 fn transport(scenario: &Scenario) -> Arc<TransportConfig> {
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(scenario.mtu);
+    if let Some(mtu) = scenario.mtu {
+        discovery.upper_bound(mtu);
+    }
     let mut config = TransportConfig::default();
     config.mtu_discovery_config(Some(discovery));
     Arc::new(config)
@@ -71,7 +73,7 @@ fn transport(scenario: &Scenario) -> Arc<TransportConfig> {
 
 fn endpoint(server: Option<ServerConfig>, scenario: &Scenario) -> Result<Endpoint> {
     let mut config = EndpointConfig::default();
-    config.max_udp_payload_size(scenario.mtu.max(UDP_PAYLOAD_DEFAULT))?;
+    config.max_udp_payload_size(scenario.mtu.unwrap_or_default().max(UDP_PAYLOAD_DEFAULT))?;
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
