@@ -173,7 +173,8 @@ impl NodeBuilder {
     /// several addresses, and announces them all. Each peer takes the cheapest path that works.
     ///
     /// By default a node is only reachable from this host: by QUIC and TCP on a port that the system
-    /// chooses, and by a Unix socket in its data directory.
+    /// chooses, and by a Unix socket in its data directory. [`Address::Stdio`] adds the process that
+    /// started this one: see [`Node::start_child`].
     pub fn listen(mut self, address: Address) -> Self {
         self.listen.push(address);
         self

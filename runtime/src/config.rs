@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use qmesh_transport::QuicConfig;
+#[cfg(feature = "websocket")]
+use qmesh_transport::WebConfig;
+use qmesh_transport::{QuicConfig, StreamConfig};
 use tokio::time::Instant;
 
 /// How deeply calls may be nested, unless configured otherwise. Part of the protocol: this value is
@@ -18,6 +20,9 @@ pub(crate) const RETRIES: u32 = 16;
 pub struct Config {
     /// The settings of QUIC.
     pub quic: QuicConfig,
+    /// The settings of `ws` and `wss`: an HTTP proxy, and the certificates of the web.
+    #[cfg(feature = "websocket")]
+    pub web: WebConfig,
     /// The settings of gossip.
     pub gossip: qmesh_discovery::Config,
     /// The limits of channels and queues.
@@ -172,9 +177,23 @@ impl Config {
         Self::with(QuicConfig::wan(), qmesh_discovery::Config::wan(), Duration::from_secs(15))
     }
 
+    /// The settings of sessions over byte streams.
+    pub(crate) fn streams(&self) -> StreamConfig {
+        #[cfg_attr(
+            not(feature = "websocket"),
+            expect(unused_mut, reason = "only WebSocket has more settings")
+        )]
+        let mut streams = StreamConfig::from(&self.quic);
+        #[cfg(feature = "websocket")]
+        streams.web.clone_from(&self.web);
+        streams
+    }
+
     fn with(quic: QuicConfig, gossip: qmesh_discovery::Config, seed_interval: Duration) -> Self {
         Self {
             quic,
+            #[cfg(feature = "websocket")]
+            web: WebConfig::default(),
             gossip,
             limits: Limits::default(),
             shards: 0,

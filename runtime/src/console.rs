@@ -152,8 +152,12 @@ impl OpenConsole {
     /// What to open in a browser. No token is in it.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("http://{}/", self.address)
+        url_of(self.address)
     }
+}
+
+fn url_of(address: SocketAddr) -> String {
+    format!("http://{address}/")
 }
 
 // === impl OpenConsole, Token ===

@@ -436,10 +436,10 @@ fn the_golden_replies_and_failures_are_read() {
         ("reply_failure", Err(Failure::not_executed(Reason::Overloaded, "full"))),
     ] {
         let mut reply = payload(name, kind::REPLY);
-        let (call, status, age) = (reply.get_u8(), reply.get_u8(), reply.get_u8());
+        let (call, mut status, age) = (reply.get_u8(), reply.get_u8(), reply.get_u8());
         assert_eq!((call, age), (0, 9), "{name}");
         let mut rest = &reply[..];
-        let (status, spent) = take_spent(status, &mut rest).unwrap();
+        let spent = take_spent(&mut status, &mut rest).unwrap();
         assert_eq!(spent, u32::from(name == "reply_spent"));
         let reply = reply.slice(reply.len() - rest.len()..);
         assert_eq!(RawReply::read(status, reply), Ok(expected), "{name}");

@@ -1,5 +1,7 @@
 //! The handle of a running node.
 
+mod streams;
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use qmesh_discovery::Directory;

@@ -235,8 +235,11 @@ pub use qmesh_transport::Utf8Reader;
 pub use qmesh_transport::{
     Address, Authority, CertificateRefused, Credentials, DialError, Identity, IdentityError, Invitation,
     InvitationError, IssueOptions, Issuer, JoinError, MemoryNetwork, NodeId, PeerIdentity, PrivateKey,
-    QuicConfig, RevocationError, RevocationList, RevokedOwner, Role,
+    Protocol, ProtocolError, QuicConfig, RevocationError, RevocationList, RevokedOwner, Role, Visitor,
+    VisitorStream, Visitors,
 };
+#[cfg(feature = "websocket")]
+pub use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
 #[cfg(feature = "run")]
 pub use run::{Program, ProgramError, ProgramResult, run, run_with};
 #[cfg(feature = "telemetry")]
@@ -325,6 +328,9 @@ mod documents {
     struct Entities;
     #[doc = include_str!("../../docs/security.md")]
     struct Security;
+    #[cfg(all(unix, feature = "stdio"))]
+    #[doc = include_str!("../../docs/paths.md")]
+    struct Paths;
     #[cfg(all(feature = "console", feature = "telemetry"))]
     #[doc = include_str!("../../docs/observability.md")]
     struct Observability;

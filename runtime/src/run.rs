@@ -6,7 +6,7 @@
 //!
 //! In reading order: `parse` reads single values, `args` has the flags, `settings` puts the
 //! environment and the file beneath them, and `show` prints them, without their `secrets`. `identity`,
-//! `hosting`, `rules`, `console`, `telemetry` and `logs` do what the settings say. `start` reads the command
+//! `hosting`, `web`, `rules`, `console`, `telemetry` and `logs` do what the settings say. `start` reads the command
 //! line of a program, `program` is what the program holds, and `lifetime` goes from its start to its
 //! end, with `signals`, `reload` and `service_manager`.
 
@@ -34,6 +34,8 @@ mod start;
 #[cfg(feature = "telemetry")]
 mod telemetry;
 pub mod terminal;
+#[cfg(feature = "websocket")]
+mod web;
 
 use std::{error::Error, future::pending, io, process::ExitCode};
 

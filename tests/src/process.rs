@@ -22,6 +22,32 @@ pub struct Process {
     child: Child,
 }
 
+/// The path between two processes.
+#[derive(Clone, Copy, Debug)]
+pub enum Over {
+    /// QUIC on the loopback interface.
+    Quic,
+    /// TCP on the loopback interface.
+    Tcp,
+    /// A Unix socket.
+    Unix,
+}
+
+impl Over {
+    /// Each of them.
+    pub const ALL: [Self; 3] = [Self::Quic, Self::Tcp, Self::Unix];
+
+    /// An address of this kind for the node `name` to listen on.
+    #[must_use]
+    pub fn address(self, data_dir: &Path, name: &str) -> String {
+        match self {
+            Self::Quic => "quic://127.0.0.1:0".to_owned(),
+            Self::Tcp => "tcp://127.0.0.1:0".to_owned(),
+            Self::Unix => format!("unix://{}/{name}.socket", data_dir.display()),
+        }
+    }
+}
+
 impl Process {
     /// Starts `binary` as the node `name` with a data directory, and waits until the node is up.
     ///
@@ -31,12 +57,12 @@ impl Process {
         Self::run(Command::new(binary).arg(data_dir).arg(name), name).await
     }
 
-    /// Like [`start`](Self::start), with a node that listens on this address alone.
+    /// Like [`start`](Self::start), with a node that listens on this path alone.
     ///
     /// # Errors
     /// As [`start`](Self::start).
-    pub async fn start_at(binary: &str, data_dir: &Path, name: &str, address: &str) -> Result<Self> {
-        Self::run(Command::new(binary).arg(data_dir).args([name, address]), name).await
+    pub async fn start_over(binary: &str, data_dir: &Path, name: &str, over: Over) -> Result<Self> {
+        Self::run(Command::new(binary).arg(data_dir).args([name, &over.address(data_dir, name)]), name).await
     }
 
     /// Like [`start`](Self::start), with the settings of
@@ -53,8 +79,9 @@ impl Process {
     ///
     /// # Errors
     /// As [`start`](Self::start).
-    pub async fn call(binary: &str, data_dir: &Path, name: &str, shape: &str) -> Result<Self> {
-        Self::run(Command::new(binary).arg(data_dir).args([name, shape]), name).await
+    pub async fn call(binary: &str, data_dir: &Path, name: &str, shape: &str, over: Over) -> Result<Self> {
+        Self::run(Command::new(binary).arg(data_dir).args([name, shape, &over.address(data_dir, name)]), name)
+            .await
     }
 
     async fn run(command: &mut Command, name: &str) -> Result<Self> {

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result};
 use qmesh::{Certainty, EndReason, Outcome, Reason, prelude::*, stream};
 use qmesh_tests::{
-    Process, Stalls, millis, secs,
+    Over, Process, Stalls, millis, secs,
     shapes::{self, Seen, ShapesClient, Witness},
     watch,
 };
@@ -28,26 +28,13 @@ struct Server {
     _data_dir: tempfile::TempDir,
 }
 
-/// The path between the server and its client.
-#[derive(Clone, Copy, Debug)]
-enum Over {
-    Quic,
-    Tcp,
-    Unix,
-}
-
 impl Server {
     async fn start(over: Over) -> Result<Self> {
         let data_dir = tempfile::tempdir()?;
-        let address = |name: &str| match over {
-            Over::Quic => "quic://127.0.0.1:0".to_owned(),
-            Over::Tcp => "tcp://127.0.0.1:0".to_owned(),
-            Over::Unix => format!("unix://{}", data_dir.path().join(name).display()),
-        };
-        let process = Process::start_at(BINARY, data_dir.path(), "server", &address("server.socket")).await?;
+        let process = Process::start_over(BINARY, data_dir.path(), "server", over).await?;
         let identity = Identity::dev(data_dir.path())?;
         let client = Node::builder("client").identity(identity).config(Config::local());
-        let client = client.listen(address("client.socket").parse()?).start().await?;
+        let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         watch::endpoints(&client, "tests.Shapes", 1).await;
         watch::settled(&client, "server").await;
         let session = client.nodes().into_iter().find(|node| node.name == "server").context("it is known")?;
@@ -79,7 +66,7 @@ fn ended(failure: &Failure) -> Ended {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_server_leaves_every_call_with_an_outcome() -> Result<()> {
-    for over in [Over::Quic, Over::Tcp, Over::Unix] {
+    for over in Over::ALL {
         let calls = async {
             tokio::try_join!(asked(over), told(over), uploaded(over), downloaded(over), both_ways(over))
         };
@@ -197,6 +184,7 @@ async fn a_monitor_tells_that_its_process_is_presumed_dead() -> Result<()> {
 /// Starts a process that makes a call of this shape, kills it once the handlers have seen `middle`,
 /// and waits until they have seen `end`.
 async fn kill_caller(
+    over: Over,
     shape: &str,
     middle: impl Fn(&[Seen]) -> bool,
     end: impl Fn(&[Seen]) -> bool,
@@ -204,8 +192,9 @@ async fn kill_caller(
     let data_dir = tempfile::tempdir()?;
     let (identity, witness) = (Identity::dev(data_dir.path())?, Witness::default());
     let server = Node::builder("server").identity(identity).config(Config::local());
+    let server = server.listen(over.address(data_dir.path(), "server").parse()?);
     let server = server.serve(shapes::server(witness.clone())).start().await?;
-    let caller = Process::call(BINARY, data_dir.path(), "caller", shape).await?;
+    let caller = Process::call(BINARY, data_dir.path(), "caller", shape, over).await?;
     let begun = timeout(secs(20), witness.until(middle)).await;
     begun.with_context(|| format!("{shape} does not begin: {:?}", witness.seen()))?;
     tokio::time::sleep(millis(200)).await;
@@ -232,18 +221,25 @@ fn tail(witness: &Witness) -> Vec<Seen> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_caller_is_known_to_every_handler() -> Result<()> {
+    for over in Over::ALL {
+        kill_each_caller(over).await.with_context(|| format!("over {over:?}"))?;
+    }
+    Ok(())
+}
+
+async fn kill_each_caller(over: Over) -> Result<()> {
     const CUT: Seen = Seen::Cut(Reason::ConnectionLost);
     const GONE: Seen = Seen::Gone(Reason::ConnectionLost);
     let count = |seen: &[Seen], what| seen.iter().filter(|seen| **seen == what).count();
     let has = |what: Seen| move |seen: &[Seen]| seen.contains(&what);
     let items = move |seen: &[Seen]| count(seen, Seen::Item) > 100;
 
-    let asked = kill_caller("ask", has(Seen::Began), has(Seen::Dropped));
-    let altered = kill_caller("alter", has(Seen::Began), has(Seen::Cancelled));
-    let told = kill_caller("tell", |seen| seen.len() > 20, |_| true);
-    let uploaded = kill_caller("upload", items, has(CUT));
-    let downloaded = kill_caller("download", has(Seen::Began), has(GONE));
-    let both = kill_caller("both", items, move |seen| seen.contains(&CUT) && seen.contains(&GONE));
+    let asked = kill_caller(over, "ask", has(Seen::Began), has(Seen::Dropped));
+    let altered = kill_caller(over, "alter", has(Seen::Began), has(Seen::Cancelled));
+    let told = kill_caller(over, "tell", |seen| seen.len() > 20, |_| true);
+    let uploaded = kill_caller(over, "upload", items, has(CUT));
+    let downloaded = kill_caller(over, "download", has(Seen::Began), has(GONE));
+    let both = kill_caller(over, "both", items, move |seen| seen.contains(&CUT) && seen.contains(&GONE));
     let (_, altered, told, ..) = tokio::try_join!(asked, altered, told, uploaded, downloaded, both)?;
 
     assert_eq!(altered, [Seen::Began, Seen::Cancelled], "what waited in the queue never began");

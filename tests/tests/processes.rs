@@ -1,10 +1,10 @@
-//! Real processes over QUIC start, serve and are killed, and no call of the others fails.
+//! Real processes start, serve and are killed, and no call of the others fails.
 
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use qmesh::{MeshEvent, prelude::*};
-use qmesh_tests::{Background, Process, Stalls, millis, secs, watch, work::WorkClient};
+use qmesh_tests::{Background, Over, Process, Stalls, millis, secs, watch, work::WorkClient};
 use tokio::time::{Instant, sleep, timeout};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_qmesh-tests-endpoint");
@@ -21,6 +21,7 @@ const GROWN_UP: Duration = millis(3200);
 
 /// A client with callers in the background, and an endpoint that is never killed.
 struct Lane {
+    over: Over,
     client: Node,
     load: Background,
     data_dir: tempfile::TempDir,
@@ -37,11 +38,12 @@ struct Gone {
 }
 
 impl Lane {
-    async fn start() -> Result<Self> {
+    async fn start(over: Over) -> Result<Self> {
         let data_dir = tempfile::tempdir()?;
-        let stays = Process::start(BINARY, data_dir.path(), "stays").await?;
+        let stays = Process::start_over(BINARY, data_dir.path(), "stays", over).await?;
         let identity = Identity::dev(data_dir.path())?;
-        let client = Node::builder("client").identity(identity).config(Config::local()).start().await?;
+        let client = Node::builder("client").identity(identity).config(Config::local());
+        let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         let work = client.client::<WorkClient>();
         let load = Background::start(4, millis(2), move || {
             let work = work.clone();
@@ -50,14 +52,14 @@ impl Lane {
         load.served_by("stays").await;
         // A new node does not take silence for death yet.
         sleep(GROWN_UP).await;
-        Ok(Self { client, load, data_dir, _stays: stays })
+        Ok(Self { over, client, load, data_dir, _stays: stays })
     }
 
     /// Starts an endpoint, calls it, kills it, and goes on calling. Returns how long the dead
     /// endpoint stayed in the directory.
     async fn round(&self, name: &str) -> Result<Duration> {
         for _ in 0..ROUNDS_AGAIN {
-            let victim = Process::start(BINARY, self.path(), name).await?;
+            let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
             self.load.served_by(name).await;
             watch::settled(&self.client, name).await;
 
@@ -126,12 +128,22 @@ impl Lane {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
+    kill_again_and_again(Over::Quic, 10).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
+    kill_again_and_again(Over::Tcp, 3).await?;
+    kill_again_and_again(Over::Unix, 3).await
+}
+
+async fn kill_again_and_again(over: Over, rounds: u32) -> Result<()> {
     // Two meshes at the same time. In one, the same node comes back each time; in the other, it is
     // always a new node.
     let lane = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
-        let lane = Lane::start().await?;
+        let lane = Lane::start(over).await?;
         let mut slowest = millis(0);
-        for round in 0..10 {
+        for round in 0..rounds {
             slowest = slowest.max(lane.round(&names(round)).await?);
         }
         Ok((lane.end().await, slowest))
@@ -139,7 +151,7 @@ async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
     let (again, anew) = tokio::join!(lane(|_| "victim".to_owned()), lane(|round| format!("victim-{round}")));
     for (calls, slowest) in [again?, anew?] {
         println!(
-            "10 kills: {calls} calls, none failed; the dead were gone from the directory after {slowest:?} at most"
+            "{rounds} kills over {over:?}: {calls} calls, none failed; the dead were gone from the directory after {slowest:?} at most"
         );
     }
     Ok(())

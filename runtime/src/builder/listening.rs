@@ -36,7 +36,8 @@ impl NodeBuilder {
             bound.listeners.push(endpoint.listener());
             bound.dialers.push(endpoint.dialer());
         }
-        let is_default = network.is_none() && self.listen.is_empty();
+        // Nobody but the parent reaches a node by its standard input and output.
+        let is_default = network.is_none() && self.listen.iter().all(|address| *address == Address::Stdio);
         if is_default {
             self.listen.push(Address::Quic { host: "127.0.0.1".to_owned(), port: 0 });
         }
@@ -60,13 +61,14 @@ impl NodeBuilder {
             bind_tcp(&mut bound, &bind, any_port);
             bind_unix(&mut bound, &bind, data_dir);
         }
-        bound.dial_all_schemes(credentials, &self.config.quic)?;
+        bound.dial_all_schemes(credentials, &self.config)?;
         Ok(bound)
     }
 
     /// The addresses to announce, given those on which the node listens.
     pub(super) fn addresses(&mut self, bound: &Sockets) -> Result<Vec<Address>, StartError> {
-        let listening: Vec<_> = bound.listeners.iter().map(|listener| listener.local_address()).collect();
+        let listening = bound.listeners.iter().map(|listener| listener.local_address());
+        let listening: Vec<_> = listening.filter(|address| *address != Address::Stdio).collect();
         announced(&listening, std::mem::take(&mut self.advertise))
     }
 }
@@ -122,8 +124,11 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
     if let Some(address) = unusable {
         return Err(StartError::NothingToAdvertise(address));
     }
-    let others =
-        listening.iter().filter(|own| !advertised.iter().any(|named| named.scheme() == own.scheme()));
+    let stands_for = |named: &Address, own: &Address| {
+        // A web server in front of the node ends the TLS of `wss`.
+        named.scheme() == own.scheme() || (named.scheme(), own.scheme()) == ("wss", "ws")
+    };
+    let others = listening.iter().filter(|own| !advertised.iter().any(|named| stands_for(named, own)));
     let further: Vec<_> = others.flat_map(|own| as_advertised(own, listening, &advertised)).collect();
     let mut announced = advertised;
     for address in further {
@@ -189,6 +194,7 @@ mod tests {
                 &["quic://a:1", "tcp://b:2"],
                 &["quic://a:1", "tcp://b:2"],
             ),
+            (&["ws://0.0.0.0:8080/a"], &["wss://web.example/a"], &["wss://web.example/a"]),
             (&["memory://a"], &["memory://b"], &["memory://b"]),
         ] {
             let announced = announced(&addresses(listening), addresses(advertised)).unwrap();

@@ -57,9 +57,9 @@ impl<'a> Choice<'a> {
             span.set(names::PINNED, true);
         }
         let Some((route, remote)) = self.remote else { return span.set(names::PATH, "here") };
-        if let Some((path, round_trip_us)) = remote.path() {
-            span.set(names::PATH, path);
-            span.set(names::ROUND_TRIP, round_trip_us);
+        if let Some(path) = remote.path() {
+            span.set(names::PATH, path.name);
+            span.set(names::ROUND_TRIP, path.round_trip_us);
             let blocked = remote.blocked_paths();
             if !blocked.is_empty() {
                 span.set_texts(names::BLOCKED, blocked.into_values());
@@ -77,27 +77,46 @@ impl<'a> Choice<'a> {
             let tried = candidates.iter().filter(|remote| self.failed.contains(&remote.node()));
             span.set_texts(names::TRIED, tried.map(|remote| remote.name().to_owned()));
         }
-        candidates.sort_by_key(|remote| (self.state(remote).0, remote.score()));
+        candidates.sort_by_key(|remote| (self.state(remote), remote.score()));
         let left_out = candidates.len().saturating_sub(CANDIDATES_MAX);
         if left_out > 0 {
             span.set(names::CANDIDATES_LEFT_OUT, i64::try_from(left_out).unwrap_or(i64::MAX));
         }
         let named = candidates.iter().take(CANDIDATES_MAX);
         let named =
-            named.map(|remote| format!("{} {} {}", remote.name(), remote.score(), self.state(remote).1));
+            named.map(|remote| format!("{} {} {}", remote.name(), remote.score(), self.state(remote).name()));
         span.set_texts(names::CANDIDATES, named);
     }
 
-    /// The place of an endpoint in the order of candidates, and the reason.
-    fn state(&self, remote: &Remote) -> (u8, &'static str) {
+    fn state(&self, remote: &Remote) -> CandidateState {
         if self.failed.contains(&remote.node()) {
-            (2, "tried")
+            CandidateState::Tried
         } else if !remote.is_usable() {
-            (3, "lost")
+            CandidateState::Lost
         } else if remote.is_connected() {
-            (0, "connected")
+            CandidateState::Connected
         } else {
-            (1, "no_session")
+            CandidateState::NoSession
+        }
+    }
+}
+
+/// What is known of an endpoint that a call could go to, the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CandidateState {
+    Connected,
+    NoSession,
+    Tried,
+    Lost,
+}
+
+impl CandidateState {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Connected => "connected",
+            Self::NoSession => "no_session",
+            Self::Tried => "tried",
+            Self::Lost => "lost",
         }
     }
 }

@@ -393,10 +393,10 @@ impl ChannelCaller {
         match kind {
             kind::REPLY => {
                 let id = frame::take_varint(&mut bytes, kind)?;
-                let status = frame::take_u8(&mut bytes, kind)?;
+                let mut status = frame::take_u8(&mut bytes, kind)?;
                 let age = frame::take_u8(&mut bytes, kind)?;
                 self.load.replied(age);
-                let (status, retries_spent) = take_spent(status, &mut bytes)?;
+                let retries_spent = take_spent(&mut status, &mut bytes)?;
                 let body = chunk.bytes.slice(end - bytes.len()..end);
                 self.reply(id, status, body, retries_spent)
             }
@@ -489,13 +489,14 @@ impl ChannelCaller {
     }
 }
 
-/// Takes apart the status of a reply: without its flag, and how many retries were spent.
-pub(crate) fn take_spent(with_flag: u8, payload: &mut &[u8]) -> Result<(u8, u32), FrameError> {
-    if with_flag & status::SPENT == 0 {
-        return Ok((with_flag, 0));
+/// Takes the flag off the status of a reply, and returns how many retries were spent.
+pub(crate) fn take_spent(with_flag: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
+    if *with_flag & status::SPENT == 0 {
+        return Ok(0);
     }
     let spent = frame::take_varint(payload, kind::REPLY)?;
-    Ok((with_flag & !status::SPENT, u32::try_from(spent).unwrap_or(u32::MAX)))
+    *with_flag &= !status::SPENT;
+    Ok(u32::try_from(spent).unwrap_or(u32::MAX))
 }
 
 impl PendingCall {

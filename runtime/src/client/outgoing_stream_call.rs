@@ -132,7 +132,8 @@ pub(crate) async fn first_reply(frames: &mut Frames) -> Result<(AttemptResult, C
     let head = frame::take_varint(&mut bytes, kind::REPLY)
         .and_then(|_call| frame::take_u8(&mut bytes, kind::REPLY))
         .and_then(|status| frame::take_u8(&mut bytes, kind::REPLY).map(|_age| status));
-    let (status, spent) = head.and_then(|status| take_spent(status, &mut bytes)).map_err(|_bad| broken())?;
+    let mut status = head.map_err(|_bad| broken())?;
+    let spent = take_spent(&mut status, &mut bytes).map_err(|_bad| broken())?;
     let body = chunk.bytes.slice(end - bytes.len()..end);
     let result = RawReply::read(status, body).map_err(|_bad| broken())?;
     Ok((AttemptResult { result, retries_spent: Some(spent) }, chunk))

@@ -40,6 +40,12 @@ pub(crate) struct Remote {
     opening: Mutex<()>,
 }
 
+/// How the session with an endpoint's node travels.
+pub(crate) struct SessionPath {
+    pub(crate) name: &'static str,
+    pub(crate) round_trip_us: i64,
+}
+
 impl Remote {
     pub(crate) fn new(peer: Arc<Peer>, record: &NodeRecord, weight: u32) -> Self {
         Self {
@@ -84,12 +90,14 @@ impl Remote {
         self.peer.is_connected()
     }
 
-    /// The transport of the session, and its round trip in microseconds.
-    pub(crate) fn path(&self) -> Option<(&'static str, i64)> {
+    /// The path of the session, if there is one.
+    pub(crate) fn path(&self) -> Option<SessionPath> {
         let link = self.peer.current()?;
         let round_trip = link.session().stats().round_trip.as_micros();
-        let path = link.path_name();
-        Some((path, i64::try_from(round_trip).unwrap_or(i64::MAX)))
+        Some(SessionPath {
+            name: link.path_name(),
+            round_trip_us: i64::try_from(round_trip).unwrap_or(i64::MAX),
+        })
     }
 
     /// Why the session takes no cheaper path, by the name of each path that was tried.

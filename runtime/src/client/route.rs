@@ -74,10 +74,18 @@ struct LastUse {
     at: Instant,
 }
 
+/// What a table was built from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct TableVersion {
+    /// The versions of the directory and of this node's own services.
+    node: u64,
+    channels_opened: u64,
+}
+
 /// The endpoints of one service, as of one version of the directory.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointTable {
-    version: (u64, u64),
+    version: TableVersion,
     /// The endpoint on this node, if there is one.
     pub(crate) local: Option<Arc<dyn Endpoint>>,
     remotes: Vec<RemoteEndpoint>,
@@ -178,11 +186,9 @@ impl Route {
         self.table.load()
     }
 
-    /// What the table was built from: the versions of the directory and of this node's own
-    /// services, and the number of opened channels.
     #[inline]
-    fn version(&self, node: &NodeInner) -> (u64, u64) {
-        (node.version(), self.channels_opened.load(Acquire))
+    fn version(&self, node: &NodeInner) -> TableVersion {
+        TableVersion { node: node.version(), channels_opened: self.channels_opened.load(Acquire) }
     }
 
     /// Notes that a channel to one of the endpoints is open.

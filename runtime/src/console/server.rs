@@ -67,11 +67,20 @@ impl Server {
     /// Answers requests until the end.
     pub(super) async fn run(self, listener: TcpListener, end: CancellationToken) {
         let questions = Semaphore::new(QUESTIONS_MAX);
+        self.show_at_the_node(Some(&super::url_of(self.guard.address)));
         tokio::select! {
             biased;
             () = end.cancelled() => {}
             () = http::serve(&listener, CONNECTIONS_MAX, |request| self.respond(request, &questions)) => {}
             () = self.rates.forget() => {}
+        }
+        self.show_at_the_node(None);
+    }
+
+    /// Says at the node's own ports where the console is: people open those with a browser, too.
+    fn show_at_the_node(&self, url: Option<&str>) {
+        if let Some(node) = self.node.upgrade() {
+            node.sockets().show_console(url);
         }
     }
 

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use qmesh_transport::{
-    Address, BindError, ChannelWriter, CloseCode, DialError, Identity, IdentityError, QuicConfig, Session,
+    Address, BindError, ChannelWriter, CloseCode, DialError, Identity, IdentityError, Session,
 };
 use serde_json::Value;
 use tokio::time::timeout;
@@ -22,6 +22,7 @@ use crate::{
     call::{CallError, Failure, Reason},
     client::{self, DynamicError, ServiceError},
     codec::Json,
+    config::Config,
     config::Limits,
     control::query::{Answer, Query},
     node::{
@@ -114,7 +115,7 @@ impl ControlClient {
     pub async fn connect(address: &Address, identity: &Identity, name: &str) -> Result<Self, ControlError> {
         let credentials = identity.client_credentials(name)?;
         let mut sockets = Sockets::default();
-        sockets.dial_all_schemes(&credentials, &QuicConfig::lan())?;
+        sockets.dial_all_schemes(&credentials, &Config::lan())?;
         let dial = |address: Address| {
             let sockets = &sockets;
             async move { sockets.dial(&address, None).await }.boxed()

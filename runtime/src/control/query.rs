@@ -112,7 +112,6 @@ impl Query {
 
     /// The question for all nodes as it is sent to one of them. Values by node are found under the
     /// full name of the node, or under its plain name if no other node has the same.
-    /// name where no other node has that.
     pub(crate) fn of_node(&self, name: Option<&str>, full_name: &str) -> Self {
         let read = |after: u64, after_of: &BTreeMap<String, u64>| {
             let read = |name| after_of.get(name).copied();

@@ -55,7 +55,7 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
     match timeout(limits.opening_timeout, framed::read_request(&mut frames)).await {
         Ok(Ok(Some(request))) if node.service(&request.service).is_some() => {
             let request = Open { guest: None, ..request };
-            let serving = accept::agree(node, link, request, (frames, writer)).await;
+            let serving = accept::agree(node, link, request, frames, writer).await;
             if let Some(serving) = serving {
                 // The error is already counted as one of the command line.
                 drop(serving.await);
@@ -65,7 +65,7 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
             frames.set_limit(request_bytes_max(limits));
             frames.set_share(link.large_frames(limits));
             let guest = Caller::proven(link.session().peer().clone());
-            elsewhere(node, guest, request, (frames, writer)).await;
+            elsewhere(node, guest, request, frames, writer).await;
         }
         // The channel was cancelled before its first frame.
         Ok(Ok(None)) => {}
@@ -81,7 +81,8 @@ async fn elsewhere(
     node: &Arc<NodeInner>,
     guest: Caller,
     request: Open,
-    (mut frames, mut writer): (Frames, ChannelWriter),
+    mut frames: Frames,
+    mut writer: ChannelWriter,
 ) {
     if node.is_draining() {
         return accept::refuse(node, &mut writer, &accept::drains(node)).await;

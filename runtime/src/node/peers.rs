@@ -11,6 +11,7 @@ pub(crate) mod dial;
 pub(crate) mod ends;
 pub(crate) mod gossip;
 pub(crate) mod guest;
+pub(crate) mod handshakes;
 pub(crate) mod hello;
 pub(crate) mod listener;
 pub(crate) mod paths;

@@ -192,7 +192,8 @@ impl NodeInner {
     /// exist for longer.
     pub(crate) fn close_sockets(&self) {
         self.peers.close_waiting_sessions();
-        drop(std::mem::take(&mut *self.sockets.lock()));
+        let sockets = std::mem::take(&mut *self.sockets.lock());
+        sockets.protocols.close();
     }
 
     /// Ends the node at once, without waiting for anything.

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+#[cfg(all(unix, feature = "stdio"))]
+use qmesh_transport::StdioEndpoint;
 use qmesh_transport::{
-    Address, BindError, Credentials, DialError, Dialer, IdentityError, Listener, NodeId, QuicConfig,
-    QuicEndpoint, Session, StreamConfig, StreamEndpoint,
+    Address, BindError, Credentials, DialError, Dialer, IdentityError, Listener, NodeId, Protocols,
+    QuicEndpoint, Session, StreamEndpoint, VisitorStream,
 };
 
-use crate::config::Config;
+use crate::{config::Config, wire::path_kind::PathKind};
 
 /// The sockets of a node.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +20,8 @@ pub(crate) struct Sockets {
     pub(crate) dialers: Vec<Arc<dyn Dialer>>,
     /// All sockets of the operating system, for what concerns no single session.
     pub(crate) bound: Vec<Socket>,
+    /// What programs speak on the sockets for byte streams.
+    pub(crate) protocols: Protocols,
 }
 
 /// A socket of the operating system.
@@ -25,6 +29,9 @@ pub(crate) struct Sockets {
 pub(crate) enum Socket {
     Quic(QuicEndpoint),
     Stream(StreamEndpoint),
+    /// The pipes to the parent of this process.
+    #[cfg(all(unix, feature = "stdio"))]
+    Parent(StdioEndpoint),
 }
 
 impl Sockets {
@@ -32,8 +39,11 @@ impl Sockets {
     /// byte streams for all of them.
     pub(crate) fn add(&mut self, socket: Socket) {
         self.listeners.push(socket.listener());
-        if let Socket::Quic(endpoint) = &socket {
-            self.dialers.push(endpoint.dialer());
+        match &socket {
+            Socket::Quic(endpoint) => self.dialers.push(endpoint.dialer()),
+            Socket::Stream(endpoint) => endpoint.speak(&self.protocols),
+            #[cfg(all(unix, feature = "stdio"))]
+            Socket::Parent(_) => {}
         }
         self.bound.push(socket);
     }
@@ -43,14 +53,14 @@ impl Sockets {
     pub(crate) fn dial_all_schemes(
         &mut self,
         credentials: &Credentials,
-        config: &QuicConfig,
+        config: &Config,
     ) -> Result<(), BindError> {
         if !self.bound.iter().any(|socket| matches!(socket, Socket::Quic(_))) {
-            let client = QuicEndpoint::client(credentials.clone(), config.clone())?;
+            let client = QuicEndpoint::client(credentials.clone(), config.quic.clone())?;
             self.dialers.push(client.dialer());
             self.bound.push(Socket::Quic(client));
         }
-        let client = StreamEndpoint::client(credentials.clone(), StreamConfig::from(config))?;
+        let client = StreamEndpoint::client(credentials.clone(), config.streams())?;
         self.dialers.push(client.dialer());
         self.bound.push(Socket::Stream(client));
         Ok(())
@@ -75,12 +85,49 @@ impl Sockets {
         Err(problem.unwrap_or_else(|| DialError::Scheme(address.clone())))
     }
 
+    /// Connects to a program that speaks `protocol` at a node: by the cheapest of the node's addresses
+    /// that works. There is no error if none of them is that of a byte stream.
+    pub(crate) async fn visit(
+        &self,
+        addresses: &[Address],
+        protocol: &str,
+        expected: NodeId,
+    ) -> Result<VisitorStream, Option<DialError>> {
+        let streams = self.bound.iter().find_map(|socket| match socket {
+            Socket::Stream(endpoint) => Some(endpoint),
+            _ => None,
+        });
+        let streams = streams.ok_or(None)?;
+        let (mut addresses, mut problem) = (Vec::from_iter(addresses), None);
+        addresses.sort_by_key(|address| PathKind::of(address));
+        for address in addresses {
+            match streams.visit(address, protocol, Some(expected)).await {
+                Ok(visitor) => return Ok(visitor.stream),
+                Err(DialError::Scheme(_)) => {}
+                Err(error) => problem = Some(error),
+            }
+        }
+        Err(problem)
+    }
+
+    /// Says where the console is to those who come to these sockets with a browser.
+    #[cfg(feature = "console")]
+    pub(crate) fn show_console(&self, url: Option<&str>) {
+        for socket in &self.bound {
+            if let Socket::Stream(endpoint) = socket {
+                endpoint.show_console(url.map(str::to_owned));
+            }
+        }
+    }
+
     /// Ends all sessions of these sockets.
     pub(crate) fn close(&self) {
         for socket in &self.bound {
             match socket {
                 Socket::Quic(endpoint) => endpoint.close(),
                 Socket::Stream(endpoint) => endpoint.close(),
+                #[cfg(all(unix, feature = "stdio"))]
+                Socket::Parent(endpoint) => endpoint.close(),
             }
         }
     }
@@ -102,11 +149,16 @@ impl Socket {
             Address::Quic { .. } => {
                 Self::Quic(QuicEndpoint::bind(address, credentials, config.quic.clone())?)
             }
-            _ => Self::Stream(StreamEndpoint::bind(address, credentials, StreamConfig::from(&config.quic))?),
+            #[cfg(all(unix, feature = "stdio"))]
+            Address::Stdio => Self::Parent(StdioEndpoint::of_parent(credentials, config.streams())?),
+            _ => Self::Stream(StreamEndpoint::bind(address, credentials, config.streams())?),
         };
         match &socket {
             Self::Quic(endpoint) => endpoint.admit_newcomers(config.invitations),
             Self::Stream(endpoint) => endpoint.admit_newcomers(config.invitations),
+            // A parent has a certificate.
+            #[cfg(all(unix, feature = "stdio"))]
+            Self::Parent(_) => {}
         }
         Ok(socket)
     }
@@ -115,6 +167,8 @@ impl Socket {
         match self {
             Self::Quic(endpoint) => endpoint.listener(),
             Self::Stream(endpoint) => endpoint.listener(),
+            #[cfg(all(unix, feature = "stdio"))]
+            Self::Parent(endpoint) => endpoint.listener(),
         }
     }
 
@@ -123,6 +177,8 @@ impl Socket {
         match self {
             Self::Quic(endpoint) => endpoint.renew(credentials),
             Self::Stream(endpoint) => endpoint.renew(credentials),
+            #[cfg(all(unix, feature = "stdio"))]
+            Self::Parent(endpoint) => endpoint.renew(credentials),
         }
     }
 
@@ -134,6 +190,8 @@ impl Socket {
         match self {
             Self::Quic(endpoint) => endpoint.ask_for_renewal(address).await,
             Self::Stream(endpoint) => endpoint.ask_for_renewal(address).await,
+            #[cfg(all(unix, feature = "stdio"))]
+            Self::Parent(_) => Err(DialError::Scheme(address.clone())),
         }
     }
 
@@ -141,6 +199,8 @@ impl Socket {
         match self {
             Self::Quic(endpoint) => endpoint.wait_idle().await,
             Self::Stream(endpoint) => endpoint.wait_idle().await,
+            #[cfg(all(unix, feature = "stdio"))]
+            Self::Parent(endpoint) => endpoint.wait_idle().await,
         }
     }
 }

@@ -11,10 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use qmesh_discovery::{Directory, GopherMap, Snapshot};
 use qmesh_transport::{Address, Credentials, Issuer, NodeId};
-use tokio::{
-    sync::{Semaphore, mpsc},
-    time::Instant,
-};
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
     call::Caller,
@@ -24,8 +21,8 @@ use crate::{
         data_dir::{DataDir, DataDirError},
         issuers::known::KnownIssuers,
         peers::{
-            PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends,
-            hello::LocalHello, seeds::SilentSeeds,
+            PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends::EndReports,
+            handshakes::Handshakes, hello::LocalHello, seeds::SilentSeeds,
         },
         services::Services,
         shutdown::ShutdownProgress,
@@ -106,8 +103,8 @@ pub(crate) struct NodeInner {
     pub(super) guests: AtomicU64,
     /// How many sessions this node has dialled.
     pub(super) dials: AtomicU64,
-    /// Limits how many ends of nodes are checked at a time.
-    pub(super) end_checks: Arc<Semaphore>,
+    pub(super) handshakes: Handshakes,
+    pub(super) ends: EndReports,
     /// The latest epoch that this node has heard of.
     pub(super) epoch: AtomicU64,
     silent_seeds: SilentSeeds,
@@ -141,7 +138,8 @@ impl NodeInner {
             issuers: KnownIssuers::default(),
             guests: AtomicU64::new(0),
             dials: AtomicU64::new(0),
-            end_checks: ends::checks(),
+            handshakes: Handshakes::default(),
+            ends: EndReports::default(),
             epoch: AtomicU64::new(0),
             silent_seeds: SilentSeeds::default(),
             troubles: Troubles::default(),
@@ -308,7 +306,7 @@ impl NodeInner {
         self.parts.issuer.as_ref()
     }
 
-    pub(super) fn sockets(&self) -> Sockets {
+    pub(crate) fn sockets(&self) -> Sockets {
         self.sockets.lock().clone()
     }
 }

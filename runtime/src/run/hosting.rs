@@ -7,6 +7,8 @@ use if_addrs::Interface;
 use qmesh_discovery::SeedSource;
 use qmesh_transport::{Address, Identity, IdentityError};
 
+#[cfg(feature = "websocket")]
+use crate::run::web::WebArgs;
 use crate::{
     builder::{NodeBuilder, StartError},
     config::Config,
@@ -64,6 +66,10 @@ pub struct Hosting {
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
     pub metrics: Option<HttpAddress>,
+    /// Proxies, and certificates of the web.
+    #[cfg(feature = "websocket")]
+    #[command(flatten)]
+    web: WebArgs,
 }
 
 /// The presets of [`Config`].
@@ -172,6 +178,10 @@ impl Hosting {
         };
         config.tap_payloads = self.show_payloads;
         config.invitations = self.invitations;
+        #[cfg(feature = "websocket")]
+        {
+            config.web = self.web.config();
+        }
         config
     }
 

@@ -88,7 +88,7 @@ impl IdentityArgs {
         if certified.role != Role::Node {
             let what =
                 format!("the certificate of `{}` is for a client, and a client cannot serve", certified.name);
-            return Err(ProgramError::usage(what).hint("issue one for a node: qmesh ca issue NAME"));
+            return Err(ProgramError::usage(what).hint("issue one for a node: `qmesh ca issue NAME`"));
         }
         Ok((certified.identity, Some(certified.name)))
     }

@@ -178,7 +178,7 @@ impl<'a> Typed<'a> {
     /// What the environment and the file say about the settings that were not typed.
     fn given(self, file: Option<&SettingsFile>) -> Result<Vec<Given>, ProgramError> {
         let mut given = Vec::new();
-        for setting in &SETTINGS {
+        for setting in SETTINGS {
             let Some(arg) = self.arg(setting) else { continue };
             if self.matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
                 continue;

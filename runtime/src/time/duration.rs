@@ -5,8 +5,6 @@ use std::{fmt, time::Duration};
 
 /// A duration as people read it, rounded: three digits of one unit below a minute, and two units from there on.
 ///
-/// The console's pages write durations in the same way (`page/format.js`).
-///
 /// ```
 /// # use std::time::Duration;
 /// # use qmesh::HumanDuration;

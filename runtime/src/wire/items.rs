@@ -88,7 +88,7 @@ pub(crate) fn outgoing<T: Serialize + DeserializeOwned + Send + 'static>(
     codec: Codec,
     limit: usize,
 ) -> Box<dyn Outgoing> {
-    Box::new(OutgoingStream { receiver, codec, limit, last_large: None, encoding: None })
+    Box::new(OutgoingStream { receiver, codec, limit, last_bytes: 0, encoding: None })
 }
 
 /// Decodes the items of a stream. An item that cannot be decoded ends the stream with the reason
@@ -105,9 +105,9 @@ struct OutgoingStream<T> {
     receiver: Receiver<T>,
     codec: Codec,
     limit: usize,
-    /// The size of the last item in bytes, if it was very large. The next item is then encoded on
-    /// the blocking pool as well, since its size is not known before it is encoded.
-    last_large: Option<usize>,
+    /// The size of the last item in bytes. It decides where the next item is encoded, whose size is not
+    /// known before.
+    last_bytes: usize,
     /// The frame of an item that is being encoded on the blocking pool.
     encoding: Option<Apart<Result<BytesMut, Failure>>>,
 }
@@ -357,15 +357,15 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
                         return Poll::Ready(false);
                     }
                 }
-                self.last_large = size_if_large(buffer.len());
+                self.last_bytes = buffer.len();
                 continue;
             }
             match self.receiver.poll_recv(cx) {
                 Poll::Pending if buffer.is_empty() => return Poll::Pending,
                 Poll::Pending => break,
                 Poll::Ready(Ok(Some(item))) => {
-                    if let Some(expected) = self.last_large {
-                        let (codec, limit) = (self.codec, self.limit);
+                    if self.last_bytes > OFFLOAD_BYTES {
+                        let (codec, limit, expected) = (self.codec, self.limit, self.last_bytes);
                         self.encoding = Some(task::apart(move || encode(&item, codec, limit, expected)));
                     } else if let Err(failure) = self.put_item(&item, buffer) {
                         put_cut(buffer, &failure);
@@ -392,9 +392,15 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
 
 impl<T: Serialize + DeserializeOwned> OutgoingStream<T> {
     fn put_item(&mut self, item: &T, buffer: &mut BytesMut) -> Result<(), Failure> {
+        if buffer.is_empty() && self.last_bytes >= WRITE_BYTES {
+            // The item is likely to fill a write, so it is encoded where it stays.
+            *buffer = encode(item, self.codec, self.limit, self.last_bytes)?;
+            self.last_bytes = buffer.len() - frame::HEADER_BYTES;
+            return Ok(());
+        }
         let written = self.codec.encode_in_scratch(item, Role::Value, |bytes| {
             check_size(bytes.len(), self.limit)?;
-            self.last_large = size_if_large(bytes.len());
+            self.last_bytes = bytes.len();
             frame::put(buffer, kind::ITEM, |buffer| buffer.put_slice(bytes));
             Ok(())
         });
@@ -417,10 +423,6 @@ fn encode<T: Serialize + DeserializeOwned>(
         frame.shrink_to_fit();
     }
     Ok(frame::with_header(kind::ITEM, frame))
-}
-
-fn size_if_large(bytes: usize) -> Option<usize> {
-    (bytes > OFFLOAD_BYTES).then_some(bytes)
 }
 
 fn check_size(bytes: usize, limit: usize) -> Result<(), Failure> {

@@ -71,8 +71,8 @@ pub(crate) mod control {
     }
 }
 
-/// The process of a node has ended, as the system of its host has shown to the sender. The receiver
-/// checks that for itself.
+/// The sender, or a peer that told the sender, has lost its session with a node. The receiver checks
+/// for itself whether the node has ended.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Ended {
     /// The 16 bytes of the id of the node.

@@ -5,7 +5,9 @@ use qmesh_transport::{Address, Session};
 /// The kinds of paths, the cheapest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PathKind {
-    /// Within one host: a Unix socket, the standard streams of a child process, or memory.
+    /// The standard streams of a child process. Nobody can dial them again, so their session stays.
+    Pipes,
+    /// Within one host: a Unix socket, or memory.
     Host,
     Quic,
     Tcp,
@@ -20,6 +22,7 @@ impl PathKind {
             address => address.scheme(),
         };
         match scheme {
+            "stdio" => Self::Pipes,
             "quic" => Self::Quic,
             "tcp" => Self::Tcp,
             "ws" | "wss" => Self::WebSocket,
@@ -44,6 +47,7 @@ impl PathKind {
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
+            Self::Pipes => "stdio",
             Self::Host => "unix",
             Self::Quic => "quic",
             Self::Tcp => "tcp",

@@ -1,10 +1,10 @@
 //! A node in a process of its own:
-//! `qmesh-tests-endpoint <data directory> <name> [<shape> | patient | <address>]`.
+//! `qmesh-tests-endpoint <data directory> <name> [<shape>] [patient] [<address>]`.
 //!
 //! The node serves `tests.Work` and `tests.Shapes`. With a shape, it serves nothing and calls that
 //! method of `tests.Shapes` without end. It has the local preset; with `patient`, it keeps its
-//! sessions when the machine pauses. With an address, it listens there alone. The process prints `ready` when the node is up, and shuts down
-//! when its standard input is closed.
+//! sessions when the machine pauses. With an address, it listens there alone. The process prints
+//! `ready` when the node is up, and shuts down when its standard input is closed.
 
 use anyhow::{Context, Result, bail};
 use qmesh::{prelude::*, stream};
@@ -20,17 +20,14 @@ async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let (data_dir, name) = arguments.next().zip(arguments.next()).context("a data directory and a name")?;
     let mut builder = Node::builder(name).identity(Identity::dev(data_dir)?).config(Config::local());
-    let shape = match arguments.next() {
-        Some(word) if word == PATIENT => {
-            builder = builder.config(TestMesh::quic_config());
-            None
+    let mut shape = None;
+    for word in arguments {
+        match word.as_str() {
+            PATIENT => builder = builder.config(TestMesh::quic_config()),
+            address if address.contains(':') => builder = builder.listen(address.parse()?),
+            _ => shape = Some(word),
         }
-        Some(address) if address.contains(':') => {
-            builder = builder.listen(address.parse()?);
-            None
-        }
-        shape => shape,
-    };
+    }
     if shape.is_none() {
         builder = builder.serve(work::server()).serve(shapes::server(Witness::default()));
     }

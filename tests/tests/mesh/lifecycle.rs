@@ -229,3 +229,20 @@ async fn errors_of_called_services_travel_and_name_their_trace() {
     assert!(!guest.trace(trace).is_empty(), "{failure:?}");
     TestMesh::end([host, guest]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_still_starts_when_its_node_stops_takes_no_call_that_it_would_not_save() {
+    let (mesh, store) = (TestMesh::new(), Store::default());
+    let late = server(&store).started(Drawer::load).stopping(Drawer::save);
+    let pays = async |till: &mut Drawer, cx: &Context| {
+        // By then the other service has loaded its state.
+        sleep(secs(2)).await;
+        let paid = cx.client::<TillClient>().add(5).timeout(secs(1)).await;
+        till.note(if paid.is_ok() { "paid" } else { "refused" });
+    };
+    let payer = server(&store).named("tests.Payer").stopping(pays);
+    let host = mesh.node("node-0").serve(payer).serve(late).start().await.unwrap();
+    sleep(millis(10)).await;
+    host.shutdown().await;
+    assert_eq!(noted(&store).last().unwrap(), "refused 0");
+}

@@ -25,6 +25,7 @@ mod nested;
 mod nodes;
 mod one_way;
 mod overload;
+mod own_protocols;
 mod panics;
 mod paths;
 mod pinned;

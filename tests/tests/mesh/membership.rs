@@ -8,7 +8,7 @@ use qmesh_tests::{
     watch, work,
 };
 use qmesh_transport::{CloseCode, SessionClosed};
-use tokio::time::timeout;
+use tokio::time::{advance, sleep, timeout};
 
 async fn fifty(mesh: &TestMesh) -> Vec<Node> {
     let mut nodes = Vec::new();
@@ -17,7 +17,7 @@ async fn fifty(mesh: &TestMesh) -> Vec<Node> {
     }
     watch::agree(&nodes, secs(10)).await;
     // A new node does not take silence for death yet.
-    tokio::time::sleep(secs(4)).await;
+    sleep(secs(4)).await;
     nodes
 }
 
@@ -29,8 +29,7 @@ async fn fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departur
     let killed = nodes.swap_remove(20);
     mesh.network.crash(killed.name());
     drop(killed);
-    // Most nodes have no session with it, and wait until gossip hears nothing of it.
-    let took = watch::agree(&nodes, secs(3)).await;
+    let took = watch::agree(&nodes, secs(2)).await;
     println!("a killed one is gone everywhere after {took:?}");
 
     let leaving = nodes.swap_remove(30);
@@ -46,7 +45,7 @@ async fn fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departur
     assert_eq!(again.id(), id, "a node keeps its id");
     assert!(again.directory().snapshot().node(id).unwrap().incarnation > incarnation, "this is a new life");
     nodes.push(again);
-    let took = watch::agree(&nodes, secs(3)).await;
+    let took = watch::agree(&nodes, secs(2)).await;
     println!("a restarted one has replaced its former self everywhere after {took:?}");
     TestMesh::end(nodes).await;
 }
@@ -59,7 +58,7 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
         let starts = names.map(|name| mesh.node(name).serve(work::server()).start());
         let nodes: Vec<_> = join_all(starts).await.into_iter().map(|node| node.unwrap()).collect();
         watch::agree(&nodes, secs(5)).await;
-        tokio::time::sleep(secs(3)).await;
+        sleep(secs(3)).await;
         for node in &nodes {
             let unconnected: Vec<_> = node.nodes().into_iter().filter(|node| !node.connected).collect();
             assert!(unconnected.is_empty(), "{} has no session with {unconnected:?}", node.name());
@@ -80,7 +79,7 @@ async fn of_two_sessions_that_one_side_dialled_the_later_dial_stays_whichever_is
         let said = [hello(1, "tests"), vec![0x40, dial]].concat();
         let (session, mut control) = stranger.say(frame(kind::HELLO, &said)).await.unwrap();
         assert_eq!(read_frame(&mut control).await.unwrap().unwrap().0, kind::HELLO);
-        tokio::time::sleep(millis(10)).await;
+        sleep(millis(10)).await;
         sessions.push((session, control));
     }
     let mut ended = Vec::new();
@@ -109,9 +108,30 @@ async fn nodes_that_gossip_otherwise_stay_strangers() {
     let mut config = Config::local();
     config.gossip.protocol = GossipProtocol::Pulse;
     let other = mesh.node("other").config(config).serve(work::server()).start().await.unwrap();
-    tokio::time::sleep(secs(10)).await;
+    sleep(secs(10)).await;
     for node in [&first, &other] {
         assert_eq!(node.directory().snapshot().nodes().count(), 1, "{} sees itself alone", node.name());
     }
     TestMesh::end([first, other]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stood_still_declares_nobody_dead() {
+    for protocol in [GossipProtocol::Chitchat, GossipProtocol::Pulse] {
+        let (mesh, mut config, mut nodes) = (TestMesh::new(), Config::local(), Vec::new());
+        config.gossip.protocol = protocol;
+        for number in 0..4 {
+            nodes.push(mesh.node(&format!("node-{number}")).config(config.clone()).start().await.unwrap());
+        }
+        sleep(secs(10)).await;
+        watch::agree(&nodes, secs(1)).await;
+        let mut events = nodes[0].events();
+        // The clock jumps, as for a host that was suspended.
+        advance(secs(10)).await;
+        sleep(secs(10)).await;
+        TestMesh::end(nodes).await;
+        while let Some(happened) = events.next().await {
+            assert_ne!(happened.event.kind(), "died", "{protocol:?}: {}", happened.event);
+        }
+    }
 }

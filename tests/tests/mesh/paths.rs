@@ -54,6 +54,8 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
 
         // From here on no call fails.
         let client: work::WorkClient = caller.client();
+        let patient = client.clone();
+        let long_call = spawn(async move { patient.pause(50_000).timeout(secs(55)).retries(0).await });
         let calling = spawn(async move {
             for _ in 0..4000 {
                 client.pause(5).await.unwrap();
@@ -65,6 +67,7 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
         assert!(took < secs(40), "the better path was taken after {took:?}");
         until(&server, "node-0", "memory").await;
         calling.await.unwrap();
+        long_call.await.unwrap().expect("the old session finishes its calls");
         mesh.shutdown().await;
     });
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use qmesh::{Config, GossipProtocol, Node, ServiceClient as _};
+use qmesh::{Address, Config, GossipProtocol, Node, ServiceClient as _};
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch, work};
 use tokio::time::{Instant, sleep};
 
@@ -82,4 +82,19 @@ async fn news_reaches_nodes_without_a_session_at_once() {
         watch::until(node, secs(1), "that the node has left", |seen| seen.nodes().len() == NODES - 1).await;
     }
     TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_stays_if_the_peer_cannot_be_dialled() {
+    let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
+    for number in 0..NODES {
+        nodes.push(mesh.node(&format!("node-{number}")).config(with_pulses()).start().await.unwrap());
+    }
+    let hidden = mesh.node("hidden").config(with_pulses()).advertise(Address::memory("nowhere"));
+    let hidden = hidden.serve(work::server()).start().await.unwrap();
+    sleep(secs(120)).await;
+    let age = watch::session_age(&nodes[0], "hidden");
+    assert!(age > Some(secs(100)), "the session with its seed is {age:?} old");
+    assert_eq!(nodes[0].client::<work::WorkClient>().whoami().await.unwrap(), "hidden");
+    TestMesh::end(nodes.into_iter().chain([hidden])).await;
 }

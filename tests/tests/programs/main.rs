@@ -3,6 +3,7 @@
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by it")]
 
+mod children;
 mod endings;
 mod host;
 mod own_work;

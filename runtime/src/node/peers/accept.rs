@@ -52,7 +52,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
     let broken = match timeout(node.config().limits.opening_timeout, frames.first()).await {
         Ok(Ok(Some((kind::OPEN, payload)))) => match Open::decode(payload) {
             Ok(request) => {
-                if let Some(serving) = agree(node, link, request, (frames, writer)).await {
+                if let Some(serving) = agree(node, link, request, frames, writer).await {
                     report_broken(node, peer, peer.start_channel(link.executor(), serving).await);
                 }
                 return;
@@ -102,7 +102,8 @@ pub(crate) async fn agree(
     node: &Arc<NodeInner>,
     link: &Arc<Link>,
     request: Open,
-    (mut frames, mut writer): (Frames, ChannelWriter),
+    mut frames: Frames,
+    mut writer: ChannelWriter,
 ) -> Option<Work> {
     let limits = node.config().limits.clone();
     let caller = Caller::proven(link.session().peer().clone());

@@ -1,22 +1,29 @@
 //! Looks for a cheaper path to a peer while a session with it lasts.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use qmesh_transport::CloseCode;
-use tokio::time::{Instant, sleep_until};
+use qmesh_transport::{Address, CloseCode, NodeId};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
 
 use crate::{
     node::{
         NodeInner, Peer,
         peers::{attempts::Dialled, dial::DialProblem, hello::GreetedSession},
     },
+    task,
     wire::{link::Link, path_kind::PathKind},
 };
+
+/// How much later the node with the higher id makes its first attempt, so that not both dial at once.
+const SECOND_TURN: Duration = Duration::from_millis(500);
 
 /// Waits for a session on a cheaper path than that of `link`. Blocked paths are tried again, less and
 /// less often. Never resolves while the cheapest path is in use.
 pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> GreetedSession {
-    let since = Instant::now();
+    let since = Instant::now() + if node.id() < peer.id() { Duration::ZERO } else { SECOND_TURN };
     loop {
         let snapshot = node.snapshot();
         let addresses = snapshot.node(peer.id()).map(|record| record.addresses.clone()).unwrap_or_default();
@@ -34,7 +41,7 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
         if node.is_draining() {
             return std::future::pending().await;
         }
-        let dialled = node.dial(attempt.addresses, Some(peer.id())).await;
+        let dialled = dial_to_the_end(node, attempt.addresses, peer.id()).await;
         note_missed(node, peer, &dialled);
         let Some(newer) = dialled.session else { continue };
         if link.gives_way_to(&newer.link, node.id() < peer.id()) {
@@ -44,6 +51,26 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
         newer.link.close(CloseCode::REPLACED, WHY);
         peer.paths.lock().rest(newer.link.rank().path, WHY.to_owned(), Instant::now(), jitter(node));
     }
+}
+
+/// Dials in a task. If this future is dropped, the peer may have taken the new session already. So the
+/// dial goes on, and both nodes decide between their sessions as always.
+async fn dial_to_the_end(
+    node: &Arc<NodeInner>,
+    addresses: Vec<Address>,
+    peer: NodeId,
+) -> Dialled<GreetedSession, DialProblem> {
+    let ((tx, rx), dialler) = (oneshot::channel(), Arc::clone(node));
+    task::spawn_in(node.tasks(), async move {
+        if let Err(Dialled { session: Some(session), .. }) =
+            tx.send(dialler.dial(addresses, Some(peer)).await)
+        {
+            dialler.adopt_session(session).await;
+        }
+    });
+    // Without an answer, the node has ended.
+    let Ok(dialled) = rx.await else { std::future::pending().await };
+    dialled
 }
 
 /// Notes which cheaper paths did not work.

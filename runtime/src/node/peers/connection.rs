@@ -104,7 +104,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
                 cheaper::note_lost(&node, &peer, &why);
                 peer.clear_session(&why);
                 suspect(&node, peer.id());
-                node.check_end(peer.id());
+                node.report_end(peer.id());
             }
         }
         let was_short = since.elapsed() < SHORT_LIVED;
@@ -282,9 +282,11 @@ async fn hold_session(
             tell(MeshEvent::SessionReplaced { peer: name, why: why.to_owned() });
             link.close(CloseCode::REPLACED, why);
         }
-        ConnectionEnd::Replaced(_) => {
+        ConnectionEnd::Replaced(newer) => {
             tell(MeshEvent::SessionReplaced { peer: name.clone(), why: ANOTHER_STAYS.to_owned() });
-            let retired = Retired { calls_max: Some(RETIREMENT), why: ANOTHER_STAYS };
+            // A session that only makes way for a cheaper path still works, and finishes all its calls.
+            let calls_max = (newer.link.rank().path >= link.rank().path).then_some(RETIREMENT);
+            let retired = Retired { calls_max, why: ANOTHER_STAYS };
             retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
         }
         ConnectionEnd::AtRest => {

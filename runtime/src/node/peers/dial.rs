@@ -6,6 +6,8 @@ use std::{
 };
 
 use futures_util::FutureExt;
+#[cfg(all(unix, feature = "stdio"))]
+use qmesh_transport::StdioEndpoint;
 use qmesh_transport::{Address, CloseCode, DialError, NodeId, Session, SessionClosed};
 
 use crate::{
@@ -54,6 +56,7 @@ impl NodeInner {
         addresses: Vec<Address>,
         expected: Option<NodeId>,
     ) -> Dialled<GreetedSession, DialProblem> {
+        self.handshakes.give_way().await;
         let sockets = self.sockets();
         let sockets = &sockets;
         attempts::dial_first(
@@ -66,13 +69,36 @@ impl NodeInner {
         .await
     }
 
+    /// Whether the node `id` answers at one of the addresses. The session ends before any hello.
+    pub(crate) async fn answers_at(&self, addresses: Vec<Address>, id: NodeId) -> bool {
+        let sockets = &self.sockets();
+        let dial = |address| {
+            async move { sockets.dial(&address, Some(id)).await.map_err(DialProblem::from) }.boxed()
+        };
+        attempts::dial_first(addresses, dial, |_, _| async { Ok(()) }.boxed()).await.session.is_some()
+    }
+
+    /// Starts a command that has a node, and exchanges hellos with that node.
+    #[cfg(all(unix, feature = "stdio"))]
+    pub(crate) async fn dial_child(
+        &self,
+        command: tokio::process::Command,
+    ) -> Result<GreetedSession, DialProblem> {
+        let (credentials, config) = (self.current_credentials(), self.config().streams());
+        let child = StdioEndpoint::of_command(command, credentials, config);
+        let child = child.map_err(|error| DialProblem::Other(error.to_string()))?;
+        let session = child.dialer().dial(&Address::Stdio, None).await?;
+        self.introduce(Address::Stdio, session).await
+    }
+
     async fn introduce(
         &self,
         address: Address,
         session: Arc<dyn Session>,
     ) -> Result<GreetedSession, DialProblem> {
-        let peer = self.known_peer(session.peer().id());
-        let lost = peer.map(|peer| peer.lost_dials()).unwrap_or_default();
+        let id = session.peer().id();
+        let incarnation = self.snapshot().node(id).map(|record| record.incarnation);
+        let lost = self.known_peer(id).map(|peer| peer.lost_dials(incarnation)).unwrap_or_default();
         let own = LocalHello { dial: self.dials.fetch_add(1, Relaxed) + 1, lost, ..self.local_hello() };
         let closed = Arc::clone(&session);
         hello::introduce(own, session).await.map_err(|error| match error {

@@ -105,7 +105,8 @@ pub(crate) async fn introduce(
             return Err(HelloError::RefusedByPeer(theirs.refused));
         }
         check(own, &theirs).map_err(HelloError::Refused)?;
-        Ok(greeted_session(Arc::clone(&session), (Dial::Ours(own.dial), own.lost), theirs, frames, writer))
+        let rank = rank(&*session, &theirs, Dial::Ours(own.dial), own.lost);
+        Ok(greeted_session(Arc::clone(&session), rank, theirs, frames, writer))
     };
     finish_greeting(own, &*session, greeting).await
 }
@@ -137,8 +138,8 @@ pub(crate) async fn receive(
             return Err(refused);
         }
         let lost = LostDials { ours: theirs.lost, theirs: theirs.lost_of_receiver }.seen_by_peer();
-        let dial = (Dial::Theirs(theirs.dial), lost);
-        Ok(greeted_session(Arc::clone(&session), dial, theirs, frames, writer))
+        let rank = rank(&*session, &theirs, Dial::Theirs(theirs.dial), lost);
+        Ok(greeted_session(Arc::clone(&session), rank, theirs, frames, writer))
     };
     finish_greeting(own, &*session, greeting).await
 }
@@ -213,9 +214,13 @@ fn check(own: LocalHello<'_>, theirs: &Hello) -> Result<(), String> {
     Ok(())
 }
 
+fn rank(session: &dyn Session, theirs: &Hello, dial: Dial, lost: LostDials) -> Rank {
+    Rank { incarnation: theirs.incarnation, path: PathKind::of_session(session), dial, lost }
+}
+
 fn greeted_session(
     session: Arc<dyn Session>,
-    (dial, lost): (Dial, LostDials),
+    rank: Rank,
     theirs: Hello,
     frames: Frames,
     writer: ChannelWriter,
@@ -233,7 +238,6 @@ fn greeted_session(
         rest: has(REST),
         exact: theirs.codecs.iter().any(|codec| codec == Codec::Exact.name()),
     };
-    let rank = Rank { incarnation: theirs.incarnation, path: PathKind::of_session(&*session), dial, lost };
     GreetedSession { link: Arc::new(Link::new(session, rank, knows)), name, frames, writer }
 }
 

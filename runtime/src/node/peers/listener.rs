@@ -39,7 +39,10 @@ pub(crate) async fn run(node: Arc<NodeInner>, listener: Arc<dyn Listener>) -> Re
 /// Completes the handshake with an incoming peer, exchanges hellos, and hands the session on.
 async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let from = incoming.remote_address.clone();
-    let session = match incoming.arrival().await {
+    let counted = node.handshakes.count();
+    let arrival = incoming.arrival().await;
+    drop(counted);
+    let session = match arrival {
         Ok(Arrival::Session(session)) => session,
         Ok(Arrival::Newcomer(newcomer)) => return node.admit(newcomer).await,
         // It has reached this node on another path, or has ended.

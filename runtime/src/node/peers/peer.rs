@@ -232,9 +232,11 @@ impl Peer {
         self.paths.lock().why_not_cheaper(link.rank().path)
     }
 
-    /// The latest sessions with the peer that were lost.
-    pub(crate) fn lost_dials(&self) -> LostDials {
-        self.lost_dials.lock().dials
+    /// The latest sessions with the peer that were lost, unless the peer is known to have a later
+    /// `incarnation`, which numbers its dials from the beginning.
+    pub(crate) fn lost_dials(&self, incarnation: Option<u64>) -> LostDials {
+        let lost = self.lost_dials.lock();
+        if incarnation > Some(lost.incarnation) { LostDials::default() } else { lost.dials }
     }
 
     /// Closes the sessions that wait for the connection, when this node has ended: they hold its

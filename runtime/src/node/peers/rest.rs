@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     node::{NodeInner, Peer, peers::control_channel},
-    wire::{link::Link, messages::control::Kind},
+    wire::{link::Link, messages::control::Kind, path_kind::PathKind},
 };
 
 /// Up to this many members, each keeps a session with every other. In a larger mesh, a node keeps
@@ -19,6 +19,8 @@ const FULL_MESH_MAX: usize = 16;
 const REST_AFTER: Duration = Duration::from_secs(30);
 /// How often a node looks whether its sessions are used.
 const LOOK: Duration = Duration::from_secs(10);
+/// How often a peer is dialled on trial while none of its addresses works.
+const TRIAL: Duration = Duration::from_mins(5);
 
 impl NodeInner {
     /// Determines anew with which members this node keeps a session, and asks for those that are
@@ -47,18 +49,23 @@ impl NodeInner {
 
 /// Resolves when neither node needs the session, and both have said so.
 pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
-    if !link.knows.rest {
+    if !link.knows.rest || link.rank().path == PathKind::Pipes {
         return pending().await;
     }
     let (mut used_at, mut written) = (Instant::now(), 0);
+    let (mut can_return, mut trial_at) = (false, used_at);
     loop {
         tokio::select! {
             biased;
             () = link.rest.told() => {}
             () = sleep(LOOK) => {}
         }
+        if !can_return && !peer.is_kept() && trial_at <= Instant::now() {
+            can_return = can_dial(node, peer, link).await;
+            trial_at = Instant::now() + TRIAL;
+        }
         let has_written = std::mem::replace(&mut written, link.written()) != written;
-        let is_needed = has_written || is_needed(node, peer, link);
+        let is_needed = has_written || !can_return || is_needed(node, peer, link);
         if is_needed {
             used_at = Instant::now();
         }
@@ -77,6 +84,17 @@ pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
             used_at = Instant::now();
         }
     }
+}
+
+/// Whether this node could open the next session by itself. A peer behind NAT or a proxy dials others,
+/// and cannot be dialled.
+async fn can_dial(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
+    let Some(record) = node.snapshot().node(peer.id()).cloned() else { return false };
+    if link.is_dialled() && record.addresses.contains(&link.session().remote_address()) {
+        return true;
+    }
+    let addresses = peer.paths.lock().order(&record.addresses, Instant::now());
+    node.answers_at(addresses, peer.id()).await
 }
 
 /// Whether this node needs the session. What the peer needs, the peer says.

@@ -14,7 +14,7 @@ pub struct Setting {
 }
 
 /// All settings. `docs/settings.md` describes them.
-pub const SETTINGS: [Setting; 20] = [
+pub const SETTINGS: &[Setting] = &[
     Setting::fixed("name"),
     Setting::fixed("data_dir"),
     Setting::fixed("cert"),
@@ -30,6 +30,14 @@ pub const SETTINGS: [Setting; 20] = [
     Setting::fixed("show_payloads"),
     Setting::fixed("invitations"),
     Setting::fixed("metrics"),
+    #[cfg(feature = "websocket")]
+    Setting::fixed("web_proxy"),
+    #[cfg(feature = "websocket")]
+    Setting::fixed("web_authority"),
+    #[cfg(feature = "websocket")]
+    Setting::fixed("web_cert"),
+    #[cfg(feature = "websocket")]
+    Setting::fixed("web_key"),
     Setting::fixed("console"),
     Setting::fixed("console_token_file"),
     Setting::live("authorize"),

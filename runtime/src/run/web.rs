@@ -1,0 +1,59 @@
+//! The settings of `ws` and `wss`: the HTTP proxy, and the certificates of the web.
+
+use clap::Args;
+use qmesh_transport::{HttpProxy, WebCertificate, WebConfig};
+
+use crate::run::parse::{encoding, paths};
+
+/// How a node takes part over HTTP.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "WebSocket")]
+pub(super) struct WebArgs {
+    /// The HTTP proxy through which this node dials ws:// and wss:// addresses, for example
+    /// http://10.0.0.1:3128 (default: none).
+    #[arg(long, value_name = "URL")]
+    web_proxy: Option<HttpProxy>,
+    /// A PEM file with the authorities that may vouch for the web servers of wss:// addresses (default: the
+    /// public ones).
+    #[arg(long, value_name = "FILE", value_parser = parse_pem_file)]
+    web_authority: Option<Pem>,
+    /// A PEM file with the certificate of a web server. With it, the node itself speaks wss where it
+    /// listens. It may hold the key, too.
+    #[arg(long, value_name = "FILE", value_parser = parse_pem_file)]
+    web_cert: Option<Pem>,
+    /// A PEM file with the private key of that certificate.
+    #[arg(long, value_name = "FILE", value_parser = parse_pem_file, requires = "web_cert")]
+    web_key: Option<Pem>,
+}
+
+/// What a PEM file holds.
+#[derive(Clone)]
+struct Pem(String);
+
+/// Reads a file while flags are parsed, so that its error names the flag.
+fn parse_pem_file(typed: &str) -> Result<Pem, String> {
+    let path = paths::trimmed(typed.into());
+    encoding::read_pem(path.as_ref()).map(Pem).map_err(|error| format!("the file cannot be read: {error}"))
+}
+
+// === impl WebArgs, Pem ===
+
+impl WebArgs {
+    pub(super) fn config(&self) -> WebConfig {
+        let mut config = WebConfig::default();
+        config.proxy.clone_from(&self.web_proxy);
+        config.authorities = self.web_authority.as_ref().map(|Pem(authorities)| authorities.clone());
+        config.certificate = self.web_cert.as_ref().map(|certificate| {
+            let key = self.web_key.as_ref().unwrap_or(certificate);
+            WebCertificate::from_pem(&*certificate.0, &*key.0)
+        });
+        config
+    }
+}
+
+/// Without the key that may be in it.
+impl std::fmt::Debug for Pem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Pem({} bytes)", self.0.len())
+    }
+}
