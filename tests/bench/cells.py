@@ -11,6 +11,7 @@ PLACED = "S2 S3 S5 S6 S9-alone S9 S10 S12"
 EXPECTED = {
     "qmesh": f"{SHARED} S7-auto S8 S8-oneway S8-start S11-channel S11-service",
     "qmesh-unix": f"{CALLS} S5 S6 S7 S9-alone S9 S10 S12 flood",
+    "qmesh-tcp": "S1 S2 S3 S7",
     "qmesh-workers": PLACED,
     "qmesh-shard": PLACED,
     "qmesh-watched": "S1 S2 S3 S5",

@@ -108,7 +108,13 @@ impl Mux {
 
     /// Takes the tasks that have something to do now, for the caller to wake.
     pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
-        std::mem::take(&mut self.woken)
+        // An empty list keeps its memory.
+        if self.woken.is_empty() { Vec::new() } else { std::mem::take(&mut self.woken) }
+    }
+
+    /// As [`take_woken`](Self::take_woken), into a list that the caller keeps, without an allocation.
+    pub(crate) fn move_woken(&mut self, to: &mut Vec<Waker>) {
+        to.append(&mut self.woken);
     }
 
     pub(crate) fn poll_open(&mut self, cx: &Context<'_>) -> Poll<Result<u64, SessionClosed>> {

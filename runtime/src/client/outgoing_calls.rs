@@ -18,11 +18,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use qmesh_transport::ChannelWriter;
 use slab::Slab;
 use tokio::{
     sync::{Notify, oneshot},
+    task::yield_now,
     time::{Instant, sleep},
 };
 
@@ -52,6 +54,10 @@ use crate::{
 /// How much later than its deadline a call may fail.
 const TICK: Duration = Duration::from_millis(5);
 
+/// After so many replies of one read, their callers run, and their next calls leave. The service works on
+/// those while the other callers run. Otherwise the two nodes would take turns, and one would always wait.
+const REPLIES_PER_TURN: usize = 32;
+
 /// Bytes of calls that may be queued towards a peer that does not read.
 const QUEUED_MAX: usize = 32 << 20;
 
@@ -70,6 +76,8 @@ pub(crate) struct ChannelCaller {
     refusals: Refusals,
     codec: Codec,
     load: Arc<Load>,
+    /// Whether the loop has read replies that wait for its next turn.
+    is_between_turns: AtomicBool,
     ended: AtomicBool,
     /// A newer session has replaced that of this channel: the calls go on, but no call begins.
     retired: AtomicBool,
@@ -166,6 +174,7 @@ impl ChannelCaller {
             opened,
             codec,
             load,
+            is_between_turns: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             lost: AtomicBool::new(false),
@@ -349,15 +358,20 @@ impl ChannelCaller {
     /// Runs the channel until it ends. Returns why, as the failure of calls that may have run.
     pub(crate) async fn run(self: Arc<Self>, mut frames: Frames, mut writer: ChannelWriter) -> Failure {
         let why = {
+            let mut reading = pin!(self.read(&mut frames));
             tokio::select! {
                 biased;
-                ended = self.read(&mut frames) => match ended {
+                ended = &mut reading => match ended {
                     Ok(()) => channel_end::connection_lost("the service closed the channel"),
                     Err(error) => channel_end::from_read_error(&error),
                 },
                 ended = self.outbox.write_to(&mut writer) => match ended {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
-                    Err(error) => channel_end::from_write_error(&error),
+                    Err(error) => {
+                        // Replies that have arrived still reach their callers.
+                        while self.is_between_turns.load(Relaxed) && reading.as_mut().now_or_never().is_none() {}
+                        channel_end::from_write_error(&error)
+                    }
                 },
                 () = self.watch_deadlines() => channel_end::connection_lost("the channel was retired"),
             }
@@ -374,7 +388,15 @@ impl ChannelCaller {
 
     async fn read_all(&self, frames: &mut Frames) -> Result<(), FrameError> {
         while let Some(mut chunk) = frames.next().await? {
+            let mut handed_over = 0;
             while let Some((kind, payload)) = chunk.next() {
+                if handed_over == REPLIES_PER_TURN {
+                    handed_over = 0;
+                    self.is_between_turns.store(true, Relaxed);
+                    yield_now().await;
+                    self.is_between_turns.store(false, Relaxed);
+                }
+                handed_over += 1;
                 self.receive(kind, &chunk, payload)?;
             }
         }
@@ -570,7 +592,6 @@ impl Drop for InFlight {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use futures_util::FutureExt;
 
     use super::*;
     use crate::{call::Outcome, wire::messages::OpenedMethod};

@@ -23,6 +23,7 @@ use qmesh_bench_harness::system::Entry;
 pub(crate) static SYSTEMS: &[Entry] = &[
     Entry::of::<qmesh::Qmesh<qmesh::OneThread>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Unix>>(),
+    Entry::of::<qmesh::Qmesh<qmesh::Tcp>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Watched>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Workers>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Shard>>(),

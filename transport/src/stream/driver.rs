@@ -5,11 +5,14 @@
 
 use std::{
     future::poll_fn,
-    pin::Pin,
+    pin::{Pin, pin},
     task::{Context, Poll, Waker, ready},
 };
 
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::{
+    task::yield_now,
+    time::{Instant, Sleep, sleep_until},
+};
 
 use super::{
     liveness::{Check, Liveness},
@@ -31,6 +34,8 @@ pub(super) struct Driver {
     side: StreamSide,
     /// What is being sent.
     batch: Batch,
+    /// The tasks that a read wakes. Empty between two reads.
+    woken: Vec<Waker>,
     liveness: Liveness,
     /// When to check the liveness next, unless the session rests.
     timer: Pin<Box<Sleep>>,
@@ -44,7 +49,16 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(wire: Wire, side: StreamSide, liveness: Liveness) -> Self {
         let timer = Box::pin(sleep_until(liveness.first_check()));
-        Self { wire, side, batch: Batch::default(), liveness, timer, is_resting: false, asked: None }
+        Self {
+            wire,
+            side,
+            batch: Batch::default(),
+            woken: Vec::new(),
+            liveness,
+            timer,
+            is_resting: false,
+            asked: None,
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -69,7 +83,8 @@ impl Driver {
             }
             let is_large = self.wire.received - received >= LARGE_READ_BYTES;
             if is_large {
-                cx.waker().wake_by_ref();
+                // Wakes this task again once the others have run.
+                let _pending = pin!(yield_now()).poll(cx);
             }
             if !has_received || is_large {
                 return self.poll_liveness(cx);
@@ -79,9 +94,9 @@ impl Driver {
 
     /// Reads once. Returns whether something has arrived.
     fn receive(&mut self, cx: &mut Context<'_>) -> bool {
-        let (side, mut woken) = (&self.side, Vec::new());
-        let received = self.wire.poll_receive(cx, |bytes| side.receive(bytes, &mut woken));
-        woken.into_iter().for_each(Waker::wake);
+        let (side, woken) = (&self.side, &mut self.woken);
+        let received = self.wire.poll_receive(cx, |bytes| side.receive(bytes, woken));
+        woken.drain(..).for_each(Waker::wake);
         match received {
             Poll::Pending => false,
             Poll::Ready(Ok(())) => true,
@@ -99,7 +114,7 @@ impl Driver {
             if self.wire.poll_send(cx, &mut self.batch).is_pending() {
                 return self.side.poll_ended(cx);
             }
-            match self.side.poll_take(cx, &mut self.batch) {
+            match self.side.poll_take(cx, &mut self.batch, self.wire.batch_bytes()) {
                 Poll::Ready(true) => {}
                 Poll::Ready(false) => return Poll::Ready(()),
                 Poll::Pending => {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 /// How many bytes are read at once.
-const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 256 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -13,7 +13,9 @@ thread_local! {
 pub(super) fn with_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
     // A stream may lie in another one: then the inner one has a buffer of its own for a moment.
     let mut buffer = BUFFER.take();
-    buffer.resize(READ_BYTES, 0);
+    if buffer.is_empty() {
+        buffer = vec![0; READ_BYTES];
+    }
     let result = read(&mut buffer);
     BUFFER.set(buffer);
     result

@@ -16,10 +16,6 @@ use crate::{
     mux::{Batch, Mux, Side},
 };
 
-/// How much is sent at once, in bytes. What is written meanwhile waits for the next time, so a small
-/// write waits no longer than this takes.
-const BATCH_BYTES: usize = 64 << 10;
-
 #[derive(Clone)]
 pub(super) struct StreamSide(Arc<Shared>);
 
@@ -81,20 +77,24 @@ impl StreamSide {
     pub(super) fn receive(&self, bytes: &[u8], woken: &mut Vec<Waker>) {
         let mut state = self.0.state.lock();
         state.mux.receive(bytes);
-        woken.extend(state.mux.take_woken());
+        state.mux.move_woken(woken);
     }
 
-    /// Takes what is to be sent next. If there is nothing, this is pending until there is. Ready with
-    /// `false` when the session has ended.
-    pub(super) fn poll_take(&self, cx: &Context<'_>, batch: &mut Batch) -> Poll<bool> {
+    /// Takes about `limit` bytes to be sent next. If there are none, this is pending until there are.
+    /// Ready with `false` when the session has ended.
+    pub(super) fn poll_take(&self, cx: &Context<'_>, batch: &mut Batch, limit: usize) -> Poll<bool> {
         let mut state = self.0.state.lock();
         if state.mux.ended().is_some() {
             return Poll::Ready(false);
         }
-        state.mux.take(batch, BATCH_BYTES);
+        if state.mux.has_output() {
+            state.mux.take(batch, limit);
+        }
         let woken = state.mux.take_woken();
         if batch.is_empty() {
-            (state.driver, state.is_blocked) = (Some(cx.waker().clone()), false);
+            // The driver is always the same task.
+            state.driver.get_or_insert_with(|| cx.waker().clone());
+            state.is_blocked = false;
         }
         drop(state);
         woken.into_iter().for_each(Waker::wake);
@@ -113,7 +113,7 @@ impl StreamSide {
 
     /// The last word of a side that has closed the session.
     pub(super) fn take_last(&self, batch: &mut Batch) {
-        self.0.state.lock().mux.take(batch, BATCH_BYTES);
+        self.0.state.lock().mux.take(batch, 0);
     }
 
     /// Ends the session without informing the peer.

@@ -12,8 +12,11 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, unix::AsyncFd};
 
+/// With the usual 208 KiB, the sender of bulk would sleep and wake for every few messages.
+const SEND_BUFFER_BYTES: usize = 1 << 20;
 /// After a write of fewer bytes, the socket is not likely to be full again soon.
 const BULK_BYTES: usize = 16 << 10;
 
@@ -35,6 +38,8 @@ fn register(socket: Arc<UnixStream>, interest: Interest) -> io::Result<AsyncFd<A
 impl QuietStream {
     pub(super) fn new(stream: tokio::net::UnixStream) -> io::Result<Self> {
         let stream = stream.into_std()?;
+        // The system may give less, which only makes bulk slower.
+        drop(SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES));
         let writing = Arc::new(stream.try_clone()?);
         Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, room: None })
     }

@@ -20,6 +20,11 @@ use crate::{door::ByteStream, mux::Batch};
 
 /// How long the last words may take to arrive, and the peer to end the stream as well.
 const PARTING_TIME: Duration = Duration::from_secs(1);
+/// How much is sent at once, in bytes. What is written meanwhile waits for the next time, so a small
+/// write waits no longer than this takes.
+const BATCH_BYTES: usize = 64 << 10;
+/// The same within one host, where it takes a few microseconds.
+const PLAIN_BATCH_BYTES: usize = 256 << 10;
 /// How many pieces of a batch are encrypted at once.
 const PIECES: usize = 32;
 
@@ -91,6 +96,11 @@ impl Wire {
     /// Ends TLS on both directions. What was written before is still encrypted.
     pub(super) const fn go_on_plain(&mut self) {
         (self.reads_records, self.is_plain) = (false, true);
+    }
+
+    /// How much to send at once, in bytes.
+    pub(super) const fn batch_bytes(&self) -> usize {
+        if self.is_plain { PLAIN_BATCH_BYTES } else { BATCH_BYTES }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {

@@ -24,7 +24,7 @@ use self::{
     placement::Placement,
 };
 pub(super) use self::{
-    placement::{OneThread, Shard, Unix, Watched, Workers},
+    placement::{OneThread, Shard, Tcp, Unix, Watched, Workers},
     tracing::{Sampled, SampledInPart, Unrecorded, Unsampled},
 };
 
@@ -61,8 +61,8 @@ impl<P: Placement> System for Qmesh<P> {
         };
         let node = peer::serve(builder, &host).start().await?;
         node::look_at(&node, P::IS_WATCHED);
-        let address = node.addresses().into_iter().find_map(|address| address.socket());
-        host.ready(address.context("no socket")?.port())?;
+        let port = node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1));
+        host.ready(port.context("no socket")?)?;
         pending().await
     }
 

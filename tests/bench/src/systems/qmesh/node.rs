@@ -24,10 +24,15 @@ pub(super) fn builder<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuil
 }
 
 /// As [`builder`], for a node that talks to others. Nodes of one host take their Unix sockets by
-/// themselves, so a node that is to use QUIC listens on nothing else.
+/// themselves, so a node that is to use QUIC or TCP listens on nothing else.
 pub(super) fn member<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuilder {
     let builder = builder::<P>(name, scenario);
-    if P::PATH == "quic" { builder.listen(Address::quic((Ipv4Addr::LOCALHOST, 0).into())) } else { builder }
+    let any_port = (Ipv4Addr::LOCALHOST, 0).into();
+    match P::PATH {
+        "quic" => builder.listen(Address::quic(any_port)),
+        "tcp" => builder.listen(Address::tcp(any_port)),
+        _ => builder,
+    }
 }
 
 /// The identity of the nodes of one cell.

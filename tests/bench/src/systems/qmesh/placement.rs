@@ -25,6 +25,9 @@ pub(crate) enum OneThread {}
 /// Like [`OneThread`], on the path that two processes of one host take by themselves.
 pub(crate) enum Unix {}
 
+/// Like [`OneThread`], on the path of two hosts between which UDP is blocked.
+pub(crate) enum Tcp {}
+
 /// A runtime with a worker for each core, as `#[tokio::main]` makes it, and no shard.
 pub(crate) enum Workers {}
 
@@ -54,6 +57,14 @@ impl Placement for Unix {
     const PATH: &'static str = "unix";
     const SCENARIOS: &'static [&'static str] =
         &["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S9-alone", "S9", "S10", "S12", "flood"];
+}
+
+impl Placement for Tcp {
+    const NAME: &'static str = "qmesh-tcp";
+    const THREADS: Threads = Threads::One;
+    const SHARDS: usize = 0;
+    const PATH: &'static str = "tcp";
+    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S7"];
 }
 
 impl Placement for Watched {
