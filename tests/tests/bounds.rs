@@ -261,6 +261,7 @@ fn no_setting_is_left_out() {
     // Parts that have fields of their own, and switches.
     let others = [
         "Config::quic",
+        "Config::web",
         "Config::gossip",
         "Config::limits",
         "Config::tap_payloads",

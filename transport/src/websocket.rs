@@ -144,7 +144,14 @@ pub(crate) async fn accept(connection: impl ByteStream) -> io::Result<impl ByteS
 }
 
 fn outer_tls(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("the TLS of its web server: {error}"))
+    let next = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            "; it needs the certificate of a server (CA:FALSE) for this host, from a public authority or from \
+             one of --web-authority"
+        }
+        _ => "",
+    };
+    io::Error::new(error.kind(), format!("the TLS of its web server: {error}{next}"))
 }
 
 fn refused(error: tungstenite::Error) -> io::Error {

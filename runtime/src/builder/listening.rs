@@ -55,6 +55,7 @@ impl NodeBuilder {
         if bound.bound.is_empty() {
             return Ok(bound);
         }
+        self.config.streams().validate().map_err(BindError::Config)?;
         if is_default || self.is_on_all_paths {
             let any_port =
                 self.listen.iter().any(|address| address.host_and_port().is_some_and(|(_, port)| port == 0));

@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, process::ExitCode};
 
-use qmesh_transport::IdentityError;
+use qmesh_transport::{BindError, ConfigError, IdentityError};
 
 use crate::{builder::StartError, node::DataDirError, run::terminal};
 
@@ -126,6 +126,14 @@ impl From<StartError> for ProgramError {
                     .hint("use the running node: `qmesh nodes` shows it\nor start another one: --name NAME")
             }
             StartError::Identity(IdentityError::Name(_)) => Self::usage(error.to_string()),
+            StartError::Bind(BindError::Config(ConfigError { field: "web.certificate", rule })) => {
+                Self::usage(format!("--web-cert {rule}")).hint(
+                    "name the certificate of the web server and its key: --web-cert FILE --web-key FILE",
+                )
+            }
+            StartError::Bind(BindError::Config(ConfigError { field: "web.authorities", rule })) => {
+                Self::usage(format!("--web-authority {rule}"))
+            }
             StartError::Bind(_) => Self::failed(error.to_string()).hint(
                 "choose another address: --listen quic://HOST:PORT; port 0 lets the system choose a port",
             ),

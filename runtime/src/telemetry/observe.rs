@@ -83,7 +83,7 @@ impl Meter {
         let books = Arc::clone(self);
         let counter = self.meter.u64_observable_counter("qmesh.calls.ended").with_unit("{call}");
         let _known = counter
-            .with_description("Those that have ended, by how.")
+            .with_description("Calls that have ended, by outcome.")
             .with_callback(move |instrument| {
                 for (end, count) in names::ENDS.into_iter().zip(books.books.read().0) {
                     let node = KeyValue::new(names::NODE, books.node.clone());

@@ -61,7 +61,7 @@ const WORKERS: [&str; 3] = ["words-1", "words-2", "words-3"];
 const REPLACEMENT: &str = "words-4";
 
 /// What to try while the mesh runs.
-const NEXT: [NextStep; 2] = [("top", "who calls whom, live"), ("trace", "calls that failed or took 100ms")];
+const NEXT: [NextStep; 2] = [("top", "who calls whom, live"), ("trace", "slow and failed calls")];
 
 /// How to run the demo.
 #[derive(Debug, clap::Args)]
@@ -114,14 +114,14 @@ pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) 
         finished = Box::pin(run_mesh(&args, data.path(), telemetry)) => finished?,
         // The processes and their directory are removed when this function returns.
         signal = signals.next() => {
-            eprintln!("{signal}: the demo has ended, and its processes and files are removed");
+            output::error_line(format!("{signal}: the demo has ended, and its processes and files are removed"));
             return Ok(ExitCode::from(INTERRUPTED));
         }
     };
     let report = Report::new(&finished.outcome, expected, data.path(), &worker_names())?;
     report.print(output)?;
     if let Some(console) = &finished.console {
-        eprintln!("\n{}", describe_mesh(console, data.path()));
+        output::error_line(format!("\n{}", describe_mesh(console, data.path())));
         tokio::select! {
             never = encore::keep_calling(&finished.setup.node, &finished.sample) => match never {},
             _signal = signals.next() => {}

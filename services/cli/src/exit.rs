@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    output::{OutputFormat, alarm, error_width, harmless, wrap},
+    output::{self, OutputFormat, alarm, error_width, harmless, wrap},
     text,
 };
 
@@ -86,9 +86,9 @@ pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
         OutputFormat::Table => {
             let width = error_width();
             let message = format!("{} {}", alarm("error:"), harmless(&message));
-            eprintln!("{}", wrap(&message, "error: ".len(), width));
+            output::error_line(wrap(&message, "error: ".len(), width));
             for line in text::as_typed(&harmless(hint.unwrap_or_default())).lines() {
-                eprintln!("{}", wrap(&format!("  {line}"), 4, width));
+                output::error_line(wrap(&format!("  {line}"), 4, width));
             }
         }
         OutputFormat::Json => {
@@ -100,7 +100,7 @@ pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
             }
             let service_error = problem.and_then(|problem| problem.service_error.as_ref());
             let error = BTreeMap::from([("error", ErrorJson { facts: json, service_error })]);
-            eprintln!("{}", harmless(&serde_json::to_string(&error).unwrap_or_default()));
+            output::error_line(harmless(&serde_json::to_string(&error).unwrap_or_default()));
         }
     }
     ExitCode::from(exit as u8)

@@ -69,11 +69,16 @@ pub(crate) fn wrapped(text: &str) -> String {
     wrap(text, indent, terminal_width())
 }
 
+/// Prints a line to standard error. If nobody reads there, as behind `head`, there is nobody to tell of that.
+pub(crate) fn error_line(text: impl std::fmt::Display) {
+    drop(writeln!(io::stderr(), "{text}"));
+}
+
 /// Prints a remark to standard error, beside the result.
 pub(crate) fn notice(text: &str, output: OutputFormat) {
     match output {
-        OutputFormat::Table => eprintln!("{}", wrap(&harmless(text), 2, error_width())),
-        OutputFormat::Json => eprintln!("{}", serde_json::json!({ "notice": text })),
+        OutputFormat::Table => error_line(wrap(&harmless(text), 2, error_width())),
+        OutputFormat::Json => error_line(serde_json::json!({ "notice": text })),
     }
 }
 

@@ -222,7 +222,7 @@ fn print_next_step(order: &IssueOptions, renewed: bool, certificate: &Path) -> a
     let command = match order.role {
         Role::Node => format!(
             "serve echo.Echo --cert {certificate} --listen quic://0.0.0.0:4433 \\\n    --advertise quic://THIS_HOST:4433 \
-             --seed quic://OTHER_HOST:4433"
+             --seed quic://SEED_HOST:4433"
         ),
         Role::Client => format!("nodes --cert {certificate} --node quic://HOST:4433"),
     };

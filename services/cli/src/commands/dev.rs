@@ -17,12 +17,10 @@ use crate::{
 };
 
 /// What to try when the node runs.
-const NEXT: [NextStep; 6] = [
+const NEXT: [NextStep; 4] = [
     (r#"call echo.Echo/Say '{"text":"hello"}'"#, "a first call"),
     (r#"call clock.Clock/Ticks '{"every_ms":1000}'"#, "a stream"),
     ("nodes", "all nodes"),
-    ("tree", "what this node runs"),
-    ("events --follow", "events as they happen"),
     ("serve echo.Echo --name b", "a second node"),
 ];
 

@@ -23,7 +23,7 @@ use crate::{
 /// Which traces.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  qmesh trace                                 calls that failed, or took 100ms or longer
+  qmesh trace                                 failed, or slower than 100ms
   qmesh trace --all --service echo.Echo       all kept calls of a service
   qmesh trace --outcome deadline_exceeded     calls that ended in this way
   qmesh trace 3f2a91                          one trace, over all nodes
@@ -121,7 +121,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
         let none = match args.slower {
             Some(slower) => format!("no kept call took {} or longer", HumanDuration(slower)),
             None if has_filter => "no kept call matches".to_owned(),
-            None => "no kept call failed or took 100ms; list the others with --all".to_owned(),
+            None => "no kept call failed or took 100ms or more; list the others with --all".to_owned(),
         };
         return Ok(output::line(faint(&none))?);
     }

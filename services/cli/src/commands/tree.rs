@@ -75,7 +75,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     print(actors)?;
     let program = text::program();
     output::prose(faint(&format!(
-        "\nwhat {of} runs, and for how long; another node: {program} tree NAME; all of them: --all; the rows in words: --help"
+        "\nwhat {of} runs, and for how long; another node: {program} tree NAME; all of them: --all; --help explains the rows"
     )))?;
     Ok(ExitCode::SUCCESS)
 }

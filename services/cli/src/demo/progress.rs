@@ -114,8 +114,8 @@ impl Progress {
         let ms = u64::try_from(self.elapsed().as_millis()).unwrap_or(u64::MAX);
         let line = format!("{:>8}  {line}", text::duration_ms(ms));
         match &self.view {
-            View::Bars(bars) => drop(bars.all.println(line)),
-            View::Lines => eprintln!("{line}"),
+            View::Bars(bars) => drop(bars.all.println(output::wrap(&line, 10, output::error_width()))),
+            View::Lines => output::error_line(line),
         }
     }
 

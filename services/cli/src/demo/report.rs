@@ -106,7 +106,9 @@ impl Report {
                 output::line(format!("\n{}", self.verdict()))?;
             }
             OutputFormat::Json => {
-                self.problems.iter().for_each(|problem| eprintln!("not verified: {problem}"));
+                self.problems
+                    .iter()
+                    .for_each(|problem| output::error_line(format!("not verified: {problem}")));
                 output::json(&self.figures)?;
             }
         }

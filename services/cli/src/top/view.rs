@@ -352,7 +352,7 @@ const HELP: [(&str, &str); 20] = [
     ("q", "quit"),
     ("", ""),
     ("CALLS/S", "calls per second, over the last five seconds"),
-    ("ERRORS", "the share of calls that failed, or got the service's own error"),
+    ("ERRORS", "the share of calls with a failure or service error"),
     ("P50, P99", "half of the calls, and 99% of them, took no longer"),
     ("OPEN", "calls that wait or run"),
     ("OLDEST", "how long the oldest call in a queue waits"),

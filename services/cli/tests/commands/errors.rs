@@ -131,3 +131,13 @@ async fn what_cannot_be_used_is_told_with_another_choice() {
     let ran = host.run(&["dev", "--no-mdns", "--console", &port]).await;
     assert_told(&ran, 1, &[&port, "--console alone"]);
 }
+
+#[tokio::test]
+async fn wrong_settings_of_the_web_are_named_by_their_flags() {
+    let host = Host::new();
+    let ran = host.run(&["serve", "echo.Echo", "--listen", "wss://127.0.0.1:0/mesh"]).await;
+    assert_told(&ran, 2, &["--web-cert is needed", "--web-key FILE"]);
+    std::fs::write(host.path().join("notes.txt"), "no certificate").unwrap();
+    let ran = host.run(&["serve", "echo.Echo", "--web-authority", "notes.txt"]).await;
+    assert_told(&ran, 2, &["--web-authority must be certificates as PEM"]);
+}

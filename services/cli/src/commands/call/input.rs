@@ -16,6 +16,7 @@ use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 use super::signature::parameters;
 use crate::{
     exit::Problem,
+    output,
     parse::{
         encoding,
         json::{NotJson, VALUE_MAX, Values, shorten},
@@ -241,7 +242,7 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 /// The input is not JSON, or cannot be read. The stream then breaks, and the service learns why.
 pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::Result<()> {
     if stdin().is_terminal() {
-        eprintln!("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
+        output::error_line("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
     }
     let (mut values, mut is_first) = (read_values(), true);
     while let Some(value) = values.recv().await {
