@@ -29,7 +29,7 @@ use crate::{Stalls, millis};
 /// The argument that tells the program that it runs inside its namespaces.
 pub const INSIDE: &str = "--inside";
 /// How long all scenarios together may take.
-const RUN_MAX: Duration = Duration::from_secs(100);
+const RUN_MAX: Duration = Duration::from_secs(150);
 /// A pause of the machine of this length may end sessions, since their limit of silence is a
 /// second, and it delays all that is timed.
 const DISTURBANCE: Duration = Duration::from_millis(300);

@@ -34,8 +34,8 @@ const FOLDER: &str = "/run/mesh";
 const ANSWER_MAX: Duration = secs(2);
 /// How many streams are opened until the wanted host serves one.
 const STREAMS_MAX: usize = 32;
-/// How long [`World::until`] waits.
-const UNTIL_MAX: Duration = secs(15);
+/// How long [`World::until`] waits: longer than the longest pause between two attempts on a blocked path.
+const UNTIL_MAX: Duration = secs(40);
 
 /// The hosts with their watchers and callers.
 #[derive(Debug)]

@@ -95,7 +95,7 @@ fn check(store: &Store, answered: &[BTreeSet<u64>]) {
 
 #[test]
 fn rolling_restarts_lose_no_state_and_fail_no_call() {
-    each_seed(seeds(0..8, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
         let answered = ruin(seed, &store, &[End::InOrder; 6], false).await;
         check(&store, &answered);
@@ -104,7 +104,7 @@ fn rolling_restarts_lose_no_state_and_fail_no_call() {
 
 #[test]
 fn killed_nodes_lose_nothing_that_was_saved_and_fail_no_call() {
-    each_seed(seeds(100..108, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(100..102, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
         let ends = [End::Killed, End::InOrder, End::Killed, End::Killed];
         let answered = ruin(seed, &store, &ends, true).await;

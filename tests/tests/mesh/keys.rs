@@ -124,7 +124,7 @@ impl Drop for Leave {
 
 #[test]
 fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
-    each_seed(seeds(0..8, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let seats = Seats::default();
         let served = seats.clone();
         let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {

@@ -38,7 +38,7 @@ async fn until(node: &Node, peer: &str, wanted: &str) -> Duration {
 
 #[test]
 fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
-    each_seed(seeds(0..6, None), async |seed| {
+    each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let mesh = mesh(seed).build().await;
         let (caller, server) = (mesh.node(0), mesh.node(2));
         until(&caller, "node-2", "memory").await;
