@@ -1,8 +1,14 @@
 //! Whether a process of this host has ended, as the system knows it.
 
-use std::io;
+use std::{io::ErrorKind, time::Duration};
+
+#[cfg(unix)]
+use tokio::{io::AsyncReadExt as _, net::UnixStream, time::timeout};
 
 use crate::Address;
+
+/// How long a process that ends may take to close its sockets, on a busy host.
+const LAST_MOMENT: Duration = Duration::from_millis(500);
 
 /// Whether the system says that nobody listens at the address, so that the process that did has ended.
 /// Only a Unix socket can prove that: a loopback address may be that of another host.
@@ -11,14 +17,26 @@ use crate::Address;
 /// # Cancel safety
 /// Cancel safe.
 pub async fn is_deserted(address: &Address) -> bool {
-    let refused: io::Result<()> = match address {
+    match address {
         #[cfg(unix)]
-        Address::Unix(path) => tokio::net::UnixStream::connect(path).await.map(drop),
-        _ => return false,
+        Address::Unix(path) => is_socket_deserted(path).await,
+        _ => false,
+    }
+}
+
+#[cfg(unix)]
+async fn is_socket_deserted(path: &str) -> bool {
+    let mut connected = UnixStream::connect(path).await;
+    // The system closes the sockets of a killed process one after the other, so its listener may outlive
+    // its sessions by a moment. The end of the listener ends this connection.
+    let has_ended = match &mut connected {
+        Ok(stream) => timeout(LAST_MOMENT, stream.read_u8()).await.is_ok(),
+        Err(error) => error.kind() == ErrorKind::ConnectionReset,
     };
-    let is_proof =
-        |error: io::Error| matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound);
-    refused.is_err_and(is_proof)
+    if has_ended {
+        connected = UnixStream::connect(path).await;
+    }
+    connected.is_err_and(|error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound))
 }
 
 #[cfg(test)]
@@ -48,5 +66,16 @@ mod tests {
         // The file stays, as after a kill.
         drop(listener);
         assert!(path.exists() && is_deserted(&address).await);
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn a_socket_that_closes_while_it_is_asked_is_deserted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.sock");
+        let address = Address::unix(path.to_str().unwrap());
+        let listener = tokio::net::UnixListener::bind(&path).unwrap();
+        let (is_deserted, ()) = tokio::join!(biased; is_deserted(&address), async { drop(listener) });
+        assert!(is_deserted, "the process was about to end");
     }
 }

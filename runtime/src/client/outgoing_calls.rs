@@ -369,7 +369,9 @@ impl ChannelCaller {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
                     Err(error) => {
                         // Replies that have arrived still reach their callers.
-                        while self.is_between_turns.load(Relaxed) && reading.as_mut().now_or_never().is_none() {}
+                        while self.is_between_turns.load(Relaxed) {
+                            let _may_have_ended = reading.as_mut().now_or_never();
+                        }
                         channel_end::from_write_error(&error)
                     }
                 },
