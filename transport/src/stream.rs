@@ -36,8 +36,7 @@ mod unix_stream;
 mod visit;
 mod wire;
 
+#[cfg(all(unix, feature = "stdio"))]
+pub(crate) use self::sessions::Sessions;
 pub use self::{config::StreamConfig, endpoint::StreamEndpoint};
-pub(crate) use self::{
-    newcomer::ask_for_certificate,
-    sessions::{Ends, Sessions},
-};
+pub(crate) use self::{newcomer::ask_for_certificate, sessions::Ends};
