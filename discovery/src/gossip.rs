@@ -372,11 +372,11 @@ impl Shared {
         }
     }
 
-    /// The shortest silence that can count as death: longer in a large mesh, which hears each node
-    /// more rarely.
-    fn silence_min(&self) -> Duration {
+    /// The shortest silence that can count as death. A large mesh hears each node more rarely, and waits
+    /// for so many of its longer `pauses` between two exchanges.
+    fn silence_min(&self, pauses: u32) -> Duration {
         let nodes = self.filter.lock().digest_nodes();
-        self.config.silence_min + self.pace.lock().longer_gap(nodes)
+        self.config.silence_min + self.pace.lock().slowdown(nodes) * pauses
     }
 
     /// Whether an exchange with a peer may begin now.

@@ -33,6 +33,13 @@ use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
 /// How many intervals pass between two checks of what chitchat has forgotten.
 const CLEANING_INTERVALS: u32 = 5;
 
+/// In so many pauses between two exchanges, a node hears of almost every living one. That is enough for a
+/// node with which a session was lost.
+const SUSPECT_PAUSES: u32 = 5;
+/// For other nodes, a mistake has to be rare among all pairs of a large mesh, although signs of life come
+/// over several neighbours.
+const TRUSTED_PAUSES: u32 = 30;
+
 /// The work between two steps of chitchat.
 pub(super) struct Driver {
     shared: Arc<Shared>,
@@ -217,7 +224,8 @@ impl Driver {
     fn report(&mut self, now: Instant, chitchat: &Chitchat) {
         let live = chitchat.live_nodes().filter_map(|member| node_of(member.gossip_advertise_addr));
         let mut alive: BTreeSet<_> = live.collect();
-        let silence_min = self.shared.silence_min();
+        let silence_min = self.shared.silence_min(SUSPECT_PAUSES);
+        let trusted_silence = self.shared.silence_min(TRUSTED_PAUSES);
         let spoke = self.shared.filter.lock().spoke_at();
         // chitchat wants several heartbeats from a node, some intervals apart. A node that has just
         // sent us a message is alive already.
@@ -228,17 +236,17 @@ impl Driver {
             }
         }
         let young_until = self.young_until;
-        let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence_min).max(young_until));
+        let suspects = self.shared.suspects.lock();
+        let silence = |id: &NodeId| if suspects.holds(*id, now) { silence_min } else { trusted_silence };
+        let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(young_until));
         // chitchat reacts slowly to the silence of a node whose first signs of life had long gaps
         // between them. If the session with the node has died too, a short silence is enough.
-        let suspects = self.shared.suspects.lock();
         alive.retain(|id| {
             let Some(dies_at) = dies_at(id).filter(|_| suspects.holds(*id, now)) else { return true };
             let next_check = if dies_at > now { dies_at } else { now + self.shared.config.interval };
             self.check_at = self.check_at.min(next_check);
             dies_at > now
         });
-        drop(suspects);
         // chitchat reacts too fast in a small mesh, where nodes are heard very often: a short pause
         // of a busy machine is not death.
         for id in &self.alive {
@@ -248,6 +256,7 @@ impl Driver {
                 self.check_at = self.check_at.min(dies_at);
             }
         }
+        drop(suspects);
         let (buried, filter) = (self.shared.buried.lock(), self.shared.filter.lock());
         let generation = |id: &NodeId| filter.newest(*id).map(|(record, _)| record.generation);
         alive.retain(|id| generation(id).is_none_or(|generation| !buried.holds(*id, generation, now)));

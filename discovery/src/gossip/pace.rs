@@ -15,9 +15,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How many exchanges chitchat begins in each interval.
 const AT_ONCE: f64 = 3.0;
 
-/// In so many mean pauses, a node hears of almost every living one.
-const GAP_PAUSES: u32 = 5;
-
 /// Which exchanges may begin.
 pub(super) struct Pace {
     /// The mean time between two exchanges in a small mesh.
@@ -55,9 +52,9 @@ impl Pace {
         may_begin
     }
 
-    /// How much longer the gaps between two signs of life of a node can be than in a small mesh.
-    pub(super) fn longer_gap(&self, nodes: usize) -> Duration {
-        (self.pause_among(nodes) - self.pause) * GAP_PAUSES
+    /// How much longer the mean time between two exchanges is than in a small mesh.
+    pub(super) fn slowdown(&self, nodes: usize) -> Duration {
+        self.pause_among(nodes).saturating_sub(self.pause)
     }
 
     /// The mean time between two exchanges in a mesh of so many nodes. A node sends fewer bytes, the
