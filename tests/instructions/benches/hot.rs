@@ -92,61 +92,61 @@ fn admission(queue: Queue<PeerContract>) -> usize {
     queue.admit(black_box(TIMES as usize))
 }
 
-#[library_benchmark(config = within(533))]
+#[library_benchmark(config = within(170))]
 #[bench::one_service(there())]
 fn directory_lookup(world: World) -> Counted<usize> {
     world.count(|world| world.look_up(black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = within(473))]
+#[library_benchmark(config = within(110))]
 #[bench::one_endpoint(there())]
 fn endpoint_pick(world: World) -> Counted<usize> {
     world.count(|world| pick(&world.client, black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = within(10_724))]
+#[library_benchmark(config = within(9_799))]
 #[bench::one_at_a_time(here())]
 fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(26_464))]
+#[library_benchmark(config = within(29_506))]
 #[bench::one_at_a_time(there())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(26_480))]
+#[library_benchmark(config = within(29_526))]
 #[bench::one_at_a_time(keeping(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(54_676))]
+#[library_benchmark(config = within(57_797))]
 #[bench::one_at_a_time(keeping(1_000_000))]
 fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(26_007))]
+#[library_benchmark(config = within(30_040))]
 #[bench::one_at_a_time(unsampled())]
 fn call_unsampled(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(40_399))]
+#[library_benchmark(config = within(44_673))]
 #[bench::one_at_a_time(layered())]
 fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(4_642))]
+#[library_benchmark(config = within(4_176))]
 #[bench::flat_out(here())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(2_827))]
+#[library_benchmark(config = within(2_378))]
 #[bench::flat_out(there())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
