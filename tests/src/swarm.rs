@@ -83,7 +83,7 @@ const VIRTUAL_MAX: Duration = Duration::from_secs(60 * 60);
 #[must_use]
 pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
     let (run, log) = simulate(async move {
-        let ran = timeout(VIRTUAL_MAX, run_scenario(Scenario::draw(seed), chitchat)).await;
+        let ran = timeout(VIRTUAL_MAX, Box::pin(run_scenario(Scenario::draw(seed), chitchat))).await;
         ran.unwrap_or_else(|_| panic!("it hangs: an hour has passed"))
     });
     (Run { fingerprint: log.fingerprint(), ..run }, log)

@@ -222,7 +222,7 @@ fn tail(witness: &Witness) -> Vec<Seen> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_caller_is_known_to_every_handler() -> Result<()> {
     for over in Over::ALL {
-        kill_each_caller(over).await.with_context(|| format!("over {over:?}"))?;
+        Box::pin(kill_each_caller(over)).await.with_context(|| format!("over {over:?}"))?;
     }
     Ok(())
 }

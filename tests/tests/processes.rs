@@ -128,15 +128,16 @@ impl Lane {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
-    kill_again_and_again(Over::Quic, 10).await
+    Box::pin(kill_again_and_again(Over::Quic, 10)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
-    kill_again_and_again(Over::Tcp, 3).await?;
-    kill_again_and_again(Over::Unix, 3).await
+    Box::pin(kill_again_and_again(Over::Tcp, 3)).await?;
+    Box::pin(kill_again_and_again(Over::Unix, 3)).await
 }
 
+#[expect(clippy::print_stdout, reason = "the figures of a test")]
 async fn kill_again_and_again(over: Over, rounds: u32) -> Result<()> {
     // Two meshes at the same time. In one, the same node comes back each time; in the other, it is
     // always a new node.

@@ -236,7 +236,7 @@ async fn moved(end: impl AsyncFnOnce(&Mesh, &Store)) {
 
 #[tokio::test(start_paused = true)]
 async fn entities_move_with_their_state_when_nodes_leave_and_join() {
-    moved(async |mesh, store| {
+    Box::pin(moved(async |mesh, store| {
         let account = mesh.client::<AccountClient>(0);
         let keys: Vec<_> = (0..60_u64).map(|key| (key, account.by_key(&format!("key-{key}")))).collect();
         let mut homes = Vec::new();
@@ -257,7 +257,7 @@ async fn entities_move_with_their_state_when_nodes_leave_and_join() {
             assert_eq!(client.count().await.unwrap(), 3);
         }
         assert!(store.alive() <= 60);
-    })
+    }))
     .await;
 }
 

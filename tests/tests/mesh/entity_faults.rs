@@ -97,7 +97,7 @@ fn check(store: &Store, answered: &[BTreeSet<u64>]) {
 fn rolling_restarts_lose_no_state_and_fail_no_call() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
-        let answered = ruin(seed, &store, &[End::InOrder; 6], false).await;
+        let answered = Box::pin(ruin(seed, &store, &[End::InOrder; 6], false)).await;
         check(&store, &answered);
     });
 }
@@ -107,7 +107,7 @@ fn killed_nodes_lose_nothing_that_was_saved_and_fail_no_call() {
     each_seed(seeds(100..102, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
         let ends = [End::Killed, End::InOrder, End::Killed, End::Killed];
-        let answered = ruin(seed, &store, &ends, true).await;
+        let answered = Box::pin(ruin(seed, &store, &ends, true)).await;
         check(&store, &answered);
     });
 }

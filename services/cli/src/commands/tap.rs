@@ -102,7 +102,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             }
         }
         // Where a column becomes wider, the headings come again, so that each row stands below its own.
-        let is_wider = news.calls.iter().fold(false, |wider, call| widen(&mut columns, call) || wider);
+        let is_wider = news.calls.iter().fold(false, |wider, call| widen(&mut columns, call) | wider);
         has_headings &= !is_wider || !io::stdout().is_terminal();
         if !has_headings && !news.calls.is_empty() && output == OutputFormat::Table {
             has_headings = true;
