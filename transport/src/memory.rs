@@ -85,7 +85,7 @@ impl MemoryNetwork {
 
     /// Sets one direction to `link`, from the next frame on.
     pub fn set_link_one_way(&self, from: &str, to: &str, link: Link) {
-        self.0.with(|network, _| {
+        self.0.without_time(|network| {
             let direction = network.direction(from, to);
             network.set_link(direction, link);
         });
@@ -93,7 +93,7 @@ impl MemoryNetwork {
 
     /// Sets the link for all directions that were not set individually.
     pub fn set_default_link(&self, link: Link) {
-        self.0.with(|network, _| network.set_default_link(link));
+        self.0.without_time(|network| network.set_default_link(link));
     }
 
     /// Cuts both directions between `a` and `b`: no frame passes, and neither side is informed.

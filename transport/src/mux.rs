@@ -106,6 +106,12 @@ impl Mux {
         self.ended.as_ref()
     }
 
+    /// Whether the session goes on, with nothing to send and nobody to wake.
+    #[inline]
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.ended.is_none() && self.woken.is_empty() && !self.has_output()
+    }
+
     /// Takes the tasks that have something to do now, for the caller to wake.
     pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
         // An empty list keeps its memory.

@@ -32,16 +32,19 @@ impl BoundEndpoint {
 
     /// Takes the next dial that waits to be accepted.
     pub(super) fn next_dial(&self) -> NextDial {
-        self.shared.with(|network, _| match network.bound(self.binding).map(|bound| bound.dials.as_mut()) {
-            None | Some(None) => NextDial::Closed,
-            Some(Some(dials)) => dials.pop_front().map_or(NextDial::NoneYet, NextDial::Dial),
+        self.shared.without_time(|network| {
+            match network.bound(self.binding).map(|bound| bound.dials.as_mut()) {
+                None | Some(None) => NextDial::Closed,
+                Some(Some(dials)) => dials.pop_front().map_or(NextDial::NoneYet, NextDial::Dial),
+            }
         })
     }
 
     /// Refuses all waiting dials and all later ones.
     pub(super) fn close_listener(&self) {
-        let refused =
-            self.shared.with(|network, _| network.bound(self.binding).and_then(|bound| bound.dials.take()));
+        let refused = self
+            .shared
+            .without_time(|network| network.bound(self.binding).and_then(|bound| bound.dials.take()));
         drop(refused);
         self.shared.incoming().notify_waiters();
     }
@@ -50,7 +53,7 @@ impl BoundEndpoint {
 impl Drop for BoundEndpoint {
     fn drop(&mut self) {
         // Drop the waiting dials only after the lock is released: that informs their dialers.
-        let unbound = self.shared.with(|network, _| network.unbind(self.binding));
+        let unbound = self.shared.without_time(|network| network.unbind(self.binding));
         drop(unbound);
     }
 }

@@ -59,7 +59,7 @@ pub(super) async fn dial(
     expected: Option<NodeId>,
 ) -> Result<Arc<dyn Session>, DialError> {
     let address = Address::memory(name);
-    let limit = ours.shared.with(|network, _| network.config.handshake_timeout);
+    let limit = ours.shared.without_time(|network| network.config.handshake_timeout);
     match timeout(limit, attempt(ours, name, expected, &address)).await {
         Ok(result) => result,
         Err(_elapsed) => Err(DialError::Unreachable(address)),
@@ -72,7 +72,7 @@ async fn attempt(
     expected: Option<NodeId>,
     address: &Address,
 ) -> Result<Arc<dyn Session>, DialError> {
-    let to = ours.shared.with(|network, _| network.name_id(name));
+    let to = ours.shared.without_time(|network| network.name_id(name));
     let direction = Direction { from: ours.binding.name, to };
     let (near, far) = FramePipe::pair();
     let (tx, session) = oneshot::channel();
@@ -116,7 +116,7 @@ async fn attempt(
 
 /// Queues a dial at the endpoint `to`. Returns false if nobody listens there or the queue is full.
 fn enqueue(shared: &Shared, to: NameId, dial: IncomingDial) -> bool {
-    let refused = shared.with(|network, _| {
+    let refused = shared.without_time(|network| {
         let limit = network.config.incoming_max;
         let dials = network.bound_at(to).and_then(|bound| bound.dials.as_mut());
         match dials.filter(|dials| dials.len() < limit) {
@@ -139,7 +139,7 @@ pub(super) async fn accept(
     ours: &BoundEndpoint,
 ) -> Result<MemorySession, HandshakeError> {
     let remote = Address::memory(dial.dialer.clone());
-    let limit = ours.shared.with(|network, _| network.config.handshake_timeout);
+    let limit = ours.shared.without_time(|network| network.config.handshake_timeout);
     match timeout(limit, verify(dial, ours, &remote)).await {
         Ok(result) => result,
         Err(_elapsed) => Err(HandshakeError::TimedOut { remote }),
@@ -218,11 +218,11 @@ fn chain_of(frame: &Frame) -> Option<Vec<CertificateDer<'static>>> {
 
 /// Waits as long as a frame takes on this link; forever if the link is cut.
 async fn travel(shared: &Shared, direction: Direction) {
-    let delay = shared.with(|network, _| network.draw_delay(direction));
+    let delay = shared.without_time(|network| network.draw_delay(direction));
     if !delay.is_zero() {
         sleep(delay).await;
     }
-    if shared.with(|network, _| network.is_cut(direction)) {
+    if shared.without_time(|network| network.is_cut(direction)) {
         std::future::pending::<()>().await;
     }
 }

@@ -76,6 +76,12 @@ struct SideState {
     received: u64,
 }
 
+/// A side and its peer.
+struct Sides<S> {
+    side: S,
+    peer: S,
+}
+
 /// Something to check later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
@@ -238,7 +244,7 @@ impl Network {
         self.update_all_hearing(now);
         self.schedule_restart_checks(now);
         for id in self.side_ids() {
-            let Some((side, peer)) = self.pair(id) else { continue };
+            let Some(Sides { side, peer }) = self.pair(id) else { continue };
             let direction = side.direction_to(peer);
             if let Some((arrival, _)) = side.in_flight.front().filter(|_| !self.is_cut(direction)) {
                 // Frames that the cut held back are sent again now.
@@ -280,11 +286,20 @@ impl Network {
         [SideRole::Dialer, SideRole::Acceptor].map(|role| SideId { session, role })
     }
 
-    /// Runs an action of a handle on its side of the session, then sends what follows from it.
-    pub(super) fn act<T>(&mut self, id: SideId, now: Instant, act: impl FnOnce(&mut Mux) -> T) -> T {
+    /// Runs an action of a handle on its side of the session, then sends what follows from it. Most
+    /// actions only look, and need no time.
+    #[inline]
+    pub(super) fn act<T>(
+        &mut self,
+        id: SideId,
+        now: impl FnOnce() -> Instant,
+        act: impl FnOnce(&mut Mux) -> T,
+    ) -> T {
         let side = self.side_mut(id).expect("a side lives as long as its handles");
         let result = act(&mut side.mux);
-        self.flush(id, now);
+        if !side.mux.is_quiet() {
+            self.flush(id, now());
+        }
         result
     }
 
@@ -299,7 +314,7 @@ impl Network {
     }
 
     pub(super) fn stats(&self, id: SideId) -> Option<SessionStats> {
-        let (side, peer) = self.pair(id)?;
+        let Sides { side, peer } = self.pair(id)?;
         Some(SessionStats {
             round_trip: self.round_trip(side.direction_to(peer)),
             bytes_sent: side.sent,
@@ -311,7 +326,7 @@ impl Network {
     /// Sends what a side has to say after it has changed. If the side has ended, its peer stops
     /// hearing it.
     fn flush(&mut self, id: SideId, now: Instant) {
-        let Some((side, peer)) = self.pair_mut(id) else { return };
+        let Some(Sides { side, peer }) = self.pair_mut(id) else { return };
         let mut batch = Batch::default();
         side.mux.take(&mut batch, usize::MAX);
         let woken = side.mux.take_woken();
@@ -361,14 +376,14 @@ impl Network {
 
     /// Gives the peer everything from side `id` that has arrived.
     fn deliver(&mut self, id: SideId, now: Instant) {
-        while let Some((side, peer)) = self.pair(id) {
+        while let Some(Sides { side, peer }) = self.pair(id) {
             let cut = self.is_cut(side.direction_to(peer));
             let Some((arrival, _)) = side.in_flight.front().filter(|_| !cut) else { return };
             if *arrival > now {
                 let at = *arrival;
                 return self.schedule_arrival(id, at);
             }
-            let Some((side, peer)) = self.pair_mut(id) else { return };
+            let Some(Sides { side, peer }) = self.pair_mut(id) else { return };
             let Some((_, batch)) = side.in_flight.pop_front() else { return };
             if !peer.crashed {
                 peer.received += batch.len() as u64;
@@ -381,7 +396,7 @@ impl Network {
     /// Records since when a side cannot hear its peer, if it cannot.
     fn update_hearing(&mut self, id: SideId, now: Instant) {
         let idle_timeout = self.config.idle_timeout;
-        let Some((side, peer)) = self.pair(id) else { return };
+        let Some(Sides { side, peer }) = self.pair(id) else { return };
         let audible = peer.mux.ended().is_none() && !self.is_cut(peer.direction_to(side));
         let over = side.mux.ended().is_some();
         let Some(side) = self.side_mut(id).filter(|_| !over) else { return };
@@ -406,7 +421,7 @@ impl Network {
     /// reveals it.
     fn schedule_restart_checks(&mut self, now: Instant) {
         for id in self.side_ids() {
-            let Some((side, peer)) = self.pair(id) else { continue };
+            let Some(Sides { side, peer }) = self.pair(id) else { continue };
             if side.mux.ended().is_none() && peer.crashed {
                 let at = now + self.round_trip(side.direction_to(peer));
                 self.schedule(at, Due::Restart(id));
@@ -415,7 +430,7 @@ impl Network {
     }
 
     fn check_restart(&mut self, id: SideId, now: Instant) {
-        let Some((side, peer)) = self.pair(id) else { return };
+        let Some(Sides { side, peer }) = self.pair(id) else { return };
         let (direction, node) = (side.direction_to(peer), peer.owner.node);
         // Only an endpoint with the same key can disown the session.
         let runs_again = self.bound.get(&direction.to).is_some_and(|bound| bound.node == node);
@@ -441,18 +456,17 @@ impl Network {
     }
 
     fn side_mut(&mut self, id: SideId) -> Option<&mut SideState> {
-        self.pair_mut(id).map(|(side, _)| side)
+        self.pair_mut(id).map(|sides| sides.side)
     }
 
-    /// A side and its peer.
-    fn pair(&self, id: SideId) -> Option<(&SideState, &SideState)> {
+    fn pair(&self, id: SideId) -> Option<Sides<&SideState>> {
         let [dialer, acceptor] = self.sessions.get(&id.session)?;
-        Some(if id.role == SideRole::Dialer { (dialer, acceptor) } else { (acceptor, dialer) })
+        Some(id.among(dialer, acceptor))
     }
 
-    fn pair_mut(&mut self, id: SideId) -> Option<(&mut SideState, &mut SideState)> {
+    fn pair_mut(&mut self, id: SideId) -> Option<Sides<&mut SideState>> {
         let [dialer, acceptor] = self.sessions.get_mut(&id.session)?;
-        Some(if id.role == SideRole::Dialer { (dialer, acceptor) } else { (acceptor, dialer) })
+        Some(id.among(dialer, acceptor))
     }
 }
 
@@ -476,6 +490,13 @@ impl SideState {
 // === impl SideId ===
 
 impl SideId {
+    const fn among<S>(self, dialer: S, acceptor: S) -> Sides<S> {
+        match self.role {
+            SideRole::Dialer => Sides { side: dialer, peer: acceptor },
+            SideRole::Acceptor => Sides { side: acceptor, peer: dialer },
+        }
+    }
+
     const fn peer(self) -> Self {
         let role = match self.role {
             SideRole::Dialer => SideRole::Acceptor,

@@ -1,5 +1,7 @@
 //! How the handles of a memory session reach their side of it.
 
+use tokio::time::Instant;
+
 use super::{
     binding::Binding,
     bound::BoundEndpoint,
@@ -29,24 +31,24 @@ pub(crate) struct SideHandle {
 
 impl Side for SideHandle {
     fn act<T>(&self, act: impl FnOnce(&mut Mux) -> T) -> T {
-        self.shared.with(|network, now| network.act(self.id, now, act))
+        self.shared.without_time(|network| network.act(self.id, Instant::now, act))
     }
 
     fn stats(&self) -> SessionStats {
-        self.shared.with(|network, _| network.stats(self.id)).unwrap_or_default()
+        self.shared.without_time(|network| network.stats(self.id)).unwrap_or_default()
     }
 }
 
 impl Clone for SideHandle {
     fn clone(&self) -> Self {
-        self.shared.with(|network, _| network.hold(self.id));
+        self.shared.without_time(|network| network.hold(self.id));
         Self { shared: self.shared.clone(), id: self.id }
     }
 }
 
 impl Drop for SideHandle {
     fn drop(&mut self) {
-        self.shared.with(|network, _| network.release(self.id));
+        self.shared.without_time(|network| network.release(self.id));
     }
 }
 
@@ -61,7 +63,7 @@ impl SessionPair {
         binding: Binding,
         peer: PeerIdentity,
     ) -> Option<Self> {
-        let ids = acceptor.shared.with(|network, _| {
+        let ids = acceptor.shared.without_time(|network| {
             network.bound(acceptor.binding)?;
             network.bound(binding)?;
             let dialer = Participant { name: binding.name, node: peer.id() };

@@ -43,8 +43,14 @@ impl Shared {
 
     /// Changes the network, at the current time.
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut Network, Instant) -> T) -> T {
+        self.without_time(|network| change(network, Instant::now()))
+    }
+
+    /// Changes the network without a look at the clock.
+    #[inline]
+    pub(super) fn without_time<T>(&self, change: impl FnOnce(&mut Network) -> T) -> T {
         let mut state = self.0.state.lock();
-        let result = change(&mut state.network, Instant::now());
+        let result = change(&mut state.network);
         let undriven = self.driver_for(&mut state);
         // A runtime that is shutting down drops a new task at once. Dropping the task takes this
         // lock.
@@ -60,6 +66,7 @@ impl Shared {
     }
 
     /// Returns the runtime on which to start a driver, if something is due and no driver runs.
+    #[inline]
     fn driver_for(&self, state: &mut State) -> Option<Handle> {
         let due = state.network.next_due()?;
         match state.driver_wakes_at {

@@ -10,6 +10,9 @@ use super::frame::Header;
 /// and costs the system one piece more.
 const COPIED_BYTES: usize = 2048;
 
+/// Room for a header and a small payload, so that a new batch allocates once.
+const SMALL_FRAME_BYTES: usize = 128;
+
 /// Frames to write, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
@@ -24,6 +27,7 @@ pub(crate) struct Batch {
 impl Batch {
     pub(super) fn put_header(&mut self, header: Header) {
         let before = self.tail.len();
+        self.tail.reserve(SMALL_FRAME_BYTES);
         header.put(&mut self.tail);
         self.length += self.tail.len() - before;
     }

@@ -151,6 +151,9 @@ impl ReadHalf {
     /// Moves up to `limit` bytes into `buffer`.
     pub(super) fn take(&mut self, buffer: &mut BytesMut, limit: usize) -> usize {
         let length = self.unread.len().min(limit);
+        if length == 0 {
+            return 0;
+        }
         if buffer.is_empty() && length == self.unread.len() && length >= HANDED_OVER_MIN {
             *buffer = std::mem::take(&mut self.unread);
             return length;

@@ -9,8 +9,8 @@
 //!   3 last    channel, length  the last bytes: the sender writes no more on this channel
 //!   4 reset   channel, code    the sender's bytes end here, incomplete
 //!   5 stop    channel, code    the sender reads no more on this channel
-//!   6 credit  channel, bytes   the receiver may write so many more bytes on this channel
-//!   7 room    bytes            the receiver may write so many more bytes in this session
+//!   6 credit  channel, bytes   the receiver may write this many more bytes on this channel
+//!   7 room    bytes            the receiver may write this many more bytes in this session
 //!   8 ping    number           asks for an answer
 //!   9 pong    number           answers all pings up to this number
 //!  10 close   code, length     text: why the session ends

@@ -102,6 +102,7 @@ impl Pings {
 
 impl Mux {
     /// Whether [`take`](Self::take) has something to give.
+    #[inline]
     pub(crate) fn has_output(&self) -> bool {
         let outbox = &self.outbox;
         outbox.close.is_some()
@@ -124,6 +125,9 @@ impl Mux {
 
     /// Moves what is to be sent next into `batch`: about `limit` bytes, or less if there is no more.
     pub(crate) fn take(&mut self, batch: &mut Batch, limit: usize) {
+        if !self.has_output() {
+            return;
+        }
         if let Some((code, reason)) = self.outbox.close.take() {
             batch.put_header(Header::Close { code, length: reason.len() as u64 });
             batch.put_payload(reason.into());

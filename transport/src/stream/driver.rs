@@ -25,7 +25,7 @@ use crate::{
     mux::{Batch, Mux, Side as _},
 };
 
-/// After a read of so many bytes, the channels read before the driver does again. The bytes are still in the
+/// After a read of this many bytes, the channels read before the driver does again. The bytes are still in the
 /// processor's cache then, and no buffer grows.
 const LARGE_READ_BYTES: u64 = 32 << 10;
 

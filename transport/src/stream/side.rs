@@ -87,9 +87,7 @@ impl StreamSide {
         if state.mux.ended().is_some() {
             return Poll::Ready(false);
         }
-        if state.mux.has_output() {
-            state.mux.take(batch, limit);
-        }
+        state.mux.take(batch, limit);
         let woken = state.mux.take_woken();
         if batch.is_empty() {
             // The driver is always the same task.
