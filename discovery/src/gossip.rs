@@ -31,12 +31,12 @@ use chitchat::{
 use parking_lot::Mutex;
 use qmesh_transport::{Credentials, NodeId};
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, oneshot},
     time::Instant,
 };
 
 use self::{
-    driver::{Driver, late_socket},
+    driver::{Driver, SingleSocket, TRUSTED_PAUSES},
     filter::{Filter, FilterResult},
     member::{address_of, chitchat_id},
     news::{News, Relay},
@@ -45,12 +45,11 @@ use self::{
 };
 use crate::{
     Carrier, Config, Directory, GossipStats, GossipStopped, Rejection,
-    buried::Buried,
     config::DIGEST_ENTRY_BYTES,
+    doubts::Doubts,
     membership::{Event, Membership},
     now::Now,
     record::Sealed,
-    suspects::Suspects,
     tally::Tally,
 };
 
@@ -77,9 +76,7 @@ struct Shared {
     /// Our newest record. The driver of the same generation gives it to chitchat.
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
-    suspects: Mutex<Suspects>,
-    /// Nodes that have certainly ended, and have not spoken since.
-    buried: Mutex<Buried>,
+    doubts: Mutex<Doubts>,
     pace: Mutex<Pace>,
     news: Mutex<News>,
     /// Wakes the driver to check which nodes are alive.
@@ -91,7 +88,13 @@ struct Shared {
 struct Run {
     generation: u64,
     handle: ChitchatHandle,
-    inbox: mpsc::Sender<(NodeId, ChitchatMessage)>,
+    inbox: mpsc::Sender<Received>,
+}
+
+/// A message that has passed the filter, and waits for chitchat.
+struct Received {
+    from: NodeId,
+    message: ChitchatMessage,
 }
 
 impl Gossip {
@@ -109,8 +112,7 @@ impl Gossip {
             filter: Mutex::new(Filter::new(credentials, config.nodes_max)),
             announcement: Mutex::default(),
             wake_driver: Notify::new(),
-            suspects: Mutex::new(Suspects::new(config.lateness_max())),
-            buried: Mutex::new(Buried::new(config.lateness_max())),
+            doubts: Mutex::default(),
             pace: Mutex::new(Pace::new(config.interval, Instant::now())),
             news: Mutex::default(),
             recheck_alive: Notify::new(),
@@ -137,7 +139,8 @@ impl Membership for Gossip {
         self.shared.filter.lock().begin(generation);
         self.shared.propose(own);
         let (inbox, messages) = mpsc::channel(self.shared.config.inbox_messages_max);
-        let (socket, attach) = late_socket(Arc::clone(&self.shared));
+        let (attach, waiting) = oneshot::channel();
+        let socket = SingleSocket::new(Arc::clone(&self.shared), waiting);
         let spawned = spawn_chitchat(chitchat_config(&self.shared, generation), Vec::new(), &socket).await;
         let handle = spawned.expect("chitchat fails to start only where its socket fails to open");
         let driver = Driver::new(Arc::clone(&self.shared), generation, messages, handle.chitchat()).await;
@@ -195,8 +198,9 @@ impl Membership for Gossip {
         if let Some(heartbeat) = own_heartbeat {
             tally.own_heartbeat_reported(heartbeat);
         }
-        self.shared.buried.lock().heard(from);
+        self.shared.doubts.lock().heard(from);
         if !records.is_empty() {
+            self.shared.pace.lock().note_change(Instant::now());
             self.shared.news.lock().heard(from, records.iter().map(|record| record.id));
             self.shared.directory.apply(Event::Records(records));
         }
@@ -207,7 +211,8 @@ impl Membership for Gossip {
         match ChitchatMessage::deserialize(&mut &message.encode()[..]) {
             Ok(message) => {
                 let run = self.run.lock();
-                let refused = run.as_ref().is_some_and(|run| run.inbox.try_send((from, message)).is_err());
+                let refused =
+                    run.as_ref().is_some_and(|run| run.inbox.try_send(Received { from, message }).is_err());
                 if refused {
                     tally.inbox_full();
                 }
@@ -220,14 +225,15 @@ impl Membership for Gossip {
     }
 
     fn greet(&self, peer: NodeId) {
-        self.shared.suspects.lock().remove(peer);
-        self.shared.buried.lock().heard(peer);
+        self.shared.doubts.lock().clear(peer);
         self.start_exchange(peer);
     }
 
     fn suspect(&self, peer: NodeId) {
         if self.shared.directory.snapshot().node(peer).is_some() {
-            self.shared.suspects.lock().add(peer, Instant::now());
+            let (now, lasts) = (Instant::now(), self.shared.lateness_max());
+            self.shared.doubts.lock().suspect(peer, now, lasts);
+            self.shared.pace.lock().note_change(now);
             self.shared.recheck_alive.notify_one();
         }
     }
@@ -238,7 +244,8 @@ impl Membership for Gossip {
 
     fn bury(&self, peer: NodeId) {
         if let Some(record) = self.shared.directory.snapshot().node(peer) {
-            self.shared.buried.lock().bury(peer, record.generation, Instant::now());
+            let lasts = self.shared.lateness_max();
+            self.shared.doubts.lock().bury(peer, record.generation, Instant::now(), lasts);
             self.shared.recheck_alive.notify_one();
         }
     }
@@ -373,10 +380,19 @@ impl Shared {
     }
 
     /// The shortest silence that can count as death. A large mesh hears each node more rarely, and waits
-    /// for so many of its longer `pauses` between two exchanges.
+    /// for this many of its longer `pauses` between two exchanges.
     fn silence_min(&self, pauses: u32) -> Duration {
+        self.config.silence_min + self.slowdown() * pauses
+    }
+
+    /// How long after its end chitchat may take a node for alive.
+    fn lateness_max(&self) -> Duration {
+        self.config.lateness_max() + self.slowdown() * TRUSTED_PAUSES
+    }
+
+    fn slowdown(&self) -> Duration {
         let nodes = self.filter.lock().digest_nodes();
-        self.config.silence_min + self.pace.lock().slowdown(nodes) * pauses
+        self.pace.lock().slowdown(nodes)
     }
 
     /// Whether an exchange with a peer may begin now.

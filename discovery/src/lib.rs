@@ -41,10 +41,10 @@
 //! - `seeds`: the addresses to dial first
 //! - `fuzzing`: one function for each decoder, in tests and under fuzzers only
 
-mod buried;
 mod carrier;
 mod config;
 mod directory;
+mod doubts;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -58,7 +58,6 @@ mod pulse;
 mod record;
 mod seeds;
 mod stats;
-mod suspects;
 #[cfg_attr(not(feature = "chitchat"), expect(dead_code, reason = "only chitchat has these events"))]
 mod tally;
 

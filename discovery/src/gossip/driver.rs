@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    Shared, chitchat_config,
+    Received, Shared, chitchat_config,
     filter::{KEY, RemovedNodes, SilenceLimits},
     member::{address_of, node_of, run_of},
 };
@@ -33,18 +33,18 @@ use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
 /// How many intervals pass between two checks of what chitchat has forgotten.
 const CLEANING_INTERVALS: u32 = 5;
 
-/// In so many pauses between two exchanges, a node hears of almost every living one. That is enough for a
+/// In this many pauses between two exchanges, a node hears of almost every living one. That is enough for a
 /// node with which a session was lost.
 const SUSPECT_PAUSES: u32 = 5;
 /// For other nodes, a mistake has to be rare among all pairs of a large mesh, although signs of life come
 /// over several neighbours.
-const TRUSTED_PAUSES: u32 = 30;
+pub(super) const TRUSTED_PAUSES: u32 = 30;
 
 /// The work between two steps of chitchat.
 pub(super) struct Driver {
     shared: Arc<Shared>,
     generation: u64,
-    inbox: mpsc::Receiver<(NodeId, ChitchatMessage)>,
+    inbox: mpsc::Receiver<Received>,
     chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
     liveness: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     /// The version of our record that chitchat has.
@@ -68,7 +68,7 @@ impl Driver {
     pub(super) async fn new(
         shared: Arc<Shared>,
         generation: u64,
-        inbox: mpsc::Receiver<(NodeId, ChitchatMessage)>,
+        inbox: mpsc::Receiver<Received>,
         chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
     ) -> Self {
         let now = Instant::now();
@@ -94,7 +94,7 @@ impl Driver {
     ///
     /// # Cancel safety
     /// chitchat cancels this at each of its ticks. The next call continues the work.
-    async fn next(&mut self) -> Result<(SocketAddr, ChitchatMessage), GossipStopped> {
+    async fn next(&mut self) -> Result<Received, GossipStopped> {
         loop {
             self.allow_for_own_delay();
             self.update_chitchat().await;
@@ -108,7 +108,7 @@ impl Driver {
             self.shared.pass_news_on();
             let news_at = self.shared.news.lock().due(Instant::now());
             tokio::select! {
-                Some((from, message)) = self.inbox.recv() => return Ok((address_of(from), message)),
+                Some(received) = self.inbox.recv() => return Ok(received),
                 () = self.shared.wake_driver.notified() => {}
                 () = self.shared.recheck_alive.notified() => self.check_at = Instant::now(),
                 Ok(()) = self.liveness.changed() => self.check_at = Instant::now(),
@@ -236,13 +236,13 @@ impl Driver {
             }
         }
         let young_until = self.young_until;
-        let suspects = self.shared.suspects.lock();
-        let silence = |id: &NodeId| if suspects.holds(*id, now) { silence_min } else { trusted_silence };
+        let doubts = self.shared.doubts.lock();
+        let silence = |id: &NodeId| if doubts.is_suspected(*id, now) { silence_min } else { trusted_silence };
         let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(young_until));
         // chitchat reacts slowly to the silence of a node whose first signs of life had long gaps
         // between them. If the session with the node has died too, a short silence is enough.
         alive.retain(|id| {
-            let Some(dies_at) = dies_at(id).filter(|_| suspects.holds(*id, now)) else { return true };
+            let Some(dies_at) = dies_at(id).filter(|_| doubts.is_suspected(*id, now)) else { return true };
             let next_check = if dies_at > now { dies_at } else { now + self.shared.config.interval };
             self.check_at = self.check_at.min(next_check);
             dies_at > now
@@ -256,11 +256,10 @@ impl Driver {
                 self.check_at = self.check_at.min(dies_at);
             }
         }
-        drop(suspects);
-        let (buried, filter) = (self.shared.buried.lock(), self.shared.filter.lock());
-        let generation = |id: &NodeId| filter.newest(*id).map(|(record, _)| record.generation);
-        alive.retain(|id| generation(id).is_none_or(|generation| !buried.holds(*id, generation, now)));
-        drop((buried, filter));
+        let filter = self.shared.filter.lock();
+        let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
+        alive.retain(|id| generation(id).is_none_or(|generation| !doubts.is_buried(*id, generation, now)));
+        drop((doubts, filter));
         self.alive.clone_from(&alive);
         self.shared.directory.apply(Event::Alive(alive));
     }
@@ -285,10 +284,11 @@ struct LateSocket {
 /// A transport that opens exactly one socket.
 pub(super) struct SingleSocket(Mutex<Option<LateSocket>>);
 
-/// Makes a socket, and the channel through which it gets its driver.
-pub(super) fn late_socket(shared: Arc<Shared>) -> (SingleSocket, oneshot::Sender<Driver>) {
-    let (attach, waiting) = oneshot::channel();
-    (SingleSocket(Mutex::new(Some(LateSocket { shared, waiting, driver: None }))), attach)
+impl SingleSocket {
+    /// A socket that gets its driver through `waiting`.
+    pub(super) const fn new(shared: Arc<Shared>, waiting: oneshot::Receiver<Driver>) -> Self {
+        Self(Mutex::new(Some(LateSocket { shared, waiting, driver: None })))
+    }
 }
 
 #[async_trait]
@@ -323,7 +323,8 @@ impl Socket for LateSocket {
             Some(driver) => driver,
             none => none.insert((&mut self.waiting).await.context("the run was given up while it started")?),
         };
-        Ok(driver.next().await?)
+        let Received { from, message } = driver.next().await?;
+        Ok((address_of(from), message))
     }
 }
 

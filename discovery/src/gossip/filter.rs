@@ -121,9 +121,9 @@ struct KnownNode {
 }
 
 /// The newest verified record of a node, and its text. The same text need not be verified again.
-struct Proven {
-    text: String,
-    record: Arc<NodeRecord>,
+pub(super) struct Proven {
+    pub(super) text: String,
+    pub(super) record: Arc<NodeRecord>,
 }
 
 /// A run of a node that chitchat may know.
@@ -193,9 +193,8 @@ impl Filter {
     }
 
     /// The newest verified record of a node, and its text.
-    pub(super) fn newest(&self, id: NodeId) -> Option<(&NodeRecord, &str)> {
-        let newest = self.nodes.get(&id)?.newest.as_ref()?;
-        Some((&newest.record, &newest.text))
+    pub(super) fn newest(&self, id: NodeId) -> Option<&Proven> {
+        self.nodes.get(&id)?.newest.as_ref()
     }
 
     /// The version of our record that a peer has shown to have; 0 if none.

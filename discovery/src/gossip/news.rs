@@ -7,7 +7,7 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use super::{
-    filter::{Filter, KEY},
+    filter::{Filter, KEY, Proven},
     wire::{Entry, MemberId, Message, NodeDelta, Status},
 };
 use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
@@ -62,7 +62,7 @@ impl News {
             && let Some(id) = self.waiting.pop_first()
         {
             // The node may be forgotten by now.
-            let Some((record, text)) = filter.newest(id) else { continue };
+            let Some(Proven { record, text }) = filter.newest(id) else { continue };
             bytes += text.len();
             delta.push(delta_of(record, text));
         }

@@ -1,5 +1,6 @@
 //! How often a node begins an exchange. Each exchange lists all nodes twice, so exchanges become rarer
-//! in a large mesh. Most deaths are known sooner, since a session has ended.
+//! in a large mesh, and rarer still while nothing changes. Most deaths are known sooner, since a session
+//! has ended.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,6 +13,12 @@ const SMALL_MESH: f64 = 64.0;
 /// The longest pause between two exchanges, so that signs of life also travel in the largest mesh.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
+/// At rest, what a large mesh adds to the pause is this many times as long.
+const RESTING_FACTOR: u32 = 6;
+
+/// A mesh is at rest this long after its last change.
+const REST_AFTER: Duration = Duration::from_secs(15);
+
 /// How many exchanges chitchat begins in each interval.
 const AT_ONCE: f64 = 3.0;
 
@@ -21,6 +28,7 @@ pub(super) struct Pace {
     pause: Duration,
     credit: f64,
     since: Instant,
+    rests_from: Instant,
     /// Peers with which an exchange begins whatever it costs, because a session with them is new or
     /// because news is due.
     asked: BTreeSet<NodeId>,
@@ -28,7 +36,13 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new(interval: Duration, now: Instant) -> Self {
-        Self { pause: interval.div_f64(AT_ONCE), credit: AT_ONCE, since: now, asked: BTreeSet::new() }
+        let (pause, rests_from) = (interval.div_f64(AT_ONCE), now + REST_AFTER);
+        Self { pause, credit: AT_ONCE, since: now, rests_from, asked: BTreeSet::new() }
+    }
+
+    /// Notes a change of the mesh: a new record, or a node that may have ended.
+    pub(super) fn note_change(&mut self, now: Instant) {
+        self.rests_from = now + REST_AFTER;
     }
 
     /// Allows one exchange with this peer at any pace.
@@ -36,12 +50,12 @@ impl Pace {
         self.asked.insert(peer);
     }
 
-    /// Whether an exchange with `peer` may begin in a mesh of so many nodes.
+    /// Whether an exchange with `peer` may begin in a mesh of this many nodes.
     pub(super) fn may_begin(&mut self, peer: NodeId, nodes: usize, now: Instant) -> bool {
         if self.asked.remove(&peer) {
             return true;
         }
-        let pause = self.pause_among(nodes);
+        let pause = self.pause_among(nodes, if now < self.rests_from { 1 } else { RESTING_FACTOR });
         if pause == self.pause {
             return true;
         }
@@ -52,16 +66,16 @@ impl Pace {
         may_begin
     }
 
-    /// How much longer the mean time between two exchanges is than in a small mesh.
+    /// How much longer the mean time between two exchanges is at rest than in a small mesh.
     pub(super) fn slowdown(&self, nodes: usize) -> Duration {
-        self.pause_among(nodes).saturating_sub(self.pause)
+        self.pause_among(nodes, RESTING_FACTOR).saturating_sub(self.pause)
     }
 
-    /// The mean time between two exchanges in a mesh of so many nodes. A node sends fewer bytes, the
+    /// The mean time between two exchanges in a mesh of this many nodes. A node sends fewer bytes, the
     /// larger the mesh is, until the longest pause is reached.
-    fn pause_among(&self, nodes: usize) -> Duration {
+    fn pause_among(&self, nodes: usize, factor: u32) -> Duration {
         let size = (nodes as f64 / SMALL_MESH).max(1.0);
-        self.pause.mul_f64(size * size).min(PAUSE_MAX.max(self.pause))
+        (self.pause + self.pause.mul_f64(size.mul_add(size, -1.0)) * factor).min(PAUSE_MAX.max(self.pause))
     }
 }
 
@@ -83,5 +97,19 @@ mod tests {
             pace.ask(peer);
             assert!(pace.may_begin(peer, nodes, Instant::now()), "a new peer need not wait");
         }
+    }
+
+    #[test]
+    fn a_large_mesh_slows_down_at_rest_and_speeds_up_with_a_change() {
+        let (peer, interval, start) =
+            (NodeId::from_bytes([9; 16]), Duration::from_millis(500), Instant::now());
+        let in_ten_seconds = |pace: &mut Pace, nodes, from: Instant| {
+            (0..60).filter(|turn| pace.may_begin(peer, nodes, from + interval * (turn / 3))).count()
+        };
+        let mut pace = Pace::new(interval, start);
+        assert_eq!(in_ten_seconds(&mut pace, 64, start + REST_AFTER), 60, "a small mesh keeps its pace");
+        assert_eq!(in_ten_seconds(&mut pace, 100, start + REST_AFTER * 2), 8);
+        pace.note_change(start + REST_AFTER * 3);
+        assert_eq!(in_ten_seconds(&mut pace, 100, start + REST_AFTER * 3), 26);
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::wire::{Age, BUCKETS_MAX, Bucket, Entry, SentRecord, Unit};
-use crate::{NodeRecord, NodeState, buried::Buried, neighbours, record::Sealed, suspects::Suspects};
+use crate::{NodeRecord, NodeState, doubts::Doubts, neighbours, record::Sealed};
 
 /// Roughly how many nodes a bucket holds. If two peers disagree about the nodes of a bucket,
 /// neither learns anything from its ages.
@@ -25,9 +25,7 @@ pub(super) struct Members {
     known: BTreeMap<NodeId, Member>,
     /// How many of them are alive.
     living: usize,
-    suspects: Suspects,
-    /// Nodes that have certainly ended, and have not spoken since.
-    buried: Buried,
+    doubts: Doubts,
     /// Whether a node was heard after a long silence, so that others may be about to report it
     /// dead.
     is_urgent: bool,
@@ -73,16 +71,8 @@ pub(super) struct AliveCheck {
 }
 
 impl Members {
-    pub(super) const fn new(own: NodeId, limits: Limits) -> Self {
-        Self {
-            own,
-            limits,
-            known: BTreeMap::new(),
-            living: 0,
-            suspects: Suspects::new(limits.lateness),
-            buried: Buried::new(limits.lateness),
-            is_urgent: false,
-        }
+    pub(super) fn new(own: NodeId, limits: Limits) -> Self {
+        Self { own, limits, known: BTreeMap::new(), living: 0, doubts: Doubts::default(), is_urgent: false }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -168,20 +158,19 @@ impl Members {
 
     pub(super) fn suspect(&mut self, id: NodeId, now: Instant) {
         if self.known.contains_key(&id) {
-            self.suspects.add(id, now);
+            self.doubts.suspect(id, now, self.limits.lateness);
         }
     }
 
     /// Counts a node as dead until it is trusted again.
     pub(super) fn bury(&mut self, id: NodeId, now: Instant) {
         if let Some(member) = self.known.get(&id) {
-            self.buried.bury(id, member.record.generation, now);
+            self.doubts.bury(id, member.record.generation, now, self.limits.lateness);
         }
     }
 
     pub(super) fn trust(&mut self, id: NodeId) {
-        self.suspects.remove(id);
-        self.buried.heard(id);
+        self.doubts.clear(id);
     }
 
     /// Records signs of life for all living nodes. `age` gets the bucket of a node and its position
@@ -205,16 +194,17 @@ impl Members {
     /// Determines which nodes are alive at `judged`, and forgets those that have been dead for long
     /// at `now`.
     pub(super) fn check_alive(&mut self, now: Instant, judged: Instant) -> AliveCheck {
-        let (own, limits, suspects, buried) = (self.own, self.limits, &self.suspects, &self.buried);
+        let (own, limits, doubts) = (self.own, self.limits, &self.doubts);
         let (mut has_changed, mut next_death) = (false, None);
         self.living = 0;
         for (id, member) in &mut self.known {
-            let silence = if suspects.holds(*id, now) { limits.silence_of_suspect } else { limits.silence };
+            let silence =
+                if doubts.is_suspected(*id, now) { limits.silence_of_suspect } else { limits.silence };
             let dies_at = member.spoke_at.filter(|_| *id != own).map(|at| at + silence);
             let is_here = *id == own || dies_at.is_some_and(|at| at > judged);
             let is_alive = is_here
                 && member.record.state != NodeState::Gone
-                && !buried.holds(*id, member.record.generation, now);
+                && !doubts.is_buried(*id, member.record.generation, now);
             has_changed |= is_alive != member.is_alive;
             member.is_alive = is_alive;
             if is_alive {
