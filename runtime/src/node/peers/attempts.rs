@@ -17,9 +17,16 @@ const HEAD_START: Duration = Duration::from_millis(250);
 pub(crate) struct Dialled<T, E> {
     /// The first session, if there is one.
     pub(crate) session: Option<T>,
-    /// The addresses that were dialled without success. An address without an error had not answered
-    /// yet when another one gave the session.
-    pub(crate) missed: Vec<(Address, Option<E>)>,
+    /// The addresses that were dialled without success.
+    pub(crate) missed: Vec<MissedAddress<E>>,
+}
+
+/// An address that gave no session.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct MissedAddress<E> {
+    pub(crate) address: Address,
+    /// None if the address had not answered yet when another one gave the session.
+    pub(crate) error: Option<E>,
 }
 
 /// An error that may come from a node, rather than from the path to it.
@@ -62,14 +69,14 @@ pub(crate) async fn dial_first<'a, S, T, E: Answer>(
         };
         match greeted {
             Ok(session) => {
-                missed.extend(under_way.into_iter().map(|address| (address, None)));
+                missed.extend(under_way.into_iter().map(|address| MissedAddress { address, error: None }));
                 return Dialled { session: Some(session), missed };
             }
             Err(error) => {
                 if error.is_refusal() {
                     waiting.retain(|other| !is_same_host(&address, other));
                 }
-                missed.push((address, Some(error)));
+                missed.push(MissedAddress { address, error: Some(error) });
             }
         }
     }
@@ -88,7 +95,7 @@ impl<T, E: Answer> Dialled<T, E> {
     /// there was no address.
     pub(crate) fn into_result(self) -> Result<T, Option<E>> {
         let Some(session) = self.session else {
-            let mut errors: Vec<_> = self.missed.into_iter().filter_map(|(_, error)| error).collect();
+            let mut errors: Vec<_> = self.missed.into_iter().filter_map(|missed| missed.error).collect();
             let telling = errors.iter().position(Answer::is_refusal).unwrap_or(0);
             return Err((!errors.is_empty()).then(|| errors.swap_remove(telling)));
         };
@@ -156,7 +163,7 @@ mod tests {
         let (result, ms, dialled) = dial(&paths).await;
         assert_eq!((result.session.unwrap().as_str(), ms), ("tcp://a:1", 253));
         assert_eq!(dialled, ["quic://a:1", "tcp://a:1"]);
-        assert_eq!(result.missed, [("quic://a:1".parse().unwrap(), None)]);
+        assert_eq!(result.missed, [MissedAddress { address: "quic://a:1".parse().unwrap(), error: None }]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -57,24 +57,14 @@ impl NodeInner {
         expected: Option<NodeId>,
     ) -> Dialled<GreetedSession, DialProblem> {
         self.handshakes.give_way().await;
-        let sockets = self.sockets();
-        let sockets = &sockets;
-        attempts::dial_first(
-            addresses,
-            |address| {
-                Box::pin(async move { sockets.dial(&address, expected).await.map_err(DialProblem::from) })
-            },
-            |address, session| Box::pin(self.introduce(address, session)),
-        )
-        .await
+        let dial = |address| self.dial_address(address, expected).boxed();
+        attempts::dial_first(addresses, dial, |address, session| self.introduce(address, session).boxed())
+            .await
     }
 
     /// Whether the node `id` answers at one of the addresses. The session ends before any hello.
     pub(crate) async fn answers_at(&self, addresses: Vec<Address>, id: NodeId) -> bool {
-        let sockets = &self.sockets();
-        let dial = |address| {
-            async move { sockets.dial(&address, Some(id)).await.map_err(DialProblem::from) }.boxed()
-        };
+        let dial = |address| self.dial_address(address, Some(id)).boxed();
         attempts::dial_first(addresses, dial, |_, _| async { Ok(()) }.boxed()).await.session.is_some()
     }
 
@@ -89,6 +79,14 @@ impl NodeInner {
         let child = child.map_err(|error| DialProblem::Other(error.to_string()))?;
         let session = child.dialer().dial(&Address::Stdio, None).await?;
         self.introduce(Address::Stdio, session).await
+    }
+
+    async fn dial_address(
+        &self,
+        address: Address,
+        expected: Option<NodeId>,
+    ) -> Result<Arc<dyn Session>, DialProblem> {
+        Ok(self.sockets().dial(&address, expected).await?)
     }
 
     async fn introduce(

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-/// From so many incoming handshakes on, dials wait.
+/// From this many incoming handshakes on, dials wait.
 const BUSY: usize = 4;
 /// How long a dial waits at most. Strangers can begin handshakes, and must not stop this node's dials.
 const GIVE_WAY_MAX: Duration = Duration::from_millis(500);

@@ -63,7 +63,12 @@ async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
             node.troubles().refused_peers.forget(&from);
             node.adopt_session(greeted).await;
         }
-        Err(error) => report_refused(&node, from, Some((peer.name(), &error)), &error.to_string()),
+        Err(error) => report_refused(
+            &node,
+            from,
+            Some(FailedHello { peer: peer.name(), error: &error }),
+            &error.to_string(),
+        ),
     }
 }
 
@@ -73,17 +78,24 @@ fn has_changed_its_mind(session: &dyn Session) -> bool {
     matches!(closed, Some(SessionClosed::Cut | SessionClosed::Peer { code: CloseCode::DROPPED, .. }))
 }
 
-/// Reports an incoming peer that was refused, or that gave up. `proven` is the name in its
-/// certificate and the error after that, if the certificate was accepted.
-fn report_refused(node: &NodeInner, from: Address, proven: Option<(&str, &HelloError)>, why: &str) {
+/// An error after the peer's certificate was accepted.
+#[derive(Clone, Copy)]
+struct FailedHello<'a> {
+    /// The name in the certificate.
+    peer: &'a str,
+    error: &'a HelloError,
+}
+
+/// Reports an incoming peer that was refused, or that gave up.
+fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>>, why: &str) {
     node.counters().refused_session();
     let (address, why) = (from.to_string(), events::why(why));
     let refused = RefusedInfo {
         address: address.clone(),
-        peer: proven.map(|(name, _)| name.to_owned()),
+        peer: hello.map(|hello| hello.peer.to_owned()),
         why: why.clone(),
         times: 1,
-        same_key: matches!(proven, Some((_, HelloError::SameKey(_)))),
+        same_key: hello.is_some_and(|hello| matches!(hello.error, HelloError::SameKey(_))),
     };
     // The same node is often a seed. Then its refusal was reported when this node dialled it.
     let is_reported = node.silent_seeds().has_refused(&address);

@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, time::Duration};
 use qmesh_transport::Address;
 use tokio::time::Instant;
 
-use crate::{node::peers::dial::DialProblem, wire::path_kind::PathKind};
+use crate::{
+    node::peers::{attempts::MissedAddress, dial::DialProblem},
+    wire::path_kind::PathKind,
+};
 
 /// How long a blocked path rests after the first attempt without success. The pause doubles with each
 /// further one.
@@ -53,15 +56,15 @@ impl Paths {
     pub(crate) fn note_missed(
         &mut self,
         used: PathKind,
-        missed: &[(Address, Option<DialProblem>)],
+        missed: &[MissedAddress<DialProblem>],
         now: Instant,
         jitter: f64,
     ) {
-        for (address, problem) in missed {
+        for MissedAddress { address, error } in missed {
             let kind = PathKind::of(address);
             if kind < used {
                 let why =
-                    problem.as_ref().map_or_else(|| format!("{address}: no answer yet"), ToString::to_string);
+                    error.as_ref().map_or_else(|| format!("{address}: no answer yet"), ToString::to_string);
                 self.rest(kind, why, now, jitter);
             }
         }
@@ -117,8 +120,9 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn missed(address: &str) -> Vec<(Address, Option<DialProblem>)> {
-        vec![(address.parse().unwrap(), Some(DialProblem::Silent(format!("{address}: no answer"))))]
+    fn missed(address: &str) -> Vec<MissedAddress<DialProblem>> {
+        let error = Some(DialProblem::Silent(format!("{address}: no answer")));
+        vec![MissedAddress { address: address.parse().unwrap(), error }]
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,6 +21,7 @@ use crate::{
             attempts,
             dial::DialProblem,
             peer::{DialFailure, DialFailureKind},
+            rest::FULL_MESH_MAX,
         },
         troubles::Novelty,
     },
@@ -28,12 +29,15 @@ use crate::{
 
 /// Addresses that one round dials at most.
 const DIALS_MAX: usize = 32;
+/// Where a source names a large mesh, a round ends after this many new sessions. Gossip tells of the
+/// other nodes, and a session with each of them would cost far more.
+const SESSIONS_ENOUGH: usize = 2;
 /// How long a connection may take to adopt a session.
 const ADOPTION_MAX: Duration = Duration::from_secs(1);
 /// How long the next address waits for the answer of the one before. Living nodes answer within
 /// this time.
 const STAGGER: Duration = Duration::from_millis(100);
-/// Of so many members, one asks its seeds in each interval, on average.
+/// Of this many members, one asks its seeds in each interval, on average.
 const MEMBERS_PER_ROUND: usize = 8;
 /// How many silent seeds are remembered.
 const SILENT_MAX: usize = 256;
@@ -53,9 +57,9 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
                 Ok(addresses) => {
                     let addresses = addresses_of_round(addresses, round);
                     contacted.extend(addresses.iter().map(Address::to_string));
-                    for (address, answer) in contact_all(&node, &known, addresses).await {
+                    for SeedAnswer { address, answer } in contact_all(&node, &known, addresses).await {
                         report(&node, source, &address.to_string(), answer.as_ref().err());
-                        if let Ok(Some(id)) = answer {
+                        if let Ok(Contact::Known(id) | Contact::Dialled(id)) = answer {
                             known.insert(address, id);
                         }
                     }
@@ -172,7 +176,7 @@ impl SilentSeeds {
     }
 
     /// The silent seeds of the node's settings, or of all sources.
-    pub(crate) fn list(&self, all: bool) -> Vec<(String, DialFailure)> {
+    pub(crate) fn list(&self, all: bool) -> BTreeMap<String, DialFailure> {
         let silent = self.0.lock();
         let listed = silent.iter().filter(|(_, problem)| all || problem.is_configured);
         listed.map(|(seed, problem)| (seed.clone(), problem.why.clone())).collect()
@@ -202,8 +206,21 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
     }
 }
 
-/// The answer from an address: the node there, if that is news, or why there was no answer.
-type SeedAnswer = (Address, Result<Option<NodeId>, DialFailure>);
+/// Who is at an address, or why there was no answer.
+struct SeedAnswer {
+    address: Address,
+    answer: Result<Contact, DialFailure>,
+}
+
+/// What was found at an address.
+enum Contact {
+    /// Nothing that has to be remembered.
+    NoNews,
+    /// This node itself, or a member that needed no dial.
+    Known(NodeId),
+    /// A node with which there is a new session.
+    Dialled(NodeId),
+}
 
 /// Contacts one address after the other. A dead address delays the next one by [`STAGGER`] at most.
 async fn contact_all(
@@ -212,10 +229,15 @@ async fn contact_all(
     addresses: Vec<Address>,
 ) -> Vec<SeedAnswer> {
     let (mut contacting, mut answers) = (FuturesUnordered::new(), Vec::new());
+    let is_large = addresses.len() > FULL_MESH_MAX;
     for address in addresses {
+        let is_session = |seed: &&SeedAnswer| matches!(seed.answer, Ok(Contact::Dialled(_)));
+        if is_large && answers.iter().filter(is_session).count() >= SESSIONS_ENOUGH {
+            break;
+        }
         contacting.push(async move {
             let answer = contact(node, known, &address).await;
-            (address, answer)
+            SeedAnswer { address, answer }
         });
         if let Ok(Some(answer)) = timeout(STAGGER, contacting.next()).await {
             answers.push(answer);
@@ -242,20 +264,20 @@ fn greet(node: &NodeInner, id: NodeId) {
     }
 }
 
-/// Contacts the node at `address`. Returns its id, if that is news.
+/// Contacts the node at `address`.
 async fn contact(
     node: &Arc<NodeInner>,
     known: &BTreeMap<Address, NodeId>,
     address: &Address,
-) -> Result<Option<NodeId>, DialFailure> {
+) -> Result<Contact, DialFailure> {
     if node.addresses().contains(address) {
-        return Ok(None);
+        return Ok(Contact::NoNews);
     }
     match known.get(address) {
-        Some(id) if *id == node.id() => return Ok(None),
+        Some(id) if *id == node.id() => return Ok(Contact::NoNews),
         Some(id) if is_member(node, *id) => {
             greet(node, *id);
-            return Ok(None);
+            return Ok(Contact::NoNews);
         }
         _ => {}
     }
@@ -266,7 +288,7 @@ async fn contact(
         && is_member(node, record.id)
     {
         greet(node, record.id);
-        return Ok(Some(record.id));
+        return Ok(Contact::Known(record.id));
     }
     let dialled = {
         let (node, address) = (Arc::clone(node), address.clone());
@@ -284,10 +306,10 @@ async fn contact(
                 }
             };
             let _elapsed = timeout(ADOPTION_MAX, adopted).await;
-            Ok(Some(id))
+            Ok(Contact::Dialled(id))
         }
-        Err(Some(DialProblem::Itself)) => Ok(Some(node.id())),
-        Err(Some(DialProblem::HasSession)) => Ok(None),
+        Err(Some(DialProblem::Itself)) => Ok(Contact::Known(node.id())),
+        Err(Some(DialProblem::HasSession)) => Ok(Contact::NoNews),
         Err(problem) => Err(DialFailure::new(&problem.unwrap_or_else(DialProblem::no_address))),
     }
 }
