@@ -11,6 +11,7 @@ mod credentials;
 mod delegated;
 mod descent;
 mod error;
+mod fields;
 mod files;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;

@@ -8,7 +8,7 @@ use qmesh::{
     testing::{CallKind, Ledger, Mesh},
 };
 use rand::{
-    Rng, SeedableRng,
+    RngExt, SeedableRng,
     distr::{Distribution as _, weighted::WeightedIndex},
     rngs::StdRng,
 };

@@ -8,7 +8,7 @@ use qmesh::{
     Failure, Outcome, Reason, ServiceClient as _,
     testing::{CallKind, Ledger},
 };
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 use super::service::WorkClient;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use qmesh::testing::{FaultPlan, Link};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// How many kinds of calls there are. Each seed uses some of them.
 pub(super) const KINDS: usize = 8;

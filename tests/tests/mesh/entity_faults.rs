@@ -13,7 +13,7 @@ use qmesh_tests::{
     accounts::{self, AccountClient, Store},
     millis, secs, watch,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
 const KEYS: u64 = 40;

@@ -3,8 +3,8 @@
 use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData, SigningKey as _,
+    BasicConstraints, CertificateParams, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SigningKey as _,
 };
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -15,6 +15,7 @@ use super::{
     credentials::Validity,
     descent::IssuingHost,
     error::check_name,
+    fields::CertificateFields,
     files,
     name::{self, SpiffeId},
     peer::DN_QUALIFIER,
@@ -314,7 +315,7 @@ impl AuthorityFiles {
         let id = authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?;
         let revoked = StoredRevocations::In(dir.to_owned());
         if let Some(key_pem) = files::read(&dir.join(KEY_FILE))? {
-            let issuer = Issuer::from_ca_cert_der(&certificate, signing_key(&key_pem, &certificate)?)?;
+            let issuer = issuer_of(&key_pem, &certificate)?;
             let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revoked };
             return Ok(Self::Complete(Authority(Arc::new(inner))));
         }
@@ -323,7 +324,7 @@ impl AuthorityFiles {
         };
         let own_pem = files::read_existing(&dir.join(INTERMEDIATE_FILE))?;
         let own = first_certificate(&own_pem)?;
-        let issuer = Issuer::from_ca_cert_der(&own, signing_key(&key_pem, &own)?)?;
+        let issuer = issuer_of(&key_pem, &own)?;
         let (host, validity) = (IssuingHost::named_by(&own), Validity::of(&own)?);
         let intermediate = Some(Intermediate { host, certificate_pem: own_pem, certificate: own, validity });
         let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate, revoked };
@@ -354,14 +355,20 @@ pub(super) fn first_certificate(text: &str) -> Result<CertificateDer<'static>, I
 }
 
 /// Reads the key of an authority. Certificates that another key had signed would be worth nothing.
-fn signing_key(text: &str, certificate: &CertificateDer<'_>) -> Result<KeyPair, IdentityError> {
+fn issuer_of(
+    text: &str,
+    certificate: &CertificateDer<'_>,
+) -> Result<Issuer<'static, KeyPair>, IdentityError> {
     let key = pem::private_key(text).and_then(|key| KeyPair::try_from(&key).ok());
     let key = key.ok_or(IdentityError::Pem("authority's key"))?;
-    let parsed = x509_parser::parse_x509_certificate(certificate).ok();
-    let is_its = parsed.is_some_and(|(_rest, parsed)| {
-        parsed.public_key().subject_public_key.as_ref() == key.public_key_raw()
-    });
-    if is_its { Ok(key) } else { Err(IdentityError::KeyMismatch) }
+    let fields = CertificateFields::of(certificate).filter(|fields| fields.key == key.public_key_raw());
+    let fields = fields.ok_or(IdentityError::KeyMismatch)?;
+    let mut params = CertificateParams::default();
+    params.distinguished_name = fields.subject().ok_or(rcgen::Error::CouldNotParseCertificate)?;
+    if let Some(identifier) = fields.key_identifier() {
+        params.key_identifier_method = KeyIdMethod::PreSpecified(identifier.to_vec());
+    }
+    Ok(Issuer::new(params, key))
 }
 
 /// The mesh that the certificate of an authority names.

@@ -12,7 +12,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{
     Authority, CertificateRefused, IdentityError, PeerIdentity, RETURN_LIFETIME, RevocationError,
-    RevocationList, Revocations, Role, files, peer::SIGNATURE_CONTEXT, pem, revocation, trust::Trust,
+    RevocationList, Revocations, Role, fields::CertificateFields, files, peer::SIGNATURE_CONTEXT, pem,
+    revocation, trust::Trust,
 };
 use crate::{
     CertificateRequest, NodeId,
@@ -346,17 +347,9 @@ impl Validity {
     }
 
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertificateRefused> {
-        let (_rest, parsed) = x509_parser::parse_x509_certificate(certificate)
-            .map_err(|_bad_der| CertificateRefused::Malformed)?;
-        let moment = |secs: i64| {
-            let secs = u64::try_from(secs).map_err(|_before_1970| CertificateRefused::Malformed)?;
-            Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(secs))
-        };
-        let validity = parsed.validity();
-        Ok(Self {
-            not_before: moment(validity.not_before.timestamp())?,
-            not_after: moment(validity.not_after.timestamp())?,
-        })
+        CertificateFields::of(certificate)
+            .and_then(|fields| fields.validity())
+            .ok_or(CertificateRefused::Malformed)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::SystemTime};
 
-use rcgen::{KeyPair, PublicKeyData, SanType, SubjectPublicKeyInfo};
+use rcgen::{KeyPair, PublicKeyData, SanType};
 use rustls_pki_types::CertificateDer;
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
     credentials::{Validity, unix},
     descent::IssuingHost,
     error::check_name,
+    fields::{CertifiableKey, CertificateFields},
     files,
     name::{self, SpiffeId},
     peer::{is_signed_by, public_key},
@@ -82,7 +83,7 @@ impl Authority {
             let (not_after, now) = (unix(not_after), unix(now));
             return Err(IdentityError::Certificate(CertificateRefused::Expired { not_after, now }));
         }
-        let key = SubjectPublicKeyInfo::from_der(&public_key(&certificate)?)?;
+        let key = CertifiableKey::of(&public_key(&certificate)?)?;
         self.certify_authority(owner, &key, Some(host.issued_under), now)
     }
 
@@ -160,9 +161,8 @@ impl Authority {
 
 /// Whether this is the certificate of an authority, and `root` has signed it.
 fn is_signed_authority(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
-    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_rest, parsed)| {
-        parsed.is_ca() && is_signed_by(root, parsed.tbs_certificate.as_ref(), parsed.signature_value.as_ref())
-    })
+    CertificateFields::of(certificate)
+        .is_some_and(|fields| fields.is_authority() && is_signed_by(root, fields.signed, fields.signature))
 }
 
 #[cfg(test)]

@@ -2,14 +2,17 @@
 
 #![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
 
-use std::{sync::OnceLock, time::Duration};
+use std::{hint::black_box, sync::OnceLock, time::Duration};
 
 use data_encoding::BASE64_NOPAD;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{
-    Authority, Credentials, Identity, Invitation, JoinRequest, Role, join_messages::JoinAnswer,
+    Authority, Credentials, Identity, Invitation, JoinRequest, Role,
+    fields::{CertifiableKey, CertificateFields},
+    join_messages::JoinAnswer,
     name::SpiffeId,
+    peer::DN_QUALIFIER,
 };
 
 /// The URI in a certificate.
@@ -25,6 +28,7 @@ pub fn transport_certificates(mut bytes: &[u8]) {
     let mut chain = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<2>() {
         let (certificate, rest) = rest.split_at(rest.len().min(u16::from_be_bytes(*length).into()));
+        read_fields(certificate);
         chain.push(CertificateDer::from(certificate));
         bytes = rest;
     }
@@ -32,6 +36,15 @@ pub fn transport_certificates(mut bytes: &[u8]) {
     if let Ok(peer) = credentials().verify_peer(&chain, now) {
         assert_eq!(peer.mesh(), credentials().mesh());
     }
+}
+
+/// Reads all fields, although no authority may have signed them.
+fn read_fields(certificate: &[u8]) {
+    drop(CertifiableKey::of(certificate));
+    let Some(fields) = CertificateFields::of(certificate) else { return };
+    assert!(fields.signed.len() + fields.signature.len() < certificate.len());
+    black_box((fields.validity(), fields.subject(), fields.attribute(&DN_QUALIFIER)));
+    black_box((fields.key_identifier(), fields.is_authority(), fields.signs_certificates()));
 }
 
 /// The texts of credentials: certificate, key and authority, with a zero byte between them.

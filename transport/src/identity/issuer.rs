@@ -11,13 +11,10 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use rcgen::{
-    PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PublicKeyData, SubjectPublicKeyInfo,
-};
 
 use super::{
     Authority, INVITATION_LIFETIME, IdentityError, Invitation, IssueOptions, JoinRequest, PeerIdentity, Role,
-    credentials::Validity, error::check_name, files, invitation::fingerprint, pem,
+    credentials::Validity, error::check_name, fields::CertifiableKey, files, invitation::fingerprint, pem,
 };
 use crate::{Address, NodeId};
 
@@ -179,12 +176,7 @@ impl Issuer {
     }
 
     fn certify(&self, options: &IssueOptions, public_key: &[u8]) -> Result<String, IdentityError> {
-        let key = SubjectPublicKeyInfo::from_der(public_key)?;
-        let supported = [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384];
-        if !supported.contains(&key.algorithm()) {
-            return Err(IdentityError::UnsupportedKey);
-        }
-        self.authority.current().certify(options, &key)
+        self.authority.current().certify(options, &CertifiableKey::of(public_key)?)
     }
 
     fn path(&self, id: [u8; 16]) -> PathBuf {

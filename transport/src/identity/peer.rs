@@ -8,6 +8,7 @@ use webpki::EndEntityCert;
 use super::{
     CertificateRefused, Role,
     descent::{Descent, IssuingHost},
+    fields::CertificateFields,
     name::SpiffeId,
 };
 use crate::{NodeId, crypto::signatures};
@@ -169,11 +170,7 @@ pub(super) fn issued_under(certificate: &CertificateDer<'_>) -> u64 {
 
 /// An attribute in the subject of a certificate.
 pub(super) fn attribute(certificate: &CertificateDer<'_>, kind: [u64; 4]) -> Option<String> {
-    let (_rest, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let mut attributes = parsed.subject().iter_attributes();
-    let found =
-        attributes.find(|attribute| attribute.attr_type().iter().is_some_and(|parts| parts.eq(kind)))?;
-    Some(found.as_str().ok()?.to_owned())
+    CertificateFields::of(certificate)?.attribute(&kind).map(str::to_owned)
 }
 
 /// The public key in a certificate, as DER `SubjectPublicKeyInfo`.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, SanType};
 use rustls_pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
 
 use super::*;
@@ -304,15 +304,13 @@ fn foreign(
 ) -> Result<Credentials, IdentityError> {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::init(dir.path(), "dev").unwrap();
-    let key =
-        KeyPair::from_pem(&std::fs::read_to_string(dir.path().join("authority.key.pem")).unwrap()).unwrap();
-    let issuer = Issuer::from_ca_cert_pem(authority.certificate_pem(), key).unwrap();
+    let issuer = authority.issuer();
     let mut params = CertificateParams::default();
     params.subject_alt_names = vec![SanType::URI("spiffe://dev/client/a".try_into().unwrap())];
     params.extended_key_usages = extended.to_vec();
     params.key_usages = usages.to_vec();
     let own = KeyPair::generate().unwrap();
-    let certificate = params.signed_by(&own, &issuer).unwrap();
+    let certificate = params.signed_by(&own, issuer).unwrap();
     Credentials::from_pem(&certificate.pem(), &own.serialize_pem(), authority.certificate_pem())
 }
 

@@ -6,7 +6,7 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted
 
 use super::{
     CertificateRefused, IdentityError, PeerIdentity, RevocationError, RevocationList, descent::IssuingHost,
-    peer::Proof,
+    fields::CertificateFields, peer::Proof,
 };
 use crate::NodeId;
 
@@ -100,9 +100,7 @@ pub(super) fn authority_id(certificate: &CertificateDer<'static>) -> Option<Node
 /// Whether the key of this certificate may issue other certificates. SPIFFE forbids this for
 /// members, and webpki does not check it.
 fn signs_certificates(certificate: &CertificateDer<'_>) -> bool {
-    let parsed = x509_parser::parse_x509_certificate(certificate).ok();
-    let usage = parsed.as_ref().and_then(|(_, parsed)| parsed.key_usage().ok().flatten());
-    usage.is_some_and(|usage| usage.value.key_cert_sign() || usage.value.crl_sign())
+    CertificateFields::of(certificate).is_none_or(|fields| fields.signs_certificates())
 }
 
 fn refusal(error: webpki::Error) -> CertificateRefused {

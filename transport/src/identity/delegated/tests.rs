@@ -7,7 +7,7 @@ use crate::{Credentials, Identity, IssueOptions, Issuer};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The root of mesh `home`, and a host whose authority was made so many days ago.
+/// The root of mesh `home`, and a host whose authority was made this many days ago.
 fn delegated(dir: &Path, days: u32) -> (Authority, Authority) {
     let root = Authority::init(&dir.join("root"), "home").unwrap();
     let attic = root.delegate_at("attic", &dir.join("attic/authority"), SystemTime::now() - DAY * days);
