@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::BoxFuture;
 use qmesh_discovery::{
     AnnounceError, Announcement, GopherMap, NodeState, SeedError, SeedSource, StartError as GossipError,
 };
@@ -274,7 +275,17 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// [`StartError`]. No part of the node is left running.
-    pub async fn start(mut self) -> Result<Node, StartError> {
+    pub async fn start(self) -> Result<Node, StartError> {
+        self.start_boxed().await
+    }
+
+    /// An `async fn` is compiled in the crate that polls it. With this box, the node is compiled once,
+    /// here, and not with each program.
+    fn start_boxed(self) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(self.assemble())
+    }
+
+    async fn assemble(mut self) -> Result<Node, StartError> {
         self.config.validate()?;
         let identity = self.identity.take().ok_or_else(|| StartError::NoIdentity(self.name.clone()))?;
         let root = self.data_dir.take().or_else(|| identity.data_dir().map(PathBuf::from));

@@ -71,6 +71,11 @@ pub(crate) fn spawn_at(place: &Executor, work: impl Future<Output = ()> + Send +
 
 /// Runs `work` in its own task, until it is done or the group is ended or renewed.
 pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 'static) {
+    spawn_boxed_in(tasks, Box::pin(work));
+}
+
+/// tokio's code for a task is large, and is compiled for each type of future. Here is one type.
+fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     let token = tasks.token.lock().clone();
     drop(Executor::Ambient.start(async move {
         tokio::select! {

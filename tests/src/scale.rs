@@ -165,7 +165,7 @@ fn start(data_dir: &Path, number: usize, say: mpsc::Sender<Said>) -> Result<Memb
     Ok(Member { number, child, _stdin: stdin.context("its input is piped")?, lists: 0, since: 0 })
 }
 
-/// Waits until each member lists so many nodes. Returns when the last one did.
+/// Waits until each member lists this many nodes. Returns when the last one did.
 async fn until_all_list(
     members: &mut [Member],
     said: &mut mpsc::Receiver<Said>,

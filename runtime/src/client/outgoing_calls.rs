@@ -54,7 +54,7 @@ use crate::{
 /// How much later than its deadline a call may fail.
 const TICK: Duration = Duration::from_millis(5);
 
-/// After so many replies of one read, their callers run, and their next calls leave. The service works on
+/// After this many replies of one read, their callers run, and their next calls leave. The service works on
 /// those while the other callers run. Otherwise the two nodes would take turns, and one would always wait.
 const REPLIES_PER_TURN: usize = 32;
 

@@ -163,7 +163,7 @@ impl Server {
     }
 }
 
-/// The body of a request, of so many bytes at most.
+/// The body of a request, of this many bytes at most.
 async fn read(request: Request<Incoming>, bytes_max: usize) -> Result<Bytes, Refused> {
     let too_large = Refused(StatusCode::PAYLOAD_TOO_LARGE, "the question is too large, or was cut");
     if request.body().size_hint().lower() > bytes_max as u64 {

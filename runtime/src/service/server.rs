@@ -41,7 +41,7 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many entities may live on a node, unless the server says otherwise.
 const ENTITIES_MAX: usize = 100_000;
-/// At most so many events about failed jobs are reported at once, and then one in each second.
+/// At most this many events about failed jobs are reported at once, and then one in each second.
 const JOB_EVENTS: u32 = 16;
 
 /// A service of contract `C` that a node can run: pass it to

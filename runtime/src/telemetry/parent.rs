@@ -127,7 +127,7 @@ fn text(header: &[u8]) -> Option<&str> {
     Some(str::from_utf8(header).ok()?.trim_matches([' ', '\t']))
 }
 
-/// Reads a number of exactly so many hexadecimal digits. Letters are small ones.
+/// Reads a number of exactly this many hexadecimal digits. Letters are small ones.
 fn hex(digits: &str, length: usize) -> Option<u128> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_number = digits.len() == length && digits.bytes().all(is_digit);

@@ -79,9 +79,9 @@ fn number(bytes: &[u8]) -> Option<u32> {
 pub(super) enum KeySearch {
     /// In the kind and the length of a message.
     Head(Vec<u8>),
-    /// In a message that has no key, with so many bytes left.
+    /// In a message that has no key, with this many bytes left.
     Other(usize),
-    /// In the key, which has so many bytes.
+    /// In the key, which has this many bytes.
     Key(Vec<u8>, usize),
     /// The key was found, or there is none.
     Over,

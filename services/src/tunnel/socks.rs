@@ -23,7 +23,7 @@ pub(super) const BYTES_MAX: usize = 4 + 1 + 255 + 2;
 pub(super) enum Read<T> {
     /// More bytes are needed.
     More,
-    /// This, in so many bytes.
+    /// This, in this many bytes.
     Done(T, usize),
     /// The client is to get these bytes, and then the end.
     Refused(Vec<u8>),

@@ -75,7 +75,7 @@ impl Scene {
         self.node(name).serve(exposure.server("db")).start().await.unwrap()
     }
 
-    /// The node `app` with a port that leads to `db`. Waits until it knows so many exposers.
+    /// The node `app` with a port that leads to `db`. Waits until it knows this many exposers.
     pub(crate) async fn port(&self, exposers: usize) -> (Node, Forwarder) {
         let app = self.node("app").start().await.unwrap();
         exposers_of_db(&app, exposers).await;

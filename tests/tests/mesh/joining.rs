@@ -142,7 +142,7 @@ fn old_certificate(authority: &Authority, name: &str, dir: &Path) -> Identity {
     certificate_of_age(authority, name, 60, dir)
 }
 
-/// Issues a certificate for 90 days, of which so many have passed.
+/// Issues a certificate for 90 days, of which this many have passed.
 fn certificate_of_age(authority: &Authority, name: &str, days: u32, dir: &Path) -> Identity {
     let now = SystemTime::now();
     let mut options = IssueOptions::new(name, Role::Node);

@@ -36,7 +36,7 @@ const EVENTS: usize = 1024;
 const SWEEP_MAX: Duration = Duration::from_secs(10);
 /// How often they are looked for within the time after which an entity is idle.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
-/// When too many entities live, so many more are put away, as a share of the allowed number.
+/// When too many entities live, this many more are put away, as a share of the allowed number.
 const ROOM_SHARE: usize = 16;
 /// The pause between two looks for entities that can be put away, if all of them are in use.
 const CROWDED: Duration = Duration::from_millis(100);

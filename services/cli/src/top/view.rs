@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Below so many lines, or columns, there is room for one table alone.
+/// Below this many lines, or columns, there is room for one table alone.
 const LINES_FOR_ALL: u16 = 24;
 const COLUMNS_FOR_TWO: u16 = 120;
 /// What the trend takes.

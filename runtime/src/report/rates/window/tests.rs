@@ -120,7 +120,7 @@ fn a_node_that_says_nothing_is_there_with_why() {
     assert!(seen.nodes[1].silent.as_ref().unwrap().contains("no answer in time"));
 }
 
-/// An answer of `a`, which has made so many calls.
+/// An answer of `a`, which has made this many calls.
 fn caller(clock_us: u64, calls: u64) -> Answers {
     answers(&[traffic("a", clock_us, &[flow(("", "b"), "s/m", (calls, 0), 1)], &[])])
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Calls that take so many microseconds.
+/// Calls that take this many microseconds.
 fn calls(rate: f64, refused: f64, us: u64) -> Value {
     json!({
         "rate": rate, "errors": refused / rate, "failed": { "refused": refused }, "p50_us": us, "p99_us": us,
