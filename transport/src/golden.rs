@@ -10,7 +10,7 @@ use crate::{
     Authority, CertificateRefused, CloseCode, Credentials, Invitation, NodeId, ResetCode, RevocationList,
     Role,
     handshake::{Refusal, describe_alert},
-    identity::JoinAnswer,
+    identity::{JoinAnswer, revocation::OwnerKey},
 };
 
 /// The `SubjectPublicKeyInfo` of an Ed25519 key, as DER: twelve fixed bytes and the key, here 0 to
@@ -52,7 +52,7 @@ fn refusals() -> Vec<Refusal> {
 /// A list of revoked certificates.
 fn revocations() -> RevocationList {
     let authority = Authority::open(golden::REVOKING_AUTHORITY.as_ref()).unwrap();
-    let owner = |role, name: &str, number| ((role, name.to_owned()), number);
+    let owner = |role, name: &str, number| (OwnerKey { role, name: name.to_owned() }, number);
     let revoked =
         [owner(Role::Node, "lobby", 1_800_000_000_000), owner(Role::Client, "ops", 1_790_000_000_000)];
     authority.sign_revocations(1_800_000_000_000, revoked.into()).unwrap()

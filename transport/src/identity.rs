@@ -28,7 +28,7 @@ mod peer;
 mod pem;
 mod pem_files;
 mod refused;
-mod revocation;
+pub(crate) mod revocation;
 mod revoke;
 mod trust;
 

@@ -31,7 +31,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use self::visitor::VisitorVerifier;
 pub(crate) use self::{
     admission::{Admission, Proven},
-    judge::joining,
+    judge::{JoinSetup, joining},
 };
 use crate::{
     Credentials, NodeId, PeerIdentity,
@@ -63,6 +63,12 @@ struct MeshVerifier {
     verdict: Verdict,
 }
 
+/// The configuration for one handshake, and where its verdict will be.
+pub(crate) struct HandshakeSetup<C> {
+    pub(crate) config: C,
+    pub(crate) verdict: Verdict,
+}
+
 // === impl Tls ===
 
 impl Tls {
@@ -84,9 +90,10 @@ impl Tls {
         &self,
         protocol: &[u8],
         expected: Option<NodeId>,
-    ) -> Result<(ClientConfig, Verdict), Error> {
+    ) -> Result<HandshakeSetup<ClientConfig>, Error> {
         let credentials = self.credentials();
-        let (verifier, verdict) = self.verifier(&credentials, expected);
+        let verifier = self.verifier(&credentials, expected);
+        let verdict = Arc::clone(&verifier.verdict);
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -96,7 +103,7 @@ impl Tls {
         config.enable_sni = false;
         // A resumed session would skip the certificate check, and could outlive the certificate.
         config.resumption = Resumption::disabled();
-        Ok((config, verdict))
+        Ok(HandshakeSetup { config, verdict })
     }
 
     /// The configuration of an acceptor for one handshake, and where its verdict will be. With an
@@ -104,9 +111,10 @@ impl Tls {
     pub(crate) fn acceptor(
         &self,
         admission: Option<&Arc<Admission>>,
-    ) -> Result<(ServerConfig, Verdict), Error> {
+    ) -> Result<HandshakeSetup<ServerConfig>, Error> {
         let credentials = self.credentials();
-        let (verifier, verdict) = self.verifier(&credentials, None);
+        let verifier = self.verifier(&credentials, None);
+        let verdict = Arc::clone(&verifier.verdict);
         let mut config = match admission {
             None => self.server(verifier, presented(&credentials))?,
             Some(admission) => {
@@ -115,17 +123,18 @@ impl Tls {
         };
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         config.alpn_protocols.extend(admission.map(|_| JOIN_PROTOCOL.to_vec()));
-        Ok((config, verdict))
+        Ok(HandshakeSetup { config, verdict })
     }
 
     /// The configuration for one visitor of a program's own protocol, and where the verdict will be.
     /// There is none if the visitor presents no certificate.
-    pub(crate) fn visitor_acceptor(&self, protocol: &[u8]) -> Result<(ServerConfig, Verdict), Error> {
+    pub(crate) fn visitor_acceptor(&self, protocol: &[u8]) -> Result<HandshakeSetup<ServerConfig>, Error> {
         let credentials = self.credentials();
-        let (verifier, verdict) = self.verifier(&credentials, None);
+        let verifier = self.verifier(&credentials, None);
+        let verdict = Arc::clone(&verifier.verdict);
         let mut config = self.server(Arc::new(VisitorVerifier(verifier)), presented(&credentials))?;
         config.alpn_protocols = vec![protocol.to_vec()];
-        Ok((config, verdict))
+        Ok(HandshakeSetup { config, verdict })
     }
 
     fn server(
@@ -142,10 +151,10 @@ impl Tls {
         Ok(config)
     }
 
-    fn verifier(&self, credentials: &Credentials, expected: Option<NodeId>) -> (Arc<MeshVerifier>, Verdict) {
+    fn verifier(&self, credentials: &Credentials, expected: Option<NodeId>) -> Arc<MeshVerifier> {
         let verdict = Verdict::default();
         let (credentials, provider) = (credentials.clone(), Arc::clone(&self.provider));
-        (Arc::new(MeshVerifier { credentials, provider, expected, verdict: Arc::clone(&verdict) }), verdict)
+        Arc::new(MeshVerifier { credentials, provider, expected, verdict })
     }
 }
 

@@ -34,6 +34,24 @@ const EXAMPLE_PORT: u16 = 4433;
 /// The path in suggested addresses, where the text has none.
 const EXAMPLE_PATH: &str = "/run/qmesh.sock";
 
+/// The scheme of an address, and what follows it.
+struct SchemeAndPlace<'a> {
+    scheme: HostScheme,
+    place: &'a str,
+}
+
+/// What is wrong with the path of a Unix socket, and an address that would do.
+struct BadSocketPath {
+    problem: &'static str,
+    example: Address,
+}
+
+/// A host, and its port as it was typed.
+struct HostAndPort<'a> {
+    host: &'a str,
+    port: Option<&'a str>,
+}
+
 // === impl Address ===
 
 impl FromStr for Address {
@@ -49,13 +67,14 @@ impl FromStr for Address {
         // In `unix:4433`, `unix` is a host.
         let behind = |scheme| strip_prefix(typed, scheme).filter(|rest| rest.parse::<u16>().is_err());
         if let Some(path) = behind("unix:") {
-            return unix(path).map_err(|(problem, example)| parse_error(text, problem, example));
+            return unix(path)
+                .map_err(|BadSocketPath { problem, example }| parse_error(text, problem, example));
         }
         if let Some(rest) = behind("stdio:") {
             let parse_error = || parse_error(text, "this scheme is the whole address", Self::Stdio);
             return if rest.trim_matches('/').is_empty() { Ok(Self::Stdio) } else { Err(parse_error()) };
         }
-        let Some((scheme, place)) = HostScheme::of(typed) else {
+        let Some(SchemeAndPlace { scheme, place }) = HostScheme::of(typed) else {
             let place = typed.split_once("://").map_or(typed, |(_, place)| place);
             let problem = "its scheme is not quic, tcp, unix, ws, wss, stdio or memory";
             return Err(parse_error(text, problem, HostScheme::Quic.suggest(place)));
@@ -72,22 +91,22 @@ impl FromStr for Address {
 impl HostScheme {
     /// The scheme of an address, and what follows it. Without a scheme, it is QUIC. `None` if the
     /// scheme is unknown.
-    fn of(typed: &str) -> Option<(Self, &str)> {
+    fn of(typed: &str) -> Option<SchemeAndPlace<'_>> {
         for (name, scheme) in HOST_SCHEMES {
             let Some(rest) = strip_prefix(typed, name) else { continue };
             if let Some(place) = rest.strip_prefix("//") {
-                return Some((scheme, place));
+                return Some(SchemeAndPlace { scheme, place });
             }
             // `quic:127.0.0.1:4433` lacks its slashes; in `quic:4433`, `quic` is the host.
             if rest.contains(':') {
-                return Some((scheme, rest));
+                return Some(SchemeAndPlace { scheme, place: rest });
             }
         }
-        if typed.contains("://") { None } else { Some((Self::Quic, typed)) }
+        if typed.contains("://") { None } else { Some(SchemeAndPlace { scheme: Self::Quic, place: typed }) }
     }
 
     fn read(self, place: &str, path: &str) -> Result<Address, &'static str> {
-        let (host, port) = host_and_port(place)?;
+        let HostAndPort { host, port } = host_and_port(place)?;
         let port = port.filter(|port| !port.is_empty());
         let port = port.map(|port| port.parse().map_err(|_no_number| "its port is not a number up to 65535"));
         let port = port.transpose()?.or_else(|| self.own_port()).ok_or("it has no port")?;
@@ -154,24 +173,30 @@ fn strip_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
 }
 
 /// Reads what follows `unix:`, with two slashes in front of the path or without them.
-fn unix(rest: &str) -> Result<Address, (&'static str, Address)> {
+fn unix(rest: &str) -> Result<Address, BadSocketPath> {
     let path = rest.strip_prefix("//").unwrap_or(rest);
     let path = path.trim_end_matches(|c: char| c == '/' || c.is_whitespace());
     if path.is_empty() {
-        return Err(("it has no path", Address::unix(EXAMPLE_PATH)));
+        return Err(BadSocketPath { problem: "it has no path", example: Address::unix(EXAMPLE_PATH) });
     }
     if path.contains(char::is_control) {
-        return Err(("its path has a control character", Address::unix(EXAMPLE_PATH)));
+        return Err(BadSocketPath {
+            problem: "its path has a control character",
+            example: Address::unix(EXAMPLE_PATH),
+        });
     }
     if !path.starts_with('/') {
         let absolute = format!("/{}", path.trim_start_matches("./"));
-        return Err(("its path does not begin at the root", Address::unix(absolute)));
+        return Err(BadSocketPath {
+            problem: "its path does not begin at the root",
+            example: Address::unix(absolute),
+        });
     }
     Ok(Address::unix(path))
 }
 
 /// Splits a host from its port, if there is one.
-fn host_and_port(place: &str) -> Result<(&str, Option<&str>), &'static str> {
+fn host_and_port(place: &str) -> Result<HostAndPort<'_>, &'static str> {
     let (host, port) = match place.strip_prefix('[') {
         Some(inner) => {
             let (host, behind) = inner.split_once(']').ok_or("its bracket is not closed")?;
@@ -186,7 +211,7 @@ fn host_and_port(place: &str) -> Result<(&str, Option<&str>), &'static str> {
     if !is_host(host) {
         return Err("its host is not an IP address or a DNS name");
     }
-    Ok((host, port))
+    Ok(HostAndPort { host, port })
 }
 
 fn is_host(text: &str) -> bool {

@@ -106,6 +106,12 @@ pub(super) struct Program {
     pub(super) visitors: mpsc::Sender<Visitor>,
 }
 
+/// What a peer wants, and the program that speaks it, if there is one.
+pub(super) struct ProtocolMatch {
+    pub(super) wish: Wish,
+    pub(super) program: Option<Program>,
+}
+
 // === impl Protocols ===
 
 impl Protocols {
@@ -126,7 +132,7 @@ impl Protocols {
     }
 
     /// Reads the first bytes of a peer. Also returns the program that it wants, if there is one.
-    pub(super) fn read(&self, bytes: &[u8]) -> (Wish, Option<Program>) {
+    pub(super) fn read(&self, bytes: &[u8]) -> ProtocolMatch {
         let entries = self.0.read();
         let is_spoken = |entry: &&Entry| !entry.program.is_closed();
         let by_bytes = entries.iter().filter(is_spoken).filter_map(|entry| match &entry.protocol.0 {
@@ -145,7 +151,7 @@ impl Protocols {
             _ => entries.iter().filter(is_spoken).find(is_wanted),
         };
         let program = entry.map(Entry::program);
-        (wish, program)
+        ProtocolMatch { wish, program }
     }
 
     /// Whether a peer offers a protocol of qmesh itself. Then it is no visitor.

@@ -15,9 +15,13 @@ use super::{
     ByteStream, Caller, Protocols, Rewound, Visitor, VisitorStream,
     first_bytes::{FIRST_BYTES_MAX, Wish},
     gopher_pipe, http,
-    protocols::Program,
+    protocols::{Program, ProtocolMatch},
 };
-use crate::{Address, BindError, PeerIdentity, stream::Ends, tls::Tls};
+use crate::{
+    Address, BindError, PeerIdentity,
+    stream::Ends,
+    tls::{HandshakeSetup, Tls},
+};
 #[cfg(feature = "websocket")]
 use crate::{
     ConfigError,
@@ -62,8 +66,11 @@ enum Ended {
     Tls(#[from] rustls::Error),
 }
 
-/// A stream inside TLS, and who has proven to be there.
-type Greeted = (Box<dyn ByteStream>, Option<PeerIdentity>);
+/// The stream of a visitor, and who has proven to be there.
+struct GreetedVisitor {
+    stream: Box<dyn ByteStream>,
+    peer: Option<PeerIdentity>,
+}
 
 /// The first bytes of a peer, and what they mean.
 struct Opening {
@@ -206,7 +213,7 @@ impl Reception {
             if (&mut stream).take(room).read_buf(&mut bytes).await? == 0 {
                 return Err(Ended::Gone);
             }
-            let (wish, program) = self.protocols.read().read(&bytes);
+            let ProtocolMatch { wish, program } = self.protocols.read().read(&bytes);
             if wish != Wish::Undecided || bytes.len() >= FIRST_BYTES_MAX {
                 let stream = Box::new(Rewound::new(bytes.freeze(), stream));
                 return Ok(Opening { wish, program, stream });
@@ -223,9 +230,9 @@ impl Reception {
         deadline: Instant,
     ) -> Ended {
         let introducing = async {
-            let (stream, peer) = match &program.alpn {
+            let GreetedVisitor { stream, peer } = match &program.alpn {
                 Some(name) => self.greet(stream, name).await?,
-                None => (stream, None),
+                None => GreetedVisitor { stream, peer: None },
             };
             let visitor = Visitor { stream: VisitorStream::new(stream), peer, remote_address };
             Ok::<_, Ended>(program.visitors.send(visitor).await.is_ok())
@@ -238,10 +245,10 @@ impl Reception {
     }
 
     /// Speaks TLS with a visitor, who may prove who it is.
-    async fn greet(&self, stream: Box<dyn ByteStream>, protocol: &[u8]) -> Result<Greeted, Ended> {
-        let (config, verdict) = self.tls.visitor_acceptor(protocol)?;
+    async fn greet(&self, stream: Box<dyn ByteStream>, protocol: &[u8]) -> Result<GreetedVisitor, Ended> {
+        let HandshakeSetup { config, verdict } = self.tls.visitor_acceptor(protocol)?;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
         let peer = verdict.get().and_then(|verdict| verdict.clone().ok());
-        Ok((Box::new(stream), peer))
+        Ok(GreetedVisitor { stream: Box::new(stream), peer })
     }
 }

@@ -131,7 +131,7 @@ async fn one_connection_too_many_ends_the_oldest() {
 #[tokio::test]
 async fn a_node_comes_through_with_all_that_it_sent() {
     let mut port = Port::new();
-    let (config, _verdict) = port.dialer("attic").dialer(PROTOCOL, None).unwrap();
+    let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let mut hello = Vec::new();
     let name = "qmesh".try_into().unwrap();
     rustls::ClientConnection::new(Arc::new(config), name).unwrap().write_tls(&mut hello).unwrap();
@@ -151,7 +151,7 @@ async fn a_node_comes_through_with_all_that_it_sent() {
 #[tokio::test]
 async fn a_node_comes_through_inside_of_websocket_messages() {
     let mut port = Port::new();
-    let (config, _verdict) = port.dialer("attic").dialer(PROTOCOL, None).unwrap();
+    let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let (peer, web) = (port.connect(), Web::new(&WebConfig::default()).unwrap());
     let there = "ws://lobby/any/path".parse().unwrap();
     let dialing = async {
@@ -184,7 +184,7 @@ async fn a_program_learns_who_speaks_its_protocol_if_the_peer_proves_it() {
     for has_certificate in [true, false] {
         let dialer = port.dialer("attic");
         let lobby: NodeId = port.mesh.credentials("lobby").unwrap().id();
-        let (mut config, _verdict) = dialer.dialer(b"chat/1", Some(lobby)).unwrap();
+        let mut config = dialer.dialer(b"chat/1", Some(lobby)).unwrap().config;
         if !has_certificate {
             config.client_auth_cert_resolver = Arc::new(Nobody);
         }

@@ -76,6 +76,12 @@ pub(super) enum AuthorityFiles {
     Complete(Authority),
 }
 
+/// A new authority, and its key for the caller to store.
+struct GeneratedAuthority {
+    authority: Authority,
+    key_pem: String,
+}
+
 // === impl Authority ===
 
 impl Authority {
@@ -85,7 +91,7 @@ impl Authority {
     /// [`IdentityError::Name`] if `mesh` is not a valid name.
     pub fn ephemeral(mesh: &str) -> Result<Self, IdentityError> {
         let revoked = StoredRevocations::default();
-        Self::generate(mesh, revoked).map(|(authority, _key)| authority)
+        Self::generate(mesh, revoked).map(|generated| generated.authority)
     }
 
     /// Makes an authority in `dir`: `authority.pem` and `authority.key.pem`, both with mode 0600.
@@ -271,7 +277,8 @@ impl Authority {
     }
 
     fn create(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
-        let (authority, key_pem) = Self::generate(mesh, StoredRevocations::In(dir.to_owned()))?;
+        let GeneratedAuthority { authority, key_pem } =
+            Self::generate(mesh, StoredRevocations::In(dir.to_owned()))?;
         // Write the certificate last: if it exists, the authority is complete.
         files::write(&dir.join(KEY_FILE), &key_pem)?;
         files::write(&dir.join(CERTIFICATE_FILE), &authority.0.certificate_pem)?;
@@ -279,7 +286,7 @@ impl Authority {
     }
 
     /// Makes an authority, and returns it with its key as PEM.
-    fn generate(mesh: &str, revoked: StoredRevocations) -> Result<(Self, String), IdentityError> {
+    fn generate(mesh: &str, revoked: StoredRevocations) -> Result<GeneratedAuthority, IdentityError> {
         check_name(mesh)?;
         let now = SystemTime::now();
         let validity = Validity { not_before: now - CLOCK_SKEW, not_after: now + AUTHORITY_LIFETIME };
@@ -293,7 +300,7 @@ impl Authority {
         let issuer = Issuer::new(params, key);
         let (mesh, id) = (mesh.to_owned(), authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?);
         let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revoked };
-        Ok((Self(Arc::new(inner)), key_pem))
+        Ok(GeneratedAuthority { authority: Self(Arc::new(inner)), key_pem })
     }
 }
 

@@ -150,25 +150,32 @@ mod owner {
 
     const ROOT: u32 = 0;
 
+    /// The ids of the user and the group that own a file.
+    struct FileOwner {
+        user: u32,
+        group: u32,
+    }
+
     pub(super) fn hand_over(file: &File, path: &Path) -> io::Result<()> {
         match heir(file.metadata()?.uid(), path)? {
-            Some((user, group)) => fchown(file, Some(user), Some(group)),
+            Some(FileOwner { user, group }) => fchown(file, Some(user), Some(group)),
             None => Ok(()),
         }
     }
 
     pub(super) fn hand_over_dir(dir: &Path) -> io::Result<()> {
         match heir(fs::symlink_metadata(dir)?.uid(), dir)? {
-            Some((user, group)) => lchown(dir, Some(user), Some(group)),
+            Some(FileOwner { user, group }) => lchown(dir, Some(user), Some(group)),
             None => Ok(()),
         }
     }
 
     /// The user and group of the folder, if root has made something in the folder of another user.
-    pub(super) fn heir(maker: u32, path: &Path) -> io::Result<Option<(u32, u32)>> {
+    fn heir(maker: u32, path: &Path) -> io::Result<Option<FileOwner>> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let folder = fs::metadata(folder.unwrap_or_else(|| Path::new(".")))?;
-        Ok((maker == ROOT && folder.uid() != ROOT).then(|| (folder.uid(), folder.gid())))
+        Ok((maker == ROOT && folder.uid() != ROOT)
+            .then(|| FileOwner { user: folder.uid(), group: folder.gid() }))
     }
 }
 

@@ -231,14 +231,14 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 fn read(content: &[u8]) -> Option<Invitation> {
-    let (&[_version, role], rest) = content.split_first_chunk::<2>()?;
+    let (&[_version, role], mut rest) = content.split_first_chunk::<2>()?;
     let role = match role {
         0 => Role::Node,
         1 => Role::Client,
         _ => return None,
     };
-    let (name, rest) = read_text(rest)?;
-    let (mesh, rest) = read_text(rest)?;
+    let name = take_text(&mut rest)?;
+    let mesh = take_text(&mut rest)?;
     let (fingerprint, rest) = rest.split_first_chunk::<32>()?;
     let (secret, rest) = rest.split_first_chunk::<16>()?;
     let (expires, mut rest) = rest.split_first_chunk::<8>()?;
@@ -247,10 +247,9 @@ fn read(content: &[u8]) -> Option<Invitation> {
         if rest.is_empty() {
             break;
         }
-        let (address, further) = read_text(rest)?;
+        let address = take_text(&mut rest)?;
         // Newer versions may know other kinds.
         addresses.extend(address.parse().ok().filter(|read: &Address| read.to_string() == address));
-        rest = further;
     }
     // A later date has no place in a `SystemTime` of every system.
     let expires = Some(u64::from_be_bytes(*expires)).filter(|end| *end <= u32::MAX.into())?;
@@ -272,9 +271,10 @@ fn put_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend_from_slice(text.as_bytes());
 }
 
-/// Reads a text after a byte with its length. Returns what follows, too.
-fn read_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
+/// Takes a text, after a byte with its length, off the front of `bytes`.
+fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
     let (length, rest) = bytes.split_first()?;
     let (text, rest) = rest.split_at_checked((*length).into())?;
-    Some((str::from_utf8(text).ok()?, rest))
+    *bytes = rest;
+    str::from_utf8(text).ok()
 }

@@ -54,7 +54,7 @@ struct Inner {
 }
 
 /// The number of a list by owner.
-pub(super) type Revoked = BTreeMap<(Role, String), u64>;
+pub(super) type Revoked = BTreeMap<OwnerKey, u64>;
 
 /// An owner whose certificates were revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +97,13 @@ pub enum RevocationError {
 #[derive(Clone, Debug, Default)]
 pub struct Revocations(Arc<RwLock<BTreeMap<NodeId, Lists>>>);
 
+/// The owner of certificates in a list. The signed text is sorted by role, then by name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OwnerKey {
+    pub(crate) role: Role,
+    pub(crate) name: String,
+}
+
 // === impl RevocationList ===
 
 impl RevocationList {
@@ -109,7 +116,7 @@ impl RevocationList {
         sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Self, E> {
         let mut text = format!("{TITLE}\nmesh {mesh}\nauthority {authority}\nnumber {number}\n");
-        for ((role, name), number) in &revoked {
+        for (OwnerKey { role, name }, number) in &revoked {
             // Writing to a string cannot fail.
             let _written = writeln!(text, "{role} {name} {number}");
         }
@@ -151,7 +158,8 @@ impl RevocationList {
             return Err(RevocationError::Signature);
         }
         let number = field("number").and_then(|text| text.parse().ok()).ok_or(RevocationError::Malformed)?;
-        let revoked: Revoked = lines.filter_map(owner).take(REVOKED_MAX).collect();
+        let entry = |RevokedOwner { role, name, number }| (OwnerKey { role, name }, number);
+        let revoked: Revoked = lines.filter_map(owner).take(REVOKED_MAX).map(entry).collect();
         Ok(Self(Arc::new(Inner { text: text.to_owned(), authority, number, revoked })))
     }
 
@@ -175,7 +183,7 @@ impl RevocationList {
 
     /// The owners whose certificates were revoked, nodes first, by name.
     pub fn revoked(&self) -> impl ExactSizeIterator<Item = RevokedOwner> {
-        let owner = |((role, name), number): (&(Role, String), &u64)| RevokedOwner {
+        let owner = |(OwnerKey { role, name }, number): (&OwnerKey, &u64)| RevokedOwner {
             role: *role,
             name: name.clone(),
             number: *number,
@@ -195,7 +203,7 @@ impl RevocationList {
 
     /// Whether certificates of this owner were revoked that were issued under the list `number`.
     pub(super) fn revokes_since(&self, role: Role, name: &str, number: u64) -> bool {
-        self.0.revoked.get(&(role, name.to_owned())).is_some_and(|revoked| number < *revoked)
+        self.0.revoked.get(&OwnerKey { role, name: name.to_owned() }).is_some_and(|revoked| number < *revoked)
     }
 
     pub(super) fn owners(&self) -> &Revoked {
@@ -204,12 +212,12 @@ impl RevocationList {
 }
 
 /// Reads the line of an owner. Other lines are for newer versions.
-fn owner(line: &str) -> Option<((Role, String), u64)> {
+fn owner(line: &str) -> Option<RevokedOwner> {
     let mut words = line.split(' ');
     let (role, owner, number) = (words.next()?, words.next()?, words.next()?);
     let role = [Role::Node, Role::Client].into_iter().find(|known| known.to_string() == role)?;
     let is_complete = words.next().is_none() && name::is_name(owner);
-    Some(((role, owner.to_owned()), number.parse().ok()?)).filter(|_| is_complete)
+    Some(RevokedOwner { role, name: owner.to_owned(), number: number.parse().ok()? }).filter(|_| is_complete)
 }
 
 impl fmt::Debug for RevocationList {

@@ -8,7 +8,7 @@ use super::{
     Authority, IdentityError, PeerIdentity, RevocationError, RevocationList, Role,
     error::check_name,
     files,
-    revocation::{self, Revoked},
+    revocation::{self, OwnerKey, Revoked},
 };
 
 /// Where an authority's newest list of revoked certificates is.
@@ -56,7 +56,7 @@ impl Authority {
         let mut revoked = known.as_ref().map(|list| list.owners().clone()).unwrap_or_default();
         // Copies of an authority do not know each other's lists: by the time, the later one wins.
         let number = known.map_or(0, |list| list.number()).saturating_add(1).max(unix_ms());
-        revoked.insert((role, name.to_owned()), number);
+        revoked.insert(OwnerKey { role, name: name.to_owned() }, number);
         if revoked.len() > revocation::REVOKED_MAX {
             return Err(IdentityError::Revoke(RevocationError::Full));
         }

@@ -19,7 +19,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::varint::{self, NoNumber};
+use super::varint::{self, Decoded, NoNumber};
 use crate::{CloseCode, ResetCode};
 
 /// What stands before the payload of a frame.
@@ -79,12 +79,12 @@ impl Header {
 
     /// Reads the header at the front of `bytes`, and returns it with its length. `None` if the bytes
     /// end before it does.
-    fn get(bytes: &[u8]) -> Result<Option<(Self, usize)>, FrameError> {
+    fn get(bytes: &[u8]) -> Result<Option<Decoded<Self>>, FrameError> {
         let Some(kind) = bytes.first() else { return Ok(None) };
         if !(1..=11).contains(kind) {
             return Err(FrameError::Kind(*kind));
         }
-        let Some((first, end)) = field(bytes, 1)? else { return Ok(None) };
+        let Some(Decoded { value: first, end }) = field(bytes, 1)? else { return Ok(None) };
         let one = match kind {
             7 => Some(Self::Room { bytes: small(first)? }),
             8 => Some(Self::Ping { number: first }),
@@ -94,9 +94,9 @@ impl Header {
             _ => None,
         };
         if let Some(header) = one {
-            return Ok(Some((header, end)));
+            return Ok(Some(Decoded { value: header, end }));
         }
-        let Some((second, end)) = field(bytes, end)? else { return Ok(None) };
+        let Some(Decoded { value: second, end }) = field(bytes, end)? else { return Ok(None) };
         let header = match kind {
             1 => Self::Hello { version: first, length: second },
             2 | 3 => Self::Data { channel: first, length: second, is_last: *kind == 3 },
@@ -105,14 +105,14 @@ impl Header {
             6 => Self::Credit { channel: first, bytes: small(second)? },
             _ => Self::Close { code: CloseCode(small(first)?), length: second },
         };
-        Ok(Some((header, end)))
+        Ok(Some(Decoded { value: header, end }))
     }
 }
 
 /// Reads the number at `at`, and returns it with the place behind it.
-fn field(bytes: &[u8], at: usize) -> Result<Option<(u64, usize)>, FrameError> {
+fn field(bytes: &[u8], at: usize) -> Result<Option<Decoded<u64>>, FrameError> {
     let read = varint::get(&bytes[at..]).map_err(|NoNumber| FrameError::Number)?;
-    Ok(read.map(|(number, length)| (number, at + length)))
+    Ok(read.map(|Decoded { value, end }| Decoded { value, end: at + end }))
 }
 
 fn small(number: u64) -> Result<u32, FrameError> {
@@ -128,15 +128,15 @@ impl Decoder {
         if self.held.is_empty() {
             let found = Header::get(input)?;
             match found {
-                Some((_, length)) => *input = &input[length..],
+                Some(Decoded { end, .. }) => *input = &input[end..],
                 None => self.held.extend_from_slice(std::mem::take(input)),
             }
-            return Ok(found.map(|(header, _)| header));
+            return Ok(found.map(|header| header.value));
         }
         while let Some((next, rest)) = input.split_first() {
             self.held.push(*next);
             *input = rest;
-            if let Some((header, _)) = Header::get(&self.held)? {
+            if let Some(Decoded { value: header, .. }) = Header::get(&self.held)? {
                 self.held.clear();
                 return Ok(Some(header));
             }
@@ -213,7 +213,7 @@ mod tests {
         #[test]
         fn any_bytes_are_a_header_or_none(kind in 0_u8..14, rest: Vec<u8>) {
             let whole = [&[kind], &rest[..]].concat();
-            if let Ok(Some((header, length))) = Header::get(&whole) {
+            if let Ok(Some(Decoded { value: header, end: length })) = Header::get(&whole) {
                 assert_eq!(bytes(header), &whole[..length]);
             }
         }

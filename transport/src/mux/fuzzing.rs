@@ -6,15 +6,15 @@ use std::task::{Context, Waker};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Allowed, Batch, Hello, Mux, SideRole};
+use super::{Allowed, Batch, Hello, Mux, SideRole, varint::Decoded};
 
 /// The first frame of a peer.
 pub fn transport_mux_hello(bytes: &[u8]) {
-    if let Ok(Some((hello, length))) = Hello::get(bytes) {
+    if let Ok(Some(Decoded { value: hello, end: length })) = Hello::get(bytes) {
         assert!(length <= bytes.len());
         let mut again = BytesMut::new();
         hello.put(&mut again);
-        assert_eq!(Hello::get(&again), Ok(Some((hello, again.len()))));
+        assert_eq!(Hello::get(&again), Ok(Some(Decoded { value: hello, end: again.len() })));
     }
 }
 

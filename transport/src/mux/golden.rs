@@ -6,6 +6,7 @@ use qmesh_trial::golden;
 use super::{
     Allowed, Hello,
     frame::{Decoder, Header},
+    varint::Decoded,
 };
 use crate::{CloseCode, ResetCode};
 
@@ -40,7 +41,7 @@ fn the_bytes_of_this_format_are_the_golden_ones() {
 #[test]
 fn the_golden_bytes_are_read_back() {
     let [first, others] = ["stream_hello", "stream_frames"].map(|name| golden::vector("stream", name));
-    assert_eq!(Hello::get(&first), Ok(Some((hello(), first.len()))));
+    assert_eq!(Hello::get(&first), Ok(Some(Decoded { value: hello(), end: first.len() })));
     let mut rest = &others[..];
     for (header, payload) in FRAMES {
         assert_eq!(Decoder::default().next(&mut rest), Ok(Some(header)));

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::{
     frame::{Decoder, FrameError, Header},
-    varint::{self, NoNumber},
+    varint::{self, Decoded, NoNumber},
 };
 
 /// The version of the frames that this code writes. Both sides use the lower one of theirs.
@@ -70,7 +70,7 @@ impl Hello {
 
     /// Reads a hello at the front of `bytes`, and returns it with its length. `None` if the bytes end
     /// before it does. What is missing is not allowed; what is unknown is skipped.
-    pub(crate) fn get(bytes: &[u8]) -> Result<Option<(Self, usize)>, HelloError> {
+    pub(crate) fn get(bytes: &[u8]) -> Result<Option<Decoded<Self>>, HelloError> {
         let mut rest = bytes;
         let (version, length) = match Decoder::default().next(&mut rest)? {
             None => return Ok(None),
@@ -94,7 +94,7 @@ impl Hello {
                 _ => {}
             }
         }
-        Ok(Some((hello, bytes.len() - behind.len())))
+        Ok(Some(Decoded { value: hello, end: bytes.len() - behind.len() }))
     }
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn get_plain(mut bytes: &[u8]) -> Result<Option<bool>, HelloError> {
 
 fn take(list: &mut &[u8]) -> Result<u64, FrameError> {
     let read = varint::get(list).map_err(|NoNumber| FrameError::Number)?;
-    let (number, length) = read.ok_or(FrameError::Number)?;
+    let Decoded { value: number, end: length } = read.ok_or(FrameError::Number)?;
     *list = &list[length..];
     Ok(number)
 }

@@ -9,6 +9,13 @@ const LONGEST: usize = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NoNumber;
 
+/// A value that was read from bytes, and the offset of the first byte behind it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Decoded<T> {
+    pub(crate) value: T,
+    pub(crate) end: usize,
+}
+
 pub(super) fn put(out: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number.to_le_bytes()[0] | 0x80);
@@ -19,7 +26,7 @@ pub(super) fn put(out: &mut impl BufMut, mut number: u64) {
 
 /// Reads a number at the front of `bytes`, and returns it with its length. `None` if the bytes end
 /// before it does.
-pub(super) fn get(bytes: &[u8]) -> Result<Option<(u64, usize)>, NoNumber> {
+pub(super) fn get(bytes: &[u8]) -> Result<Option<Decoded<u64>>, NoNumber> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(LONGEST).enumerate() {
         let bits = u64::from(byte & 0x7f);
@@ -29,7 +36,11 @@ pub(super) fn get(bytes: &[u8]) -> Result<Option<(u64, usize)>, NoNumber> {
         number |= bits << (7 * at);
         if byte & 0x80 == 0 {
             let is_longer_than_needed = at > 0 && *byte == 0;
-            return if is_longer_than_needed { Err(NoNumber) } else { Ok(Some((number, at + 1))) };
+            return if is_longer_than_needed {
+                Err(NoNumber)
+            } else {
+                Ok(Some(Decoded { value: number, end: at + 1 }))
+            };
         }
     }
     Ok(None)
@@ -65,7 +76,7 @@ mod tests {
         #[test]
         fn any_number_survives_its_bytes(number: u64, more: Vec<u8>) {
             let bytes = bytes(number);
-            assert_eq!(get(&[&bytes[..], &more].concat()), Ok(Some((number, bytes.len()))));
+            assert_eq!(get(&[&bytes[..], &more].concat()), Ok(Some(Decoded { value: number, end: bytes.len() })));
             assert_eq!(get(&bytes[..bytes.len() - 1]), Ok(None));
         }
     }

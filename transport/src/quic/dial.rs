@@ -11,7 +11,7 @@ use crate::{
     Address, DialError, Dialer, NodeId, PeerIdentity, Session,
     hosts::{first_to_answer, resolve},
     identity::JoinAnswer,
-    tls::{JOIN_PROTOCOL, PROTOCOL},
+    tls::{HandshakeSetup, JOIN_PROTOCOL, PROTOCOL},
 };
 
 /// TLS requires a server name. This one has no meaning and is not sent.
@@ -19,6 +19,12 @@ pub(super) const SERVER_NAME: &str = "qmesh";
 
 #[derive(Debug)]
 pub(super) struct QuicDialer(pub(super) Arc<BoundSocket>);
+
+/// A connection, and who has proven to be at its other end.
+struct VerifiedConnection {
+    connection: Connection,
+    peer: PeerIdentity,
+}
 
 #[async_trait]
 impl Dialer for QuicDialer {
@@ -56,7 +62,8 @@ impl QuicDialer {
         socket: SocketAddr,
         expected: Option<NodeId>,
     ) -> Result<Arc<dyn Session>, DialError> {
-        let (connection, peer) = self.connect(address, socket, PROTOCOL, expected).await?;
+        let VerifiedConnection { connection, peer } =
+            self.connect(address, socket, PROTOCOL, expected).await?;
         Ok(Arc::new(QuicSession::new(connection, peer, &self.0)))
     }
 
@@ -65,7 +72,9 @@ impl QuicDialer {
         let mut failure = DialError::Unreachable(address.clone());
         for socket in self.resolve(address).await? {
             match self.connect(address, socket, JOIN_PROTOCOL, None).await {
-                Ok((connection, _node)) => return knock::ask_on(&connection, address, &[]).await,
+                Ok(VerifiedConnection { connection, .. }) => {
+                    return knock::ask_on(&connection, address, &[]).await;
+                }
                 Err(error) => failure = error,
             }
         }
@@ -78,10 +87,10 @@ impl QuicDialer {
         socket: SocketAddr,
         protocol: &[u8],
         expected: Option<NodeId>,
-    ) -> Result<(Connection, PeerIdentity), DialError> {
+    ) -> Result<VerifiedConnection, DialError> {
         let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
         let dialer = self.0.tls.dialer(protocol, expected);
-        let (tls, verdict) = dialer.map_err(|error| failed(error.to_string()))?;
+        let HandshakeSetup { config: tls, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
         let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| failed(error.to_string()))?);
         config.transport_config(Arc::clone(&self.0.dialing)).token_store(Arc::new(quinn::NoneTokenStore));
         let connecting = self.0.endpoint.connect_with(config, socket, SERVER_NAME);
@@ -92,7 +101,7 @@ impl QuicDialer {
             Err(_elapsed) => return Err(DialError::Unreachable(address.clone())),
         };
         match verdict.get() {
-            Some(Ok(peer)) => Ok((connection, peer.clone())),
+            Some(Ok(peer)) => Ok(VerifiedConnection { connection, peer: peer.clone() }),
             Some(Err(_)) | None => Err(failed("the handshake ended without a certificate check".to_owned())),
         }
     }

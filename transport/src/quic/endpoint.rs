@@ -179,7 +179,7 @@ fn endpoint_config(tls: &Tls, config: &QuicConfig) -> io::Result<EndpointConfig>
 }
 
 fn server_config(tls: &Tls, config: &QuicConfig) -> io::Result<ServerConfig> {
-    let (acceptor, _verdict_of_none) = tls.acceptor(None).map_err(io::Error::other)?;
+    let acceptor = tls.acceptor(None).map_err(io::Error::other)?.config;
     let acceptor = crypto::server(acceptor).map_err(io::Error::other)?;
     let mut accepting = ServerConfig::with_crypto(acceptor);
     // Address validation tokens would save a round trip for peers that had to prove their address.

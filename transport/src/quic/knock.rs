@@ -15,7 +15,7 @@ use crate::{
     Address, DialError, Invitation, PrivateKey,
     hosts::resolve,
     identity::{ANSWER_BYTES_MAX, JoinAnswer},
-    tls::joining,
+    tls::{JoinSetup, joining},
 };
 
 /// How long a node may take to find the authority and to answer.
@@ -59,7 +59,7 @@ async fn ask(
 ) -> Result<Answered, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let broken = |error: &dyn std::fmt::Display| failed(error.to_string());
-    let (tls, judge) = joining(invitation, key).map_err(|error| broken(&error))?;
+    let JoinSetup { config: tls, judge } = joining(invitation, key).map_err(|error| broken(&error))?;
     let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| broken(&error))?);
     config.transport_config(QuicConfig::lan().dialing()).token_store(Arc::new(quinn::NoneTokenStore));
     let endpoint = endpoint().map_err(|error| broken(&error))?;

@@ -12,7 +12,10 @@ use super::{
     crypto, newcomer, reason,
     session::QuicSession,
 };
-use crate::{Address, Arrival, HandshakeError, Incoming, Listener, tls::Admission};
+use crate::{
+    Address, Arrival, HandshakeError, Incoming, Listener,
+    tls::{Admission, HandshakeSetup},
+};
 
 #[derive(Debug)]
 pub(super) struct QuicListener(pub(super) Arc<BoundSocket>);
@@ -48,7 +51,7 @@ async fn handshake(
     let failed = |reason: String| HandshakeError::Transport { remote: remote.clone(), reason };
     let admission = own.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
     let acceptor = own.tls.acceptor(admission.as_ref());
-    let (tls, verdict) = acceptor.map_err(|error| failed(error.to_string()))?;
+    let HandshakeSetup { config: tls, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;
     let tls = crypto::server(tls).map_err(|error| failed(error.to_string()))?;
     let config = own.accepting.as_ref().map(|base| {
         let mut config = base.clone();

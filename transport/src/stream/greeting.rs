@@ -83,9 +83,9 @@ fn say(wire: &mut Wire, allowed: Allowed, process: Option<u32>, sees_process: bo
 
 async fn hear(wire: &mut Wire, received: &mut BytesMut) -> Result<Hello, GreetError> {
     loop {
-        if let Some((hello, length)) = Hello::get(received)? {
-            received.advance(length);
-            return Ok(hello);
+        if let Some(hello) = Hello::get(received)? {
+            received.advance(hello.end);
+            return Ok(hello.value);
         }
         wire.step(received).await?;
     }

@@ -81,7 +81,7 @@ impl Listening {
             }
             #[cfg(unix)]
             Address::Unix(path) => match unix::listen(path.as_ref(), waiting_max) {
-                Ok((listener, file)) => {
+                Ok(unix::ListeningSocket { listener, file }) => {
                     Ok(Self::new(Some(Socket::Unix { listener, _file: file }), address.clone(), reception))
                 }
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {

@@ -21,7 +21,7 @@ use crate::{
     mux::{Batch, get_message, put_message},
     newcomer::{CertificateRequest, Newcomer},
     quic::Answered,
-    tls::{JOIN_PROTOCOL, Proven, Tls, Verdict, joining},
+    tls::{HandshakeSetup, JOIN_PROTOCOL, JoinSetup, Proven, Tls, Verdict, joining},
 };
 
 /// How long a node may take to prove that it belongs to the mesh.
@@ -64,7 +64,8 @@ pub(crate) async fn ask_for_certificate(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let config = StreamConfig::lan();
     reach(address, &config, |connected| async {
-        let (tls, judge) = joining(invitation, key).map_err(|error| failed(error.to_string()))?;
+        let JoinSetup { config: tls, judge } =
+            joining(invitation, key).map_err(|error| failed(error.to_string()))?;
         let request = invitation.request(&key.public_key()).encode();
         let answer = ask_over(connected, tls, judge.verdict(), address, &request).await?;
         let authority = judge.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
@@ -82,7 +83,7 @@ pub(super) async fn ask_again(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     reach(address, config, |connected| async {
         let dialer = tls.dialer(JOIN_PROTOCOL, None);
-        let (config, verdict) = dialer.map_err(|error| failed(error.to_string()))?;
+        let HandshakeSetup { config, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
         ask_over(connected, config, &verdict, address, &[]).await
     })
     .await

@@ -29,7 +29,7 @@ use crate::{
     door::ByteStream,
     mux::{Allowed, Batch, Mux, MuxSession, Side as _, SideRole},
     newcomer::CertificateRequest,
-    tls::{Admission, PROTOCOL, Tls},
+    tls::{Admission, HandshakeSetup, PROTOCOL, Tls},
 };
 
 /// TLS requires a server name. This one has no meaning and is not sent.
@@ -100,7 +100,7 @@ impl Sessions {
         expected: Option<NodeId>,
     ) -> Result<Arc<dyn Session>, DialError> {
         let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
-        let (config, verdict) =
+        let HandshakeSetup { config, verdict } =
             self.tls.dialer(PROTOCOL, expected).map_err(|error| failed(error.to_string()))?;
         let tls = client(config).map_err(|error| failed(error.to_string()))?;
         let mut wire = Wire::new(stream, tls);
@@ -131,7 +131,7 @@ impl Sessions {
         let failed = |reason: String| HandshakeError::Transport { remote: remote.clone(), reason };
         let admission = self.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
         let acceptor = self.tls.acceptor(admission.as_ref());
-        let (config, verdict) = acceptor.map_err(|error| failed(error.to_string()))?;
+        let HandshakeSetup { config, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;
         let tls = ServerConnection::new(Arc::new(config)).map_err(|error| failed(error.to_string()))?;
         let mut wire = Wire::new(stream, tls.into());
         let greeting = async {

@@ -30,12 +30,23 @@ pub(super) struct SocketFile {
     number: FileNumber,
 }
 
-/// The device and the inode of a file.
-type FileNumber = (u64, u64);
+/// Tells a file from another one that has taken its path.
+#[derive(Debug, PartialEq)]
+struct FileNumber {
+    device: u64,
+    inode: u64,
+}
+
+/// A listener, and the file of its socket.
+#[derive(Debug)]
+pub(super) struct ListeningSocket {
+    pub(super) listener: UnixListener,
+    pub(super) file: SocketFile,
+}
 
 /// Listens on the socket `path`. A file that a dead process has left there is replaced; the socket of
 /// a living one is [`ErrorKind::AddrInUse`].
-pub(super) fn listen(path: &Path, waiting_max: usize) -> io::Result<(UnixListener, SocketFile)> {
+pub(super) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSocket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     for attempt in 1.. {
@@ -49,7 +60,7 @@ pub(super) fn listen(path: &Path, waiting_max: usize) -> io::Result<(UnixListene
     // Nobody can connect before `listen`, so the file never serves others.
     fs::set_permissions(path, Permissions::from_mode(MODE))?;
     socket.listen(i32::try_from(waiting_max).unwrap_or(i32::MAX))?;
-    Ok((UnixListener::from_std(StdListener::from(socket))?, file))
+    Ok(ListeningSocket { listener: UnixListener::from_std(StdListener::from(socket))?, file })
 }
 
 /// Connects to the socket `path`.
@@ -155,7 +166,7 @@ fn check_dead(path: &Path) -> io::Result<()> {
 
 fn number(path: &Path) -> io::Result<FileNumber> {
     let file = fs::symlink_metadata(path)?;
-    Ok((file.dev(), file.ino()))
+    Ok(FileNumber { device: file.dev(), inode: file.ino() })
 }
 
 /// A path as the system takes it for a socket. It takes about a hundred bytes; on Linux a longer path
@@ -205,13 +216,13 @@ mod tests {
     async fn a_dead_socket_is_replaced_a_living_one_and_other_files_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
-        let (listener, file) = listen(&path, 8).unwrap();
+        let ListeningSocket { listener, file } = listen(&path, 8).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, MODE);
         assert_eq!(listen(&path, 8).unwrap_err().kind(), ErrorKind::AddrInUse);
         drop(listener);
         std::mem::forget(file);
         assert!(path.exists(), "its process was killed");
-        let (_listener, file) = listen(&path, 8).unwrap();
+        let ListeningSocket { listener: _listener, file } = listen(&path, 8).unwrap();
         drop(file);
         assert!(!path.exists());
         fs::write(&path, "notes").unwrap();
@@ -224,7 +235,7 @@ mod tests {
     async fn the_file_of_a_later_socket_stays() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
-        let (_first, file) = listen(&path, 8).unwrap();
+        let ListeningSocket { listener: _first, file } = listen(&path, 8).unwrap();
         fs::remove_file(&path).unwrap();
         let _second = listen(&path, 8).unwrap();
         drop(file);
@@ -238,7 +249,7 @@ mod tests {
         let deep = dir.path().join("a-directory-with-a-long-name/".repeat(10));
         fs::create_dir_all(&deep).unwrap();
         let path = deep.join("node.sock");
-        let (listener, _file) = listen(&path, 8).unwrap();
+        let ListeningSocket { listener, file: _file } = listen(&path, 8).unwrap();
         let connected = open(&path).unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let ends = ends(&stream, &Address::unix("/")).unwrap().unwrap();

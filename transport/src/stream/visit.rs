@@ -15,6 +15,7 @@ use super::{
 use crate::{
     Address, DialError, NodeId,
     door::{Visitor, VisitorStream},
+    tls::HandshakeSetup,
 };
 
 /// Connects to the program that speaks `protocol` at the node at `address`.
@@ -27,7 +28,7 @@ pub(super) async fn dial(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     reach(address, &sessions.config, |Connected { stream, ends }| async {
         let dialer = sessions.tls.dialer(protocol, expected);
-        let (config, verdict) = dialer.map_err(|error| failed(error.to_string()))?;
+        let HandshakeSetup { config, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
         let name = ServerName::try_from(SERVER_NAME).expect("it is a valid name");
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let connected = timeout(sessions.config.handshake_timeout, connecting).await;

@@ -17,11 +17,14 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::{JOIN_PROTOCOL, Verdict, chain, only_tls13};
 use crate::{Invitation, PrivateKey, crypto::default_provider, handshake::Refusal};
 
+/// The configuration for the handshake of a joining host, and its judge of nodes.
+pub(crate) struct JoinSetup {
+    pub(crate) config: ClientConfig,
+    pub(crate) judge: Arc<Judge>,
+}
+
 /// The configuration of a host that asks for a certificate for `key`, and its judge of nodes.
-pub(crate) fn joining(
-    invitation: &Invitation,
-    key: &PrivateKey,
-) -> Result<(ClientConfig, Arc<Judge>), Error> {
+pub(crate) fn joining(invitation: &Invitation, key: &PrivateKey) -> Result<JoinSetup, Error> {
     let own = key.self_signed().map_err(|error| Error::General(error.to_string()))?;
     let judge = Arc::new(Judge {
         invitation: invitation.clone(),
@@ -37,7 +40,7 @@ pub(crate) fn joining(
     config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
     config.enable_sni = false;
     config.resumption = Resumption::disabled();
-    Ok((config, judge))
+    Ok(JoinSetup { config, judge })
 }
 
 /// Checks by the fingerprint in the invitation that a node belongs to the mesh.

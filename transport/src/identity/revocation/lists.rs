@@ -4,7 +4,7 @@
 //! may each revoke something before one knows of the other's list. Both lists count then, until a copy
 //! has signed their union. So nothing that was revoked is ever accepted again.
 
-use super::{RevocationList, Revoked, RevokedOwner};
+use super::{OwnerKey, RevocationList, Revoked, RevokedOwner};
 
 /// How many lists of one authority are believed at a time.
 const LISTS_MAX: usize = 4;
@@ -70,7 +70,7 @@ impl Lists {
 impl RevocationList {
     /// Whether this list revokes everything that the other one revokes.
     pub(in crate::identity) fn contains(&self, other: &Self) -> bool {
-        let is_revoked = |((role, name), number): (&(super::Role, String), &u64)| {
+        let is_revoked = |(OwnerKey { role, name }, number): (&OwnerKey, &u64)| {
             *number == 0 || self.revokes_since(*role, name, number - 1)
         };
         other.owners().iter().all(is_revoked)
