@@ -173,9 +173,9 @@ impl Codec {
         };
         let mut encoder = Encoder::new(std::mem::take(bytes), form, role == Role::Arguments);
         let written = value.serialize(&mut encoder);
-        let (written_bytes, wide) = encoder.finish();
-        *bytes = written_bytes;
-        written.map(|()| wide)
+        let output = encoder.finish();
+        *bytes = output.bytes;
+        written.map(|()| output.wide)
     }
 
     /// serde cannot read 128-bit integers from the buffers that it makes for `flatten`, `untagged`

@@ -39,7 +39,7 @@ use crate::{
     wire::{
         failure_code,
         frame::{Chunk, FrameError, Frames, kind},
-        head::Head,
+        head::{Head, MethodHead},
         items,
         messages::{Claim, Control, Hello, Open, Opened, OpenedMethod, WireFailure, Yielded},
     },
@@ -125,11 +125,13 @@ pub fn runtime_open(bytes: &[u8]) {
 /// The start of a call: its method and its head.
 pub fn runtime_head(bytes: &[u8]) {
     let mut rest = bytes;
-    let Ok((method, head)) = Head::take(&mut rest, kind::CALL, &Limits::default()) else { return };
+    let Ok(MethodHead { method, head }) = Head::take(&mut rest, kind::CALL, &Limits::default()) else {
+        return;
+    };
     let mut written = BytesMut::new();
     let metadata_bytes_max = Limits::default().metadata_bytes_max as u64;
     head.put(&mut written, usize::try_from(method).unwrap_or(usize::MAX), metadata_bytes_max);
-    let (again, same) =
+    let MethodHead { method: again, head: same } =
         Head::take(&mut &written[..], kind::CALL, &Limits::default()).expect("it was just written");
     assert_eq!((again, same.allowance), (method, head.allowance));
     assert_eq!(same.trace.ids(), head.trace.ids());

@@ -38,7 +38,7 @@ use crate::{
         failure_code,
         frame::{Chunk, HEADER_BYTES, kind},
         framed,
-        head::Head,
+        head::{Head, MethodHead},
         items,
         link::CallingEnd,
         messages::{
@@ -393,7 +393,7 @@ fn the_golden_messages_are_read() {
 fn a_golden_head_is_read() {
     let call = payload("call_with_head", kind::CALL);
     let mut rest = &call[1..];
-    let (method, head) = Head::take(&mut rest, kind::CALL, &Limits::default()).unwrap();
+    let MethodHead { method, head } = Head::take(&mut rest, kind::CALL, &Limits::default()).unwrap();
     assert_eq!((method, head.allowance), (1, Allowance { hops: 31, retries: 4 }));
     assert_eq!(head.labels.metadata().unwrap().get("tenant"), Some("blue"));
 }
@@ -401,7 +401,7 @@ fn a_golden_head_is_read() {
 #[test]
 fn a_golden_key_is_read() {
     let call = payload("call_with_key", kind::CALL);
-    let (_, head) = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
+    let MethodHead { head, .. } = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
     assert_eq!(head.labels.key().unwrap().text().as_ref(), "ada");
 }
 
@@ -411,7 +411,7 @@ fn golden_traces_are_read() {
         [("call_with_trace", (1..=24).chain([1]).collect::<Vec<u8>>()), ("call_without_trace", Vec::new())]
     {
         let call = payload(name, kind::CALL);
-        let (_, head) = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
+        let MethodHead { head, .. } = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
         assert!(head.allowance == Allowance::USUAL && head.labels.is_empty());
         assert_eq!(head.trace.ids(), Some(ids));
     }

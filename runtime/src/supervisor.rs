@@ -75,10 +75,16 @@ struct Child {
     generation: u64,
 }
 
+/// What a supervisor starts with.
+struct SupervisorArguments {
+    path: String,
+    tree: Arc<Tree>,
+}
+
 impl SupervisorRef {
     /// Starts the root of a supervision tree.
     pub(crate) async fn root(path: &str, tree: Arc<Tree>) -> Result<Self, SpawnErr> {
-        let arguments = (path.to_owned(), Arc::clone(&tree));
+        let arguments = SupervisorArguments { path: path.to_owned(), tree: Arc::clone(&tree) };
         let (actor, _) = Actor::spawn(None, Supervisor, arguments).await?;
         tree.started(path, ActorKind::Node, None);
         Ok(Self { actor, tree, path: path.to_owned() })
@@ -87,7 +93,7 @@ impl SupervisorRef {
     /// Starts a supervisor as the child `name` of `parent`. `above` is the handle of `parent`.
     pub(crate) async fn below(parent: ActorCell, above: &Self, name: &str) -> Result<Self, SpawnErr> {
         let path = format!("{}/{name}", above.path);
-        let arguments = (path.clone(), Arc::clone(&above.tree));
+        let arguments = SupervisorArguments { path: path.clone(), tree: Arc::clone(&above.tree) };
         let (actor, _) = Actor::spawn_linked(None, Supervisor, arguments, parent).await?;
         Ok(Self { actor, tree: Arc::clone(&above.tree), path })
     }
@@ -136,12 +142,12 @@ impl SupervisorRef {
 impl Actor for Supervisor {
     type Msg = Message;
     type State = State;
-    type Arguments = (String, Arc<Tree>);
+    type Arguments = SupervisorArguments;
 
     async fn pre_start(
         &self,
         _: ActorRef<Message>,
-        (path, tree): Self::Arguments,
+        SupervisorArguments { path, tree }: Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
         Ok(State { path, tree, children: BTreeMap::new(), generations: 0 })
     }

@@ -39,23 +39,25 @@ use std::sync::Arc;
 #[cfg(feature = "opentelemetry")]
 use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
 
-pub(crate) use client::{Attempt, CallShape, Recorded, begin, begin_below};
+pub(crate) use client::{
+    Attempt, CallShape, CallTrace, MeasuredMethod, Recorded, TracedAttempt, begin, begin_below,
+};
 #[cfg(feature = "telemetry")]
 pub use export::{Export, ExportError};
 pub(crate) use meter::CallMetrics;
 use meter::{Instruments, Meter};
-pub(crate) use names::Status;
+pub(crate) use names::{MethodName, Status};
 use open_telemetry::StringValue;
 pub(crate) use parent::adopt;
 pub use parent::{TraceParent, Within, within};
 pub(crate) use recorder::{KeepDecision, Recorder, UnkeptFailure};
 #[cfg(feature = "telemetry")]
 pub use scrape::{Metrics, Unreadable};
-pub(crate) use server::{Handling, QueuedCall, ServiceTelemetry};
+pub(crate) use server::{HandlerTrace, Handling, QueuedCall, ServiceTelemetry};
 pub(crate) use span::Span;
 #[cfg(not(feature = "opentelemetry"))]
 use stand_in::{exported, meter};
-pub(crate) use trace::{Baggage, Trace, TraceHeader};
+pub(crate) use trace::{Baggage, MarkedTrace, Trace, TraceHeader};
 pub use tracer::Sampling;
 pub(crate) use tracer::Tracer;
 pub(crate) use watch::{Called, CalledMethod, Watch, shown};

@@ -48,6 +48,12 @@ pub(crate) enum Target {
     Other(TokenStream),
 }
 
+/// The items of a trait: its methods, and what a contract cannot have.
+struct TraitItems {
+    methods: Vec<Method>,
+    refused: Vec<TraitItem>,
+}
+
 // === impl Target ===
 
 impl Target {
@@ -83,7 +89,7 @@ impl Target {
                 "a contract has at least one method: write `async fn` methods into the trait",
             );
         }
-        let (methods, refused) = read_items(items, &ident, problems);
+        let TraitItems { methods, refused } = read_items(items, &ident, problems);
         let name = options.name.unwrap_or_else(|| LitStr::new(&example, Span::call_site()));
         let contract = Contract { name, runtime: options.runtime, declaration, methods, refused };
         if expandable { Self::Contract(Box::new(contract)) } else { Self::Other(contract.into_source()) }
@@ -126,11 +132,7 @@ fn check_header(declaration: &ItemTrait, problems: &mut Problems) {
 }
 
 /// Splits the items of a trait into methods and refused items.
-fn read_items(
-    items: Vec<TraitItem>,
-    service: &Ident,
-    problems: &mut Problems,
-) -> (Vec<Method>, Vec<TraitItem>) {
+fn read_items(items: Vec<TraitItem>, service: &Ident, problems: &mut Problems) -> TraitItems {
     let mut methods = Vec::new();
     let mut refused = Vec::new();
     let mut names = Names::default();
@@ -157,7 +159,7 @@ fn read_items(
             format!("a contract has at most {METHODS_MAX} methods, and this one has {count}: split it into two services"),
         );
     }
-    (methods, refused)
+    TraitItems { methods, refused }
 }
 
 /// Reports an item of the trait that is not a method.

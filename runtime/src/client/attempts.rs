@@ -18,7 +18,11 @@ use crate::{
     },
     codec::Codec,
     node::{NodeInner, peers::peer::SessionHold},
-    service::{Conditions, Endpoint, RawReply, Settled, negotiate, one_way_timed_out, wrong_name},
+    service::{
+        Conditions, Endpoint, RawReply, Settled,
+        negotiate::{self, NumberedMethod},
+        one_way_timed_out, wrong_name,
+    },
     wire::head::Head,
 };
 
@@ -143,7 +147,7 @@ impl CallAttempts {
         let requested = methods.get(self.terms.method).ok_or_else(|| {
             Failure::not_sent(Reason::Protocol, "the contract has no method of this number")
         })?;
-        let (method, known) = negotiate::find(requested, &**local)?;
+        let NumberedMethod { number: method, method: known } = negotiate::find(requested, &**local)?;
         if known.upload || known.download {
             return Err(has_streams(known.name));
         }

@@ -28,7 +28,7 @@ use crate::{
         invocation::Invocation,
         options::CallTerms,
         outgoing_calls::{ChannelCaller, InFlight},
-        pinning::Pinning,
+        pinning::{PinnedTurn, Pinning},
         setters::setters,
     },
     codec::{BadArguments, Codec},
@@ -189,7 +189,7 @@ where
         }
         let (pinning, mut attempts) = (Arc::clone(pinning), self.invocation.client.new_attempts(terms));
         State::Boxed(Box::pin(async move {
-            let (turn, endpoint) = pinning.wait_for_turn(&mut attempts).await?;
+            let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
                 ReachedEndpoint::Local(local) => {
                     let local = downcast::<C>(local)?;

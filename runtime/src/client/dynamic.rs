@@ -30,7 +30,7 @@ use crate::{
     node::NodeInner,
     report::MethodInfo,
     service::RawReply,
-    telemetry::Trace,
+    telemetry::{MethodName, Trace},
     wire::{
         frame::status,
         messages::{OpenMethod, OpenedMethod},
@@ -154,12 +154,12 @@ async fn call_on(
     arguments: &Json,
     options: CallOptions,
 ) -> Result<Json, DynamicError<Json>> {
-    let (record, options) = CallRecord::begin(node, route, arguments, options);
+    let record::BegunRecord { record, options } = CallRecord::begin(node, route, arguments, options);
     let answer = raw_call(node, route, arguments, &options).await;
     let answer = record.end(answer, |raw| raw.status == status::VALUE).map_err(CallError::Failed)?;
     let value: Json = Codec::Json.decode(&answer.body).map_err(|error| {
         let detail = format!("the service ran, but its answer is not JSON: {error}");
-        let (service, method) = record::names(route);
+        let MethodName { service, method } = record::names(route);
         CallError::Failed(Failure::unknown(Reason::BadReply, detail).of(service, method))
     })?;
     if answer.status == status::VALUE { Ok(value) } else { Err(CallError::Service(ServiceError(value))) }

@@ -12,7 +12,10 @@ use crate::{
     client::{CallOptions, Client},
     layer::{CallFacts, LayeredAnswer},
     service::{Contract, method_name},
-    telemetry::{self, CallShape, CalledMethod, KeepDecision, Recorded, Trace, UnkeptFailure},
+    telemetry::{
+        self, CallShape, CallTrace, CalledMethod, KeepDecision, MeasuredMethod, MethodName, Recorded, Trace,
+        UnkeptFailure,
+    },
 };
 
 /// One use of a method by a client, from its first options to its end.
@@ -84,9 +87,14 @@ impl<C: Contract> Invocation<C> {
     }
 
     fn begin_record(&mut self, method: &Method, keeping: KeepDecision) -> Option<Recorded> {
-        let (node, target) = (self.client.node(), (&**self.client.service_name(), method.name));
-        let metrics = self.client.route().metrics(node, C::METHODS).map(|metrics| (metrics, self.method));
-        let (trace, recorded) =
+        let node = self.client.node();
+        let target = MethodName { service: self.client.service_name(), method: method.name };
+        let metrics = self
+            .client
+            .route()
+            .metrics(node, C::METHODS)
+            .map(|metrics| MeasuredMethod { metrics, number: self.method });
+        let CallTrace { trace, recorded } =
             telemetry::begin(node.telemetry(), target, CallShape::of(method), metrics, keeping);
         self.options.trace = trace;
         recorded
@@ -119,7 +127,8 @@ impl<C: Contract> Invocation<C> {
     fn report_failure(&self, recorded: Option<&Recorded>, failure: &Failure) {
         let is_recorded = recorded.is_some_and(Recorded::has_span);
         let Some(method) = C::METHODS.get(self.method).filter(|_| !is_recorded) else { return };
-        let (shape, method) = (CallShape::of(method), (&**self.client.service_name(), method.name));
+        let shape = CallShape::of(method);
+        let method = MethodName { service: self.client.service_name(), method: method.name };
         let peer = failure.endpoint();
         let unkept = UnkeptFailure { method, shape, is_served: false, since: self.started_at, peer, failure };
         self.client.node().telemetry().failed(unkept);

@@ -21,7 +21,7 @@ use crate::{
         call::downcast,
         invocation::Invocation,
         outgoing_calls::{ChannelCaller, TrySend},
-        pinning::Pinning,
+        pinning::{PinnedTurn, Pinning},
         setters::setters,
     },
     codec::Role,
@@ -245,7 +245,7 @@ where
     ) -> BoxFuture<'static, Result<(), Failure>> {
         let (method, make) = (self.invocation.method, self.make);
         Box::pin(async move {
-            let (turn, endpoint) = pinning.wait_for_turn(&mut attempts).await?;
+            let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
                 ReachedEndpoint::Local(local) => {
                     let local = downcast::<C>(local)?;

@@ -17,7 +17,7 @@ use crate::{
     },
     config::Config,
     service::RawReply,
-    telemetry::{Attempt, Called, Status, Trace},
+    telemetry::{Attempt, Called, Status, Trace, TracedAttempt},
     wire::{frame::status, head::Head},
 };
 
@@ -171,7 +171,7 @@ impl CallTerms {
         let head = self.head(allowance);
         let Trace::Of(trace) = &self.trace else { return head.traced(self.trace.clone()) };
         let attempt = Attempt::begin(trace, self.limits.retries_left(), |span| choice.describe(span));
-        let Some((trace, attempt)) = attempt else {
+        let Some(TracedAttempt { trace, attempt }) = attempt else {
             return head.traced(self.trace.clone());
         };
         self.attempt = Some(Box::new(attempt));

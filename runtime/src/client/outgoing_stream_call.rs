@@ -28,6 +28,12 @@ pub(crate) struct StreamCaller {
     pub(crate) answer: oneshot::Sender<AttemptResult>,
 }
 
+/// The answer to a call with streams, and the frames that came with it.
+pub(crate) struct FirstReply {
+    pub(crate) attempt: AttemptResult,
+    pub(crate) rest: Chunk,
+}
+
 /// The frame that begins the call on an open channel. The service has to answer by `deadline`, if
 /// there is one.
 pub(crate) fn begin(opened: &Opened, head: &Head, deadline: Option<Instant>, arguments: &[u8]) -> Bytes {
@@ -74,7 +80,7 @@ impl StreamCaller {
                 }
             };
             match first {
-                Ok((AttemptResult { result: Ok(reply), retries_spent }, rest)) => {
+                Ok(FirstReply { attempt: AttemptResult { result: Ok(reply), retries_spent }, rest }) => {
                     let is_value = reply.status == status::VALUE;
                     let is_wanted = answer.send(AttemptResult { result: Ok(reply), retries_spent }).is_ok();
                     if let Some(items) = incoming.filter(|_| is_value && is_wanted)
@@ -85,7 +91,7 @@ impl StreamCaller {
                     }
                     is_wanted
                 }
-                Ok((refused, _)) => {
+                Ok(FirstReply { attempt: refused, .. }) => {
                     frames.stop(ResetCode::CANCELLED);
                     drop(answer.send(refused));
                     false
@@ -114,7 +120,7 @@ impl StreamCaller {
 }
 
 /// Reads the answer. Returns the frames that came with it too.
-pub(crate) async fn first_reply(frames: &mut Frames) -> Result<(AttemptResult, Chunk), Failure> {
+pub(crate) async fn first_reply(frames: &mut Frames) -> Result<FirstReply, Failure> {
     let mut chunk = match frames.next().await {
         Ok(Some(chunk)) => chunk,
         Ok(None) => {
@@ -136,5 +142,5 @@ pub(crate) async fn first_reply(frames: &mut Frames) -> Result<(AttemptResult, C
     let spent = take_spent(&mut status, &mut bytes).map_err(|_bad| broken())?;
     let body = chunk.bytes.slice(end - bytes.len()..end);
     let result = RawReply::read(status, body).map_err(|_bad| broken())?;
-    Ok((AttemptResult { result, retries_spent: Some(spent) }, chunk))
+    Ok(FirstReply { attempt: AttemptResult { result, retries_spent: Some(spent) }, rest: chunk })
 }

@@ -28,6 +28,12 @@ pub(crate) struct Pinning {
 /// The right to begin a call. Dropping it lets the next call begin.
 pub(crate) type TurnPermit = OwnedMutexGuard<Option<ReachedEndpoint>>;
 
+/// A call's turn at the pinned endpoint. The next call waits until `turn` is dropped.
+pub(crate) struct PinnedTurn {
+    pub(crate) turn: TurnPermit,
+    pub(crate) endpoint: ReachedEndpoint,
+}
+
 impl Pinning {
     /// The endpoint, if it takes calls and no other call is about to begin. The next call begins
     /// after the guard is dropped.
@@ -43,10 +49,7 @@ impl Pinning {
     ///
     /// # Cancel safety
     /// Cancel safe: the next call has its turn.
-    pub(crate) async fn wait_for_turn(
-        &self,
-        attempts: &mut CallAttempts,
-    ) -> Result<(TurnPermit, ReachedEndpoint), Failure> {
+    pub(crate) async fn wait_for_turn(&self, attempts: &mut CallAttempts) -> Result<PinnedTurn, Failure> {
         if attempts.node.has_ended() {
             return Err(attempts.node.stopped_failure());
         }
@@ -64,7 +67,7 @@ impl Pinning {
             Some(endpoint) => endpoint,
         };
         *turn = Some(endpoint.clone());
-        Ok((turn, endpoint))
+        Ok(PinnedTurn { turn, endpoint })
     }
 }
 

@@ -42,7 +42,7 @@ impl CallAttempts {
     pub(super) fn retry_after_own(&mut self, local: &dyn Endpoint, failure: Failure) -> Result<(), Failure> {
         let wanted = self.route.spec.methods.get(self.terms.method);
         let method = wanted.and_then(|wanted| negotiate::find(wanted, local).ok());
-        let may_run_twice = method.is_some_and(|(_, method)| method.idempotent);
+        let may_run_twice = method.is_some_and(|found| found.method.idempotent);
         self.retry(FailedAttempt {
             node: self.node.id(),
             may_run_twice,

@@ -161,7 +161,7 @@ where
             client.route().budget.deposit();
             attempts.reach_for_streams().await?
         }
-        Some(pinning) => match pinning.wait_for_turn(&mut attempts).await?.1 {
+        Some(pinning) => match pinning.wait_for_turn(&mut attempts).await?.endpoint {
             ReachedEndpoint::Local(local) => StreamEndpoint::Local(local),
             ReachedEndpoint::Remote { remote, .. } => {
                 let channel = attempts.open_dedicated(&remote).await;

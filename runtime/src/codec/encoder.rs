@@ -37,15 +37,20 @@ pub(super) struct Encoder {
     wide: Option<&'static str>,
 }
 
+/// The bytes of a value, and the type that contained a 128-bit integer, if any.
+pub(super) struct EncoderOutput {
+    pub(super) bytes: Vec<u8>,
+    pub(super) wide: Option<&'static str>,
+}
+
 impl Encoder {
     /// Appends to `out`.
     pub(super) fn new(out: Vec<u8>, form: MessagePackForm, is_arguments: bool) -> Self {
         Self { out: ByteBuf::from_vec(out), form, is_arguments, depth: Depth::default(), wide: None }
     }
 
-    /// Returns the bytes, and the type that contained a 128-bit integer, if any.
-    pub(super) fn finish(self) -> (Vec<u8>, Option<&'static str>) {
-        (self.out.into_vec(), self.wide)
+    pub(super) fn finish(self) -> EncoderOutput {
+        EncoderOutput { bytes: self.out.into_vec(), wide: self.wide }
     }
 
     #[inline]

@@ -17,7 +17,7 @@ use crate::{
     events::Happened,
     node::NodeInner,
     report::{ActorRow, Deadlock, SpanInfo, Traffic, Waterfall, deadlocks},
-    telemetry::Trace,
+    telemetry::{MarkedTrace, Trace},
 };
 
 /// The longest time of a call from a page. It holds one of the console's places meanwhile.
@@ -63,7 +63,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     let timeout = query::timeout(timeout_ms).min(CALL_MAX);
     let call = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key: None };
     // The page shows the trace of the call below its answer.
-    let (trace, id) = Trace::Undecided.into_kept(node.random());
+    let MarkedTrace { trace, id } = Trace::Undecided.into_kept(node.random());
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &guest, call, trace).await) }
 }
 

@@ -13,6 +13,12 @@ use crate::{
 /// What somebody else named: a field there may have any name.
 const FOREIGN: &str = "attributes";
 
+/// A field that shows the value of another field to people.
+struct TextField {
+    name: String,
+    text: Value,
+}
+
 /// The JSON of an answer, with a text beside each duration, rate and share: `p99_text` beside
 /// `p99_us`.
 ///
@@ -30,14 +36,14 @@ fn add_texts(json: &mut Value) {
         Value::Object(fields) => {
             let texts: Vec<_> = fields.iter().filter_map(|(name, value)| text(name, value)).collect();
             fields.iter_mut().filter(|(name, _)| *name != FOREIGN).for_each(|(_, value)| add_texts(value));
-            fields.extend(texts);
+            fields.extend(texts.into_iter().map(|field| (field.name, field.text)));
         }
         _ => {}
     }
 }
 
 /// The text of a field, and its name.
-fn text(name: &str, value: &Value) -> Option<(String, Value)> {
+fn text(name: &str, value: &Value) -> Option<TextField> {
     let duration = |unit: fn(u64) -> Duration| Some(HumanDuration(unit(value.as_u64()?)).to_string());
     let (stem, text) = match (name, name.rsplit_once('_')) {
         // A date.
@@ -49,7 +55,7 @@ fn text(name: &str, value: &Value) -> Option<(String, Value)> {
         ("failed", _) => (name, failures(&rates(value)?)),
         _ => return None,
     };
-    Some((format!("{stem}_text"), text.into()))
+    Some(TextField { name: format!("{stem}_text"), text: text.into() })
 }
 
 fn rates(value: &Value) -> Option<BTreeMap<String, f64>> {

@@ -16,7 +16,11 @@ use crate::{
         questions,
     },
     events::MeshEvent,
-    node::{NodeInner, issuers::known::Issuing, peers::admissions::NoCertificate},
+    node::{
+        NodeInner,
+        issuers::{IssuerLink, known::Issuing},
+        peers::admissions::NoCertificate,
+    },
     task,
     wire::link::Link,
 };
@@ -29,6 +33,12 @@ const ASKED_AT_ONCE: usize = 4;
 const ISSUING_TIME: Duration = Duration::from_secs(3);
 /// How long all of them together may take. A new host waits for 15 s.
 const ASKING_TIME: Duration = Duration::from_secs(12);
+
+/// The certificate or the refusal of the issuer behind a link.
+struct IssuerAnswer<'a> {
+    link: &'a Link,
+    answer: Result<String, Refusal>,
+}
 
 /// The certificate for a host that has no valid one.
 pub(crate) async fn admit(
@@ -189,16 +199,17 @@ impl Search {
     ) -> Result<String, Option<Refusal>> {
         let is_wanted = |issuing: &Issuing| rank(issuing).is_some();
         let mut issuers = node.issuer_links();
-        if !issuers.iter().any(|(_, issuing)| is_wanted(issuing)) {
+        if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
             node.meet_again(is_wanted).await;
             issuers = node.issuer_links();
         }
-        if !issuers.iter().any(|(_, issuing)| is_wanted(issuing)) {
+        if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
             node.meet_others(self.host.as_deref(), self.at_once).await;
             issuers = node.issuer_links();
         }
-        let ranked =
-            issuers.iter().filter_map(|(link, issuing)| Some((rank(issuing)?, node.random().next(), link)));
+        let ranked = issuers
+            .iter()
+            .filter_map(|IssuerLink { link, issuing }| Some((rank(issuing)?, node.random().next(), link)));
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_by_key(|(rank, chance, _link)| (*rank, *chance));
         let ranked = ranked.into_iter().take(ISSUERS_MAX);
@@ -206,7 +217,7 @@ impl Search {
             ranked.map(|(_, _, link)| ask_one(link, &self.query).boxed()).collect();
         let mut answers = stream::iter(asking).buffer_unordered(self.at_once);
         let (end, mut refused) = (Instant::now() + ASKING_TIME, None::<Refusal>);
-        while let Ok(Some((link, answer))) = timeout_at(end, answers.next()).await {
+        while let Ok(Some(IssuerAnswer { link, answer })) = timeout_at(end, answers.next()).await {
             let of = |why: String| Refusal::of(format!("{}: {why}", link.session().peer().name()));
             match answer.and_then(|certificate| check(&certificate).map(|()| certificate).map_err(of)) {
                 Ok(certificate) => return Ok(certificate),
@@ -217,11 +228,11 @@ impl Search {
     }
 }
 
-async fn ask_one<'a>(link: &'a Link, query: &Query) -> (&'a Link, Result<String, Refusal>) {
+async fn ask_one<'a>(link: &'a Link, query: &Query) -> IssuerAnswer<'a> {
     let answer = questions::ask_on(link, query, Instant::now() + ISSUING_TIME).await;
     let answer = answer.map_err(|failure| Refusal::of(failure.at(link.session().peer().name())));
     let answer = answer.and_then(|answer| serde_json::from_slice(&answer).map_err(Refusal::of));
-    (link, answer.and_then(read))
+    IssuerAnswer { link, answer: answer.and_then(read) }
 }
 
 /// Checks a certificate that another node has given for this request.

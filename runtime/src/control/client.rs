@@ -22,8 +22,7 @@ use crate::{
     call::{CallError, Failure, Reason},
     client::{self, DynamicError, ServiceError},
     codec::Json,
-    config::Config,
-    config::Limits,
+    config::{Config, Limits},
     control::query::{Answer, Query},
     node::{
         peers::{
@@ -39,7 +38,7 @@ use crate::{
         rates::{Answers, MeshRates, Window},
     },
     supervisor::ActorInfo,
-    telemetry::{self, CallShape, KeepDecision, Recorded, Telemetry, Trace},
+    telemetry::{self, CallShape, CallTrace, KeepDecision, MarkedTrace, MethodName, Telemetry},
     time::duration::millis,
     wire::{
         frame::{Frames, kind},
@@ -340,7 +339,7 @@ impl ControlClient {
         arguments: Json,
         patience: Duration,
     ) -> Result<Result<Json, DynamicError<Json>>, ControlError> {
-        let (trace, recorded) = self.begin((service, method));
+        let CallTrace { trace, recorded } = self.begin(MethodName { service, method });
         let mut head = CallHead { key: self.key.clone(), ..CallHead::default() };
         trace.put(&mut head, Limits::default().metadata_bytes_max as u64);
         let query = Query::Call {
@@ -385,12 +384,12 @@ impl ControlClient {
     }
 
     /// The trace of a new call.
-    fn begin(&self, target: (&str, &str)) -> (Trace, Option<Recorded>) {
-        let (trace, recorded) =
+    fn begin(&self, target: MethodName<'_>) -> CallTrace {
+        let CallTrace { trace, recorded } =
             telemetry::begin(&self.telemetry, target, CallShape::Call, None, KeepDecision::No);
-        let (trace, id) = trace.into_kept(&self.random);
+        let MarkedTrace { trace, id } = trace.into_kept(&self.random);
         *self.trace.lock() = Some(id);
-        (trace, recorded)
+        CallTrace { trace, recorded }
     }
 
     /// Closes the connection and waits until the close message is sent. If the client is only

@@ -37,6 +37,12 @@ const ANSWERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// How long a node may take to answer, in addition to the time that it was asked to wait.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
+/// The answer of a node, and the name under which it is listed.
+struct NamedAnswer {
+    name: String,
+    answer: Result<Bytes, Failure>,
+}
+
 /// Answers a question about this node.
 pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
     let patience = query.patience();
@@ -93,10 +99,10 @@ pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answe
     let record = snapshot.nodes().find(|record| record.name == name || record.id.to_string() == name);
     let Some(record) = record else {
         let mut gone = node.troubles().silent_nodes.list().into_iter();
-        if let Some((since, record)) =
-            gone.find(|(_, record)| record.name == name || record.id.to_string() == name)
+        if let Some(silent) =
+            gone.find(|silent| silent.record.name == name || silent.record.id.to_string() == name)
         {
-            let detail = format!("{} fell silent {} ago", record.name, HumanDuration(since));
+            let detail = format!("{} fell silent {} ago", silent.record.name, HumanDuration(silent.silence));
             return Answer::Failed(Failure::not_sent(Reason::Unreachable, detail));
         }
         let mut known: Vec<_> = snapshot.nodes().map(|record| record.name.as_str()).collect();
@@ -131,7 +137,7 @@ pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap
         snapshot.nodes().map(|record| ask_by_name(node, snapshot, record, query, deadline).boxed()).collect();
     let mut asked = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let (mut answers, mut room) = (BTreeMap::new(), ANSWERS_BYTES_MAX);
-    while let Some((name, answer)) = asked.next().await {
+    while let Some(NamedAnswer { name, answer }) = asked.next().await {
         let answer = match answer {
             Err(failure) => Answer::Failed(failure),
             Ok(answer) if answer.len() > room => {
@@ -152,19 +158,22 @@ fn full_name(name: &str, id: NodeId) -> String {
     format!("{name} ({id})")
 }
 
-/// The answer of a node, and the name under which it is listed.
+/// Asks a node. Namesakes are listed under their full names.
 async fn ask_by_name(
     node: &Arc<NodeInner>,
     snapshot: &Snapshot,
     record: &NodeRecord,
     query: &Query,
     deadline: Instant,
-) -> (String, Result<Bytes, Failure>) {
+) -> NamedAnswer {
     let full_name = full_name(&record.name, record.id);
     let has_namesakes = snapshot.nodes().filter(|other| other.name == record.name).count() > 1;
     let name = (!has_namesakes).then_some(record.name.as_str());
     let answer = ask(node, record, query.of_node(name, &full_name), deadline).await;
-    (name.map_or(full_name, str::to_owned), answer.map_err(|failure| failure.at(&record.name)))
+    NamedAnswer {
+        name: name.map_or(full_name, str::to_owned),
+        answer: answer.map_err(|failure| failure.at(&record.name)),
+    }
 }
 
 /// The answer of a node as JSON.

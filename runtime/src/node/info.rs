@@ -53,13 +53,13 @@ impl NodeInner {
 
     /// The nodes that fell silent and have not come back, with their last records.
     pub(crate) fn gone_infos(&self) -> Vec<NodeInfo> {
-        let gone = self.troubles().silent_nodes.list().into_iter().map(|(since, record)| NodeInfo {
+        let gone = self.troubles().silent_nodes.list().into_iter().map(|silent| NodeInfo {
             state: "gone".to_owned(),
             connected: false,
             path: None,
             round_trip_us: None,
-            gone_ms: Some(millis(since)),
-            ..self.node_info(&record)
+            gone_ms: Some(millis(silent.silence)),
+            ..self.node_info(&silent.record)
         });
         gone.collect()
     }

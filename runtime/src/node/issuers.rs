@@ -19,6 +19,12 @@ const MEETING_TIME: Duration = Duration::from_secs(2);
 /// How often a node meets members to find one with an authority.
 const MEETING_EVERY: Duration = Duration::from_secs(10);
 
+/// A session with a member that issues certificates.
+pub(crate) struct IssuerLink {
+    pub(crate) link: Arc<Link>,
+    pub(crate) issuing: Issuing,
+}
+
 impl NodeInner {
     /// Remembers the peer of a new session if it issues certificates.
     pub(super) fn remember_issuer(&self, link: &Link) {
@@ -56,9 +62,9 @@ impl NodeInner {
     }
 
     /// The sessions with members that issue certificates.
-    pub(crate) fn issuer_links(&self) -> Vec<(Arc<Link>, Issuing)> {
+    pub(crate) fn issuer_links(&self) -> Vec<IssuerLink> {
         let links = self.links().into_iter();
-        links.filter_map(|link| issuing(&link).map(|issuing| (link, issuing))).collect()
+        links.filter_map(|link| issuing(&link).map(|issuing| IssuerLink { link, issuing })).collect()
     }
 }
 

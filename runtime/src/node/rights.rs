@@ -3,7 +3,7 @@
 use crate::{
     call::Method,
     node::NodeInner,
-    service::authorize::{NodeRules, Rules, RulesOf},
+    service::authorize::{NodeRules, Rules, RulesOf, ServedMethods},
 };
 
 impl NodeInner {
@@ -30,8 +30,10 @@ impl NodeInner {
     pub(crate) fn warn_of_idle_denials(&self, rules: &[Rules]) {
         let endpoints = self.endpoints();
         let names = |methods: &[Method]| methods.iter().map(|method| method.name).collect();
-        let served: Vec<_> =
-            endpoints.iter().map(|endpoint| (endpoint.name(), names(endpoint.methods()))).collect();
+        let served: Vec<_> = endpoints
+            .iter()
+            .map(|endpoint| ServedMethods { service: endpoint.name(), methods: names(endpoint.methods()) })
+            .collect();
         for denial in rules.iter().flat_map(|rules| rules.idle_denials(&served)) {
             tracing::warn!(target: "qmesh::runtime", "{denial}");
         }

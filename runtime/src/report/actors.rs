@@ -25,6 +25,14 @@ pub struct ActorRow {
     pub doing: String,
 }
 
+/// Sorts actors: services first, then by name, with `2` before `10` at the end of a name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SiblingOrder {
+    is_no_service: bool,
+    name: String,
+    path_length: usize,
+}
+
 impl ActorRow {
     /// The actors of a node as a tree: each below its parent, services first, and `channel/9`
     /// before `channel/10`.
@@ -64,9 +72,9 @@ impl ActorRow {
     }
 }
 
-fn order(actor: &ActorInfo) -> (bool, String, usize) {
+fn order(actor: &ActorInfo) -> SiblingOrder {
     let name = actor.path.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
-    (actor.kind != "service", name, actor.path.len())
+    SiblingOrder { is_no_service: actor.kind != "service", name, path_length: actor.path.len() }
 }
 
 /// The path of the actor above. A part of a path may hold slashes itself, as in

@@ -52,7 +52,11 @@ pub fn deadlocks<'a>(nodes: impl IntoIterator<Item = &'a Traffic>) -> Vec<Deadlo
 }
 
 /// A service on a node.
-type ServiceId<'a> = (&'a str, &'a str);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct ServiceId<'a> {
+    service: &'a str,
+    node: &'a str,
+}
 
 /// All waits, and the services at which they wait.
 struct WaitGraph<'a> {
@@ -86,7 +90,10 @@ impl<'a> WaitGraph<'a> {
         for traffic in nodes {
             let node = traffic.node.as_str();
             for load in &traffic.services {
-                mesh.limits.insert((&load.service, node), (load.capacity, load.held_up.is_some()));
+                mesh.limits.insert(
+                    ServiceId { service: &load.service, node },
+                    (load.capacity, load.held_up.is_some()),
+                );
             }
             let long = traffic.waiting.iter().filter(|waiting| waiting.for_ms >= WAITED_MS_MIN);
             let room = WAITS_MAX.saturating_sub(mesh.waits.len()).min(WAITS_OF_NODE);
@@ -99,7 +106,7 @@ impl<'a> WaitGraph<'a> {
         let mut holders = Holders::default();
         for wait in stuck.iter().copied() {
             let (node, waiting) = self.waits[wait];
-            let place = (waiting.from.as_str(), node);
+            let place = ServiceId { service: waiting.from.as_str(), node };
             let holder = holders.places.entry(place).or_default();
             holder.any.get_or_insert(wait);
             if waiting.exclusive {
@@ -116,7 +123,7 @@ impl<'a> WaitGraph<'a> {
     /// The wait that blocks a call, or `None` if the call can continue.
     fn holder(&self, wait: usize, holders: &Holders<'a>) -> Option<usize> {
         let call = self.waits[wait].1;
-        let place = (call.service.as_str(), call.node.as_str());
+        let place = ServiceId { service: call.service.as_str(), node: call.node.as_str() };
         let holder = holders.places.get(&place)?;
         let (capacity, shared_are_waited_for) = self.limits.get(&place).copied().unwrap_or((u64::MAX, false));
         if shared_are_waited_for || holder.handlers.len() as u64 >= capacity {

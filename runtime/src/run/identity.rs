@@ -56,6 +56,15 @@ pub struct Certified {
     pub role: Role,
 }
 
+/// The identity with which a node starts.
+#[derive(Debug)]
+pub struct NodeIdentity {
+    /// The source of the node's credentials.
+    pub identity: Identity,
+    /// The node's name, if a certificate says it.
+    pub name: Option<String>,
+}
+
 // === impl IdentityArgs ===
 
 impl IdentityArgs {
@@ -69,7 +78,7 @@ impl IdentityArgs {
     ///
     /// # Errors
     /// A file cannot be read or is wrong, or the certificate is for a client.
-    pub fn of_node(&self) -> Result<(Identity, Option<String>), ProgramError> {
+    pub fn of_node(&self) -> Result<NodeIdentity, ProgramError> {
         let Some(certified) = self.certificate()? else {
             // An empty variable counts as none. The script that failed to fill it probably meant
             // another mesh.
@@ -83,14 +92,14 @@ impl IdentityArgs {
             let identity = self.data_dir.identity()?;
             // A host that has joined its mesh is one node, unless it was invited more than once.
             let name = identity.owner().map(|(name, _role)| name.to_owned());
-            return Ok((identity, name));
+            return Ok(NodeIdentity { identity, name });
         };
         if certified.role != Role::Node {
             let what =
                 format!("the certificate of `{}` is for a client, and a client cannot serve", certified.name);
             return Err(ProgramError::usage(what).hint("issue one for a node: `qmesh ca issue NAME`"));
         }
-        Ok((certified.identity, Some(certified.name)))
+        Ok(NodeIdentity { identity: certified.identity, name: Some(certified.name) })
     }
 
     /// The certificate that the settings name, if they name one.

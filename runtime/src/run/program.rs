@@ -22,6 +22,7 @@ use crate::{
     run::{
         args::NodeArgs,
         hosting::Plan,
+        identity::NodeIdentity,
         logs::{LogFormat, Logs},
         parse::names,
         problem::ProgramError,
@@ -111,7 +112,7 @@ impl Program {
         }
         let Start { args, telemetry, .. } = &self.0.start;
         let rules = args.authorize.as_deref().map(rules::read).transpose()?;
-        let (identity, certified) = args.identity.of_node()?;
+        let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
         let mut hosting = args.hosting.clone();
         if args.mdns {
             hosting.listen_in_the_network();

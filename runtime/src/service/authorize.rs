@@ -14,6 +14,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 
+pub(crate) use rules::idle::ServedMethods;
 pub use rules::{RuleError, Rules, Verdict};
 
 use crate::call::Caller;

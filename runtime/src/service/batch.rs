@@ -11,7 +11,7 @@ use crate::{
         inherited::{Handler, Inherited},
     },
     service::{CallScope, Conditions, Contract, OneWays, ServiceCore, reply::unanswered},
-    telemetry::{Handling, QueuedCall},
+    telemetry::{HandlerTrace, Handling, QueuedCall},
 };
 
 /// The most calls in a batch, which an actor takes for one message.
@@ -105,7 +105,7 @@ impl<C: Contract> Batch<C> {
         match self.observed(envelope, telemetry.is_on() || LogSpan::is_wanted()) {
             None => inherited,
             Some(call) => {
-                let (traced, observer) = Handling::begin(call);
+                let HandlerTrace { traced, observer } = Handling::begin(call);
                 inherited.observed(traced, observer)
             }
         }

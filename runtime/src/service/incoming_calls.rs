@@ -21,7 +21,7 @@ use crate::{
     telemetry::Trace,
     wire::{
         frame::{self, Chunk, FrameError, Frames, kind},
-        head::Head,
+        head::{Head, MethodHead},
         link::ServingGuard,
     },
 };
@@ -69,6 +69,12 @@ struct CallReceiver<C: Contract> {
     /// How many more one-way sends the caller may make before the acknowledgements are counted
     /// again.
     credit: u64,
+}
+
+/// The head of a call, and its method as agreed on for the channel.
+pub(crate) struct AgreedCall {
+    pub(crate) method: AgreedMethod,
+    pub(crate) head: Head,
 }
 
 /// Serves the channel until it ends. Then all calls of the channel that have no answer are
@@ -193,7 +199,7 @@ impl<C: Contract> CallReceiver<C> {
             kind::CALL => {
                 let call = frame::take_varint(&mut payload, kind)?;
                 let call = u32::try_from(call).map_err(|_too_large| FrameError::Malformed(kind))?;
-                let (method, head) = self.agreed.take_call(&mut payload, kind)?;
+                let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
                 let remaining = frame::take_varint(&mut payload, kind)?;
                 let deadline = deadline_after(now, Duration::from_millis(remaining));
                 let cancel = self.replies.calls.enter(call, self.agreed.limits.calls_per_channel);
@@ -209,7 +215,7 @@ impl<C: Contract> CallReceiver<C> {
             }
             kind::ONE_WAY => {
                 self.spend_credit()?;
-                let (method, head) = self.agreed.take_call(&mut payload, kind)?;
+                let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
                 if method.is_allowed {
                     self.add_one_way(method.number, head, payload);
                 } else {
@@ -357,14 +363,10 @@ impl Agreed {
     ///
     /// # Errors
     /// They are malformed, or the method was not agreed on when the channel was opened.
-    pub(crate) fn take_call(
-        &self,
-        payload: &mut &[u8],
-        kind: u8,
-    ) -> Result<(AgreedMethod, Head), FrameError> {
-        let (theirs, mut head) = Head::take(payload, kind, &self.limits)?;
+    pub(crate) fn take_call(&self, payload: &mut &[u8], kind: u8) -> Result<AgreedCall, FrameError> {
+        let MethodHead { method: theirs, mut head } = Head::take(payload, kind, &self.limits)?;
         let ours = usize::try_from(theirs).ok().and_then(|theirs| self.rights.method(theirs));
         head.allowance = head.allowance.at_most(self.allowance);
-        Ok((ours.ok_or(FrameError::Malformed(kind))?, head))
+        Ok(AgreedCall { method: ours.ok_or(FrameError::Malformed(kind))?, head })
     }
 }

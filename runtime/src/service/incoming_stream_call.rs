@@ -14,7 +14,7 @@ use crate::{
     service::{
         CallScope, Conditions, Contract, Envelope, LocalEndpoint, Ports, RawStreamReply, ServedStream,
         Settled, SettledStream, Withdrawal,
-        incoming_calls::{Agreed, ServedChannel},
+        incoming_calls::{Agreed, AgreedCall, ServedChannel},
         method_name, put_reply_head,
         rights::AgreedMethod,
         unreadable,
@@ -165,7 +165,7 @@ fn take_call(chunk: &mut Chunk, agreed: &Agreed) -> Result<ReceivedCall, FrameEr
     };
     let end = payload.end;
     let mut bytes = &chunk.bytes[payload];
-    let (method, head) = agreed.take_call(&mut bytes, kind::STREAM)?;
+    let AgreedCall { method, head } = agreed.take_call(&mut bytes, kind::STREAM)?;
     let remaining = frame::take_varint(&mut bytes, kind::STREAM)?;
     let remaining = (remaining > 0).then(|| Duration::from_millis(remaining));
     Ok(ReceivedCall { method, head, remaining, arguments: chunk.bytes.slice(end - bytes.len()..end) })

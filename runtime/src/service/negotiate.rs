@@ -18,6 +18,18 @@ use crate::{
 /// The most methods that a contract has.
 const METHODS_MAX: usize = 256;
 
+/// The answer about a method that a caller asks for, and its number unless it is refused.
+struct MethodVerdict {
+    number: Option<usize>,
+    answer: OpenedMethod,
+}
+
+/// A method, and its number in the service's contract.
+pub(crate) struct NumberedMethod {
+    pub(crate) number: usize,
+    pub(crate) method: &'static Method,
+}
+
 /// Decides on a request to open a channel. Returns the codec, the rights of the callers to each
 /// method that they asked for, and the answer to them.
 ///
@@ -44,7 +56,8 @@ pub(crate) fn negotiate(
         let all = endpoint.methods().iter().map(methods::describe).enumerate();
         all.map(|(number, method)| (Some(number), method)).unzip()
     } else {
-        open.methods.iter().map(|asked| answer_for(asked, endpoint)).unzip()
+        let verdicts = open.methods.iter().map(|asked| answer_for(asked, endpoint));
+        verdicts.map(|verdict| (verdict.number, verdict.answer)).unzip()
     };
     let rights = endpoint.rights(callers, numbers);
     for (method, forbidden) in methods.iter_mut().zip(forbidden(endpoint, &rights)) {
@@ -80,13 +93,18 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
     })
 }
 
-fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint) -> (Option<usize>, OpenedMethod) {
+fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint) -> MethodVerdict {
     match find(asked, endpoint) {
-        Ok((number, method)) => (Some(number), methods::to_answer(method)),
+        Ok(NumberedMethod { number, method }) => {
+            MethodVerdict { number: Some(number), answer: methods::to_answer(method) }
+        }
         Err(failure) => {
             let unknown = failure.reason() == Reason::UnknownMethod;
             let refused = failure.detail().to_owned();
-            (None, OpenedMethod { refused, unknown, ..OpenedMethod::default() })
+            MethodVerdict {
+                number: None,
+                answer: OpenedMethod { refused, unknown, ..OpenedMethod::default() },
+            }
         }
     }
 }
@@ -95,7 +113,7 @@ fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint) -> (Option<usize>, Op
 ///
 /// # Errors
 /// The service has no method of that name, or its signature differs: *not executed*.
-pub(crate) fn find(asked: &OpenMethod, endpoint: &dyn Endpoint) -> Result<(usize, &'static Method), Failure> {
+pub(crate) fn find(asked: &OpenMethod, endpoint: &dyn Endpoint) -> Result<NumberedMethod, Failure> {
     let service = endpoint.name();
     let found = endpoint.methods().iter().enumerate().find(|(_, method)| method.name == asked.name);
     let Some((number, method)) = found else {
@@ -109,5 +127,5 @@ pub(crate) fn find(asked: &OpenMethod, endpoint: &dyn Endpoint) -> Result<(usize
             format!("the method differs: the caller means `{}`, the service has `{ours}`", asked.signature);
         return Err(Failure::not_executed(Reason::Incompatible, detail));
     }
-    Ok((number, method))
+    Ok(NumberedMethod { number, method })
 }

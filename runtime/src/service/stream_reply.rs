@@ -11,6 +11,7 @@ use crate::{
     service::{
         Answers, Form, LocalAnswer, Settled, StreamForm,
         reply::{not_encodable, retries_spent_by, too_large, unanswered},
+        streams::EncodedValue,
     },
     wire::{
         frame::status,
@@ -77,7 +78,8 @@ impl<A: Answers> StreamReply<A> {
                 drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
             }
             Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max }) => {
-                let result = encode::<A>(answer, forms, codec, item_bytes_max);
+                let (value_form, error_form) = forms;
+                let result = encode::<A>(answer, value_form, error_form, codec, item_bytes_max);
                 drop(channel.send(Settled { result, retries_spent: inherited::spent() }));
             }
             None => {}
@@ -104,15 +106,14 @@ impl<A: Answers> StreamReply<A> {
 
 fn encode<A: Answers>(
     answer: Result<A::Value, A::Error>,
-    (value_form, error_form): (A::Form, Form<A::Error>),
+    value_form: A::Form,
+    error_form: Form<A::Error>,
     codec: Codec,
     bytes_max: usize,
 ) -> Result<RawStreamReply, Failure> {
     let encoded = match answer {
-        Ok(value) => A::encode(value, value_form, codec, bytes_max).map(|(body, items)| RawStreamReply {
-            status: status::VALUE,
-            body,
-            items: items.map(|items| items.0),
+        Ok(value) => A::encode(value, value_form, codec, bytes_max).map(|EncodedValue { body, items }| {
+            RawStreamReply { status: status::VALUE, body, items: items.map(|items| items.0) }
         }),
         Err(error) => error_form.bytes(codec, &error).map(|body| RawStreamReply {
             status: status::SERVICE_ERROR,

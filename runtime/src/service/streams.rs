@@ -36,7 +36,7 @@ pub trait Answers: Sized + 'static {
         form: Self::Form,
         codec: Codec,
         item_bytes_max: usize,
-    ) -> Result<(Vec<u8>, Option<OutgoingItems>), EncodeError>;
+    ) -> Result<EncodedValue, EncodeError>;
 
     /// Prepares the client for the service's stream, if there is one: where its items go, and what
     /// the client keeps.
@@ -103,6 +103,13 @@ pub trait Upload: Send + 'static {
 /// The service's answer, which may be its own error, or the failure of the call.
 pub type StreamResult<R> = Result<Result<<R as Answers>::Value, <R as Answers>::Error>, Failure>;
 
+/// The bytes of a value, and the stream that follows them.
+#[derive(Debug)]
+pub struct EncodedValue {
+    pub(crate) body: Vec<u8>,
+    pub(crate) items: Option<OutgoingItems>,
+}
+
 // === impl Upload ===
 
 impl Upload for () {
@@ -160,8 +167,8 @@ impl<R: Returns> Answers for R {
         form: Form<R::Value>,
         codec: Codec,
         _: usize,
-    ) -> Result<(Vec<u8>, Option<OutgoingItems>), EncodeError> {
-        Ok((form.bytes(codec, &value)?, None))
+    ) -> Result<EncodedValue, EncodeError> {
+        Ok(EncodedValue { body: form.bytes(codec, &value)?, items: None })
     }
 
     fn expect(_: Form<R::Value>, _: Codec) -> (Option<IncomingItems>, ()) {
@@ -197,8 +204,8 @@ impl<T: Send + 'static> Answers for Streaming<T> {
         form: StreamForm<T>,
         codec: Codec,
         item_bytes_max: usize,
-    ) -> Result<(Vec<u8>, Option<OutgoingItems>), EncodeError> {
-        Ok((Vec::new(), value.outgoing(form, codec, item_bytes_max)))
+    ) -> Result<EncodedValue, EncodeError> {
+        Ok(EncodedValue { body: Vec::new(), items: value.outgoing(form, codec, item_bytes_max) })
     }
 
     fn expect(form: StreamForm<T>, codec: Codec) -> (Option<IncomingItems>, Receiver<T>) {
@@ -243,8 +250,8 @@ where
         form: StreamForm<T>,
         codec: Codec,
         item_bytes_max: usize,
-    ) -> Result<(Vec<u8>, Option<OutgoingItems>), EncodeError> {
-        Ok((Vec::new(), value.outgoing(form, codec, item_bytes_max)))
+    ) -> Result<EncodedValue, EncodeError> {
+        Ok(EncodedValue { body: Vec::new(), items: value.outgoing(form, codec, item_bytes_max) })
     }
 
     fn expect(form: StreamForm<T>, codec: Codec) -> (Option<IncomingItems>, Receiver<T>) {

@@ -22,15 +22,21 @@ struct Looper;
 #[derive(Debug)]
 struct LoopEnded(Result<(), String>);
 
+/// A loop, and where it runs.
+struct LooperArguments {
+    place: Executor,
+    work: Work,
+}
+
 impl Actor for Looper {
     type Msg = LoopEnded;
     type State = Owned;
-    type Arguments = (Executor, Work);
+    type Arguments = LooperArguments;
 
     async fn pre_start(
         &self,
         myself: ActorRef<LoopEnded>,
-        (place, work): (Executor, Work),
+        LooperArguments { place, work }: LooperArguments,
     ) -> Result<Owned, ActorProcessingErr> {
         Ok(task::spawn_at(&place, async move {
             let ended = AssertUnwindSafe(work).catch_unwind().await;
@@ -56,7 +62,7 @@ impl Actor for Looper {
 pub(crate) fn looper(place: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
     let work = Arc::new(work);
     Box::new(move |supervisor| {
-        let arguments = (place.clone(), work());
+        let arguments = LooperArguments { place: place.clone(), work: work() };
         Box::pin(
             async move { Ok(Actor::spawn_linked(None, Looper, arguments, supervisor).await?.0.get_cell()) },
         )

@@ -19,7 +19,7 @@ use crate::{
         Telemetry,
         meter::CallMetrics,
         moment::Moment,
-        names::{self, Status},
+        names::{self, MethodName, Status},
         open_telemetry::{
             Context,
             baggage::BaggageExt as _,
@@ -52,6 +52,24 @@ pub(crate) enum CallShape {
     Call,
     /// One way.
     Send,
+}
+
+/// The trace that travels with a call, and its span if the call is recorded here.
+struct CallSpan {
+    trace: Trace,
+    span: Option<Box<Span>>,
+}
+
+/// The trace that travels with a call, and its record if the call is recorded or measured.
+pub(crate) struct CallTrace {
+    pub(crate) trace: Trace,
+    pub(crate) recorded: Option<Recorded>,
+}
+
+/// A recorded attempt, and the trace that travels with it.
+pub(crate) struct TracedAttempt {
+    pub(crate) trace: Trace,
+    pub(crate) attempt: Attempt,
 }
 
 impl CallShape {
@@ -87,36 +105,39 @@ pub(crate) enum TraceDecision {
 }
 
 /// The method to measure, by its number in the metrics of a side.
-pub(crate) type MeasuredMethod<'a> = Option<(&'a Arc<CallMetrics>, usize)>;
+pub(crate) struct MeasuredMethod<'a> {
+    pub(crate) metrics: &'a Arc<CallMetrics>,
+    pub(crate) number: usize,
+}
 
 /// Begins the trace of a call, with a span if it is recorded.
 #[cold]
 pub(crate) fn begin(
     telemetry: &Telemetry,
-    target: (&str, &str),
+    target: MethodName<'_>,
     shape: CallShape,
-    side: MeasuredMethod<'_>,
+    side: Option<MeasuredMethod<'_>>,
     keeping: KeepDecision,
-) -> (Trace, Option<Recorded>) {
-    let (trace, span) = match telemetry.tracer() {
-        Some(tracer) => begin_span(tracer, target.0, target.1, shape, keeping),
-        None => (Trace::inherited(), None),
+) -> CallTrace {
+    let CallSpan { trace, span } = match telemetry.tracer() {
+        Some(tracer) => begin_span(tracer, target.service, target.method, shape, keeping),
+        None => CallSpan { trace: Trace::inherited(), span: None },
     };
-    let measured = side.map(|(side, method)| {
-        side.books().start();
-        (Instant::now(), Arc::clone(side), method)
+    let measured = side.map(|MeasuredMethod { metrics, number }| {
+        metrics.books().start();
+        (Instant::now(), Arc::clone(metrics), number)
     });
     let is_on = span.is_some() || measured.is_some();
-    (trace, is_on.then(|| Recorded { span, measured, called: None }))
+    CallTrace { trace, recorded: is_on.then(|| Recorded { span, measured, called: None }) }
 }
 
 /// As [`begin`], for a call that this node makes for somebody else.
 pub(crate) fn begin_below(
     telemetry: &Telemetry,
     asked: Trace,
-    target: (&str, &str),
-    side: MeasuredMethod<'_>,
-) -> (Trace, Option<Recorded>) {
+    target: MethodName<'_>,
+    side: Option<MeasuredMethod<'_>>,
+) -> CallTrace {
     match &asked {
         Trace::Undecided => begin(telemetry, target, CallShape::Call, side, telemetry.keeping()),
         Trace::Of(trace) if telemetry.tracer().is_some() => {
@@ -124,8 +145,9 @@ pub(crate) fn begin_below(
             begin(telemetry, target, CallShape::Call, side, KeepDecision::Inherits)
         }
         Trace::Unsampled | Trace::Of(_) => {
-            let (_, recorded) = begin(&telemetry.untraced(), target, CallShape::Call, side, KeepDecision::No);
-            (asked, recorded)
+            let CallTrace { recorded, .. } =
+                begin(&telemetry.untraced(), target, CallShape::Call, side, KeepDecision::No);
+            CallTrace { trace: asked, recorded }
         }
     }
 }
@@ -172,9 +194,9 @@ fn begin_span(
     method: &str,
     shape: CallShape,
     keeping: KeepDecision,
-) -> (Trace, Option<Box<Span>>) {
+) -> CallSpan {
     if inherited::traced() == Traced::Unsampled && keeping != KeepDecision::Begins {
-        return (Trace::Unsampled, None);
+        return CallSpan { trace: Trace::Unsampled, span: None };
     }
     let verdict = Context::map_current(|current| {
         // A trace that is kept from here on has the id by which others know it.
@@ -182,16 +204,16 @@ fn begin_span(
         judge(tracer, current, current.get().copied().or_else(known), keeping)
     });
     match verdict {
-        TraceDecision::AsBefore => (Trace::inherited(), None),
-        TraceDecision::Unsampled => (Trace::Unsampled, None),
-        TraceDecision::Unrecorded(below) => (Trace::of(below, None), None),
+        TraceDecision::AsBefore => CallSpan { trace: Trace::inherited(), span: None },
+        TraceDecision::Unsampled => CallSpan { trace: Trace::Unsampled, span: None },
+        TraceDecision::Unrecorded(below) => CallSpan { trace: Trace::of(below, None), span: None },
         TraceDecision::Recorded(above, is_exported) => {
             let kind = shape.kind(false);
             let method = names::method(service, method);
-            let span = tracer.start_call((method.clone(), kind, Moment::now()), &above, is_exported);
+            let span = tracer.start_call(method.clone(), kind, Moment::now(), &above, is_exported);
             let tracer = Arc::clone(tracer);
             let attempts = Attempts { tracer, is_exported, method, count: AtomicU32::new(0) };
-            (Trace::of(span.below().clone(), Some(attempts)), Some(Box::new(span)))
+            CallSpan { trace: Trace::of(span.below().clone(), Some(attempts)), span: Some(Box::new(span)) }
         }
     }
 }
@@ -253,14 +275,14 @@ impl Attempt {
         trace: &TraceContext,
         retries_left: u32,
         describe: impl FnOnce(&mut Span),
-    ) -> Option<(Trace, Self)> {
+    ) -> Option<TracedAttempt> {
         let Attempts { tracer, is_exported, method, count } = trace.attempts.as_ref()?;
-        let call = (method.clone(), SpanKind::Client, Moment::now());
-        let mut span = tracer.start_call(call, &trace.below, *is_exported);
+        let mut span =
+            tracer.start_call(method.clone(), SpanKind::Client, Moment::now(), &trace.below, *is_exported);
         span.set(names::ATTEMPT, i64::from(count.fetch_add(1, Relaxed) + 1));
         span.set(names::RETRIES_LEFT, i64::from(retries_left));
         describe(&mut span);
-        Some((Trace::of(span.below().clone(), None), Self(span)))
+        Some(TracedAttempt { trace: Trace::of(span.below().clone(), None), attempt: Self(span) })
     }
 
     /// Records that the attempt has an answer.

@@ -146,8 +146,8 @@ impl Export {
         let traces = is_on.then(|| variables.target("TRACES")).flatten();
         let pushed = is_on.then(|| variables.target("METRICS")).flatten();
         let resource = program.resource(variables.service_name());
-        let (metrics, scraped) =
-            variables.are_scraped().then(Metrics::new).transpose().map_err(exporter)?.unzip();
+        let metrics = variables.are_scraped().then(Metrics::new);
+        let scraped = metrics.as_ref().map(Metrics::register_reader).transpose().map_err(exporter)?;
         let mut export = Self { traces: None, meters: None, metrics, ignored: Vec::new() };
         let sender =
             (traces.is_some() || pushed.is_some()).then(ExportThread::start).transpose().map_err(exporter)?;

@@ -55,6 +55,12 @@ struct MethodMetrics {
     durations: [OnceLock<BoundHistogram<f64>>; STATUSES],
 }
 
+/// How many calls ended with each result, and how many were started.
+pub(crate) struct TotalsReading {
+    pub(crate) ended: [u64; names::ENDS.len()],
+    pub(crate) started: u64,
+}
+
 impl Meter {
     /// The meter of a program, before it belongs to a node.
     pub(crate) fn of(provider: &dyn MeterProvider) -> Instruments {
@@ -129,11 +135,10 @@ impl CallTotals {
         self.ended[end].fetch_add(1, Relaxed);
     }
 
-    /// How many calls ended with each result, and how many were started. The ends are read first,
-    /// because a call may end between the two readings.
-    pub(crate) fn read(&self) -> ([u64; names::ENDS.len()], u64) {
+    /// Reads the ends first, because a call may end between the two readings.
+    pub(crate) fn read(&self) -> TotalsReading {
         let ended = std::array::from_fn(|end| self.ended[end].load(Relaxed));
-        (ended, self.started.load(Relaxed))
+        TotalsReading { ended, started: self.started.load(Relaxed) }
     }
 }
 

@@ -90,6 +90,13 @@ pub(crate) enum Status {
 /// The number of values of [`Status`].
 pub(crate) const STATUSES: usize = 3 + Reason::Other as usize;
 
+/// The full name of a method.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MethodName<'a> {
+    pub(crate) service: &'a str,
+    pub(crate) method: &'a str,
+}
+
 impl Status {
     /// The index among all values.
     pub(crate) const fn index(self) -> usize {

@@ -78,14 +78,14 @@ impl Meter {
         let counter = self.meter.u64_observable_counter("qmesh.calls.started").with_unit("{call}");
         let _known = counter
             .with_description("Calls and sends of this node that were started.")
-            .with_callback(move |instrument| instrument.observe(books.books.read().1, &node))
+            .with_callback(move |instrument| instrument.observe(books.books.read().started, &node))
             .build();
         let books = Arc::clone(self);
         let counter = self.meter.u64_observable_counter("qmesh.calls.ended").with_unit("{call}");
         let _known = counter
             .with_description("Calls that have ended, by outcome.")
             .with_callback(move |instrument| {
-                for (end, count) in names::ENDS.into_iter().zip(books.books.read().0) {
+                for (end, count) in names::ENDS.into_iter().zip(books.books.read().ended) {
                     let node = KeyValue::new(names::NODE, books.node.clone());
                     instrument.observe(count, &[KeyValue::new(names::END, end), node]);
                 }

@@ -30,7 +30,7 @@ use crate::{
     telemetry::{
         client::CallShape,
         moment::Moment,
-        names::{self, Status},
+        names::{self, MethodName, Status},
         open_telemetry::{
             Context, KeyValue,
             trace::{SpanId, TraceContextExt as _, TraceId},
@@ -85,7 +85,7 @@ pub(crate) struct OpenSpan {
 /// A failed call that was not kept.
 #[derive(Clone, Debug)]
 pub(crate) struct UnkeptFailure<'a> {
-    pub(crate) method: (&'a str, &'a str),
+    pub(crate) method: MethodName<'a>,
     pub(crate) shape: CallShape,
     /// Whether this node was to serve the call.
     pub(crate) is_served: bool,
@@ -164,7 +164,7 @@ impl Recorder {
         if !self.failures.take() {
             return;
         }
-        let (service, method) = call.method;
+        let MethodName { service, method } = call.method;
         let now = Moment::now();
         let since = call.since.map_or(now, Moment::of);
         let mut attributes = vec![
@@ -223,7 +223,7 @@ fn wants(filter: &TraceFilter, span: &KeptSpan) -> bool {
     };
     let service = filter.service.as_deref();
     ended
-        && service.is_none_or(|service| span.method().0 == service)
+        && service.is_none_or(|service| span.method().service == service)
         && span.took >= Duration::from_millis(filter.min_ms)
 }
 

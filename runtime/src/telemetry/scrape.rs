@@ -28,11 +28,13 @@ pub struct Unreadable(String);
 const CONNECTIONS_MAX: usize = 16;
 
 impl Metrics {
-    /// The metrics, and the reader that takes them from a provider.
-    pub(super) fn new() -> Result<(Self, PrometheusExporter), OTelSdkError> {
-        let registry = Registry::new();
-        let reader = opentelemetry_prometheus::exporter().with_registry(registry.clone()).build()?;
-        Ok((Self(registry), reader))
+    pub(super) fn new() -> Self {
+        Self(Registry::new())
+    }
+
+    /// Registers the reader that takes the metrics from a provider.
+    pub(super) fn register_reader(&self) -> Result<PrometheusExporter, OTelSdkError> {
+        opentelemetry_prometheus::exporter().with_registry(self.0.clone()).build()
     }
 
     /// All metrics in Prometheus' text format.

@@ -20,7 +20,7 @@ use crate::{
         logged::LoggedHandler,
         meter::CallMetrics,
         moment::Moment,
-        names::{self, Status},
+        names::{self, MethodName, Status},
         open_telemetry::{Context, trace::SpanKind},
         recorder::{KeepDecision, UnkeptFailure},
         span::{Span, SpanParent},
@@ -39,7 +39,7 @@ pub(crate) struct Handling {
     one_way: bool,
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
     /// Set if somebody watches, since the call arrived.
-    served: Option<(Instant, FlowGuard)>,
+    served: Option<ServedFlow>,
     /// When the handler had its answer.
     answered: Option<Instant>,
 }
@@ -69,22 +69,41 @@ pub(crate) struct QueuedCall<'a> {
     pub(crate) weight: Option<u64>,
 }
 
+/// The state of a handler's trace, and what observes the handler.
+pub(crate) struct HandlerTrace {
+    pub(crate) traced: Traced,
+    pub(crate) observer: Option<Box<dyn Observer>>,
+}
+
+/// The flow of a watched call, and when the call arrived.
+struct ServedFlow {
+    since: Instant,
+    flow: FlowGuard,
+}
+
+/// The span of a served call, and the tracer for the spans below it.
+struct ServerSpan<'a> {
+    tracer: &'a Arc<Tracer>,
+    span: Span,
+}
+
 impl Handling {
     /// Begins the handler of the call.
     #[inline]
-    pub(crate) fn begin(call: QueuedCall<'_>) -> (Traced, Option<Box<dyn Observer>>) {
-        let (traced, observer) =
+    pub(crate) fn begin(call: QueuedCall<'_>) -> HandlerTrace {
+        let HandlerTrace { traced, observer } =
             if call.trace.is_unsampled() && call.weight.is_none() && call.service.metrics.is_none() {
-                (Traced::Unsampled, None)
+                HandlerTrace { traced: Traced::Unsampled, observer: None }
             } else {
                 Self::begin_observed(call)
             };
         let is_logged = LogSpan::is_wanted();
-        (traced, if is_logged { LoggedHandler::begin(&call, traced, observer) } else { observer })
+        let observer = if is_logged { LoggedHandler::begin(&call, traced, observer) } else { observer };
+        HandlerTrace { traced, observer }
     }
 
     #[cold]
-    fn begin_observed(call: QueuedCall<'_>) -> (Traced, Option<Box<dyn Observer>>) {
+    fn begin_observed(call: QueuedCall<'_>) -> HandlerTrace {
         let (number, method) = call.method;
         let side = call.service.metrics.as_ref();
         let measured = side.map(|side| (call.queued_at, Arc::clone(side), number));
@@ -93,13 +112,18 @@ impl Handling {
         let handling = |context, spans| -> Box<dyn Observer> {
             Box::new(Self { context, spans, one_way: method.one_way, measured, served, answered: None })
         };
-        let (tracer, server) = match call.server_span() {
+        let ServerSpan { tracer, span: server } = match call.server_span() {
             Ok(recorded) => recorded,
             Err(Some(below)) => {
-                return (Traced::Context, Some(handling(Some(below.into_context()), None)));
+                return HandlerTrace {
+                    traced: Traced::Context,
+                    observer: Some(handling(Some(below.into_context()), None)),
+                };
             }
-            Err(None) if is_measured => return (call.undecided(), Some(handling(None, None))),
-            Err(None) => return (call.undecided(), None),
+            Err(None) if is_measured => {
+                return HandlerTrace { traced: call.undecided(), observer: Some(handling(None, None)) };
+            }
+            Err(None) => return HandlerTrace { traced: call.undecided(), observer: None },
         };
         let (queued, now) = (Moment::of(call.queued_at), Moment::now());
         let part = |name: &'static str, since| {
@@ -109,7 +133,10 @@ impl Handling {
         part(names::QUEUE_SPAN, queued).end_part(None, now);
         let handler = part(names::HANDLER_SPAN, now);
         let context = handler.below().clone().into_context();
-        (Traced::Context, Some(handling(Some(context), Some((server, handler)))))
+        HandlerTrace {
+            traced: Traced::Context,
+            observer: Some(handling(Some(context), Some((server, handler)))),
+        }
     }
 }
 
@@ -137,8 +164,8 @@ impl Observer for Handling {
         if let Some((since, side, method)) = &self.measured {
             side.took(*method, status, over.saturating_duration_since(*since));
         }
-        if let Some((since, served)) = self.served {
-            served.end(status, over.saturating_duration_since(since));
+        if let Some(ServedFlow { since, flow }) = self.served {
+            flow.end(status, over.saturating_duration_since(since));
         }
         let Some((mut server, mut handler)) = self.spans else { return };
         let over = Moment::of(over);
@@ -154,24 +181,24 @@ impl QueuedCall<'_> {
         if let Some(side) = &self.service.metrics {
             side.took(self.method.0, Status::Failed(failure.reason()), self.queued_at.elapsed());
         }
-        if let Some((since, served)) = self.served() {
-            served.end(Status::Failed(failure.reason()), since.elapsed());
+        if let Some(ServedFlow { since, flow }) = self.served() {
+            flow.end(Status::Failed(failure.reason()), since.elapsed());
         }
         match self.server_span() {
-            Ok((_, mut server)) => server.end_failed(failure),
+            Ok(ServerSpan { span: mut server, .. }) => server.end_failed(failure),
             Err(_) => self.unkept(failure),
         }
     }
 
     /// The call's flow, if somebody watches.
-    fn served(&self) -> Option<(Instant, FlowGuard)> {
+    fn served(&self) -> Option<ServedFlow> {
         let (weight, service) = (self.weight?, self.service);
         let watch = service.sink.watched()?;
         let from = self.guest().map(Caller::to_string).unwrap_or_default();
         // A call that a command line makes through this very node comes from no other node.
         let node = if self.caller.role() == Role::Client { &service.node } else { self.caller.name() };
         let served = watch.serve(from, node, &service.service, self.method.1.name, weight);
-        Some((self.queued_at, served))
+        Some(ServedFlow { since: self.queued_at, flow: served })
     }
 
     /// The command line that asked for the call, directly or through another node.
@@ -183,7 +210,7 @@ impl QueuedCall<'_> {
     fn unkept(&self, failure: &Failure) {
         let (_, method) = self.method;
         self.service.sink.failed(UnkeptFailure {
-            method: (&self.service.service, method.name),
+            method: MethodName { service: &self.service.service, method: method.name },
             shape: CallShape::of(method),
             is_served: true,
             since: Some(self.queued_at),
@@ -194,7 +221,7 @@ impl QueuedCall<'_> {
 
     /// The span of the call and its tracer, or the state of its trace if the call is not recorded
     /// here.
-    fn server_span(&self) -> Result<(&Arc<Tracer>, Span), Option<SpanParent>> {
+    fn server_span(&self) -> Result<ServerSpan<'_>, Option<SpanParent>> {
         let Some(tracer) = self.tracer() else {
             return Err(match self.trace {
                 Trace::Of(trace) => Some(trace.below.clone()),
@@ -220,12 +247,12 @@ impl QueuedCall<'_> {
         let (_, method) = self.method;
         let name = names::method(&self.service.service, method.name);
         let mut server =
-            tracer.start_call((name, CallShape::of(method).kind(true), since), &above, is_exported);
+            tracer.start_call(name, CallShape::of(method).kind(true), since, &above, is_exported);
         server.set(names::PEER, self.caller.name().to_owned());
         if let Some(guest) = self.guest() {
             server.set(names::GUEST, guest.to_string());
         }
-        Ok((tracer, server))
+        Ok(ServerSpan { tracer, span: server })
     }
 
     /// The state of a trace in which this call is not recorded.

@@ -30,7 +30,14 @@ pub(crate) struct Span {
     below: SpanParent,
     /// The span of the context is this one.
     pub(crate) is_exported: bool,
-    kept: Option<(Arc<Recorder>, OpenSpan)>,
+    kept: Option<RecorderSpan>,
+}
+
+/// An open span, and the recorder that keeps it at its end.
+#[derive(Debug)]
+pub(crate) struct RecorderSpan {
+    pub(crate) recorder: Arc<Recorder>,
+    pub(crate) open: OpenSpan,
 }
 
 impl SpanParent {
@@ -62,11 +69,7 @@ impl SpanParent {
 }
 
 impl Span {
-    pub(crate) const fn new(
-        below: SpanParent,
-        is_exported: bool,
-        kept: Option<(Arc<Recorder>, OpenSpan)>,
-    ) -> Self {
+    pub(crate) const fn new(below: SpanParent, is_exported: bool, kept: Option<RecorderSpan>) -> Self {
         Self { below, is_exported, kept }
     }
 
@@ -76,7 +79,7 @@ impl Span {
 
     pub(crate) fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         let attribute = KeyValue::new(key, value);
-        if let Some((_, open)) = &mut self.kept {
+        if let Some(RecorderSpan { open, .. }) = &mut self.kept {
             open.span.attributes.push(attribute.clone());
         }
         if self.is_exported {
@@ -116,7 +119,7 @@ impl Span {
             span.set_status(SpanStatus::error(failure.detail().to_owned()));
             span.end();
         }
-        if let Some((_, open)) = &mut self.kept {
+        if let Some(RecorderSpan { open, .. }) = &mut self.kept {
             open.span.attributes.push(KeyValue::new(names::OUTCOME, outcome));
             failure.detail().clone_into(&mut open.span.detail);
         }
@@ -136,7 +139,7 @@ impl Span {
     }
 
     fn keep(&mut self, status: Option<Status>, at: Moment) {
-        if let Some((recorder, mut open)) = self.kept.take() {
+        if let Some(RecorderSpan { recorder, mut open }) = self.kept.take() {
             open.span.status = status;
             open.span.took = at.since(open.span.since);
             recorder.keep(open);

@@ -96,6 +96,12 @@ const PER_METADATA: usize = 10;
 /// The maximum overhead of Protobuf per entry of the baggage.
 const PER_BAGGAGE: usize = 12;
 
+/// A trace that all nodes on its way are asked to keep.
+pub(crate) struct MarkedTrace {
+    pub(crate) trace: Trace,
+    pub(crate) id: String,
+}
+
 impl Trace {
     pub(crate) fn of(below: SpanParent, attempts: Option<Attempts>) -> Self {
         Self::Of(Arc::new(TraceContext { below, since: Moment::now(), attempts }))
@@ -136,7 +142,7 @@ impl Trace {
     }
 
     /// The trace id for a call that all nodes on its way are asked to keep.
-    pub(crate) fn into_kept(self, ids: &Random) -> (Self, String) {
+    pub(crate) fn into_kept(self, ids: &Random) -> MarkedTrace {
         let mark = |context: &Context| {
             let new = || TracePosition { trace: new_trace(ids), span: SpanId::INVALID, is_here: false };
             TracePosition::of(context).unwrap_or_else(new)
@@ -147,7 +153,10 @@ impl Trace {
             Self::Of(trace) => trace.below.context.clone(),
         };
         let mark = mark(&context);
-        (Self::of(SpanParent { context, kept: Some(mark) }, None), mark.trace.to_string())
+        MarkedTrace {
+            trace: Self::of(SpanParent { context, kept: Some(mark) }, None),
+            id: mark.trace.to_string(),
+        }
     }
 
     /// The trace of an incoming call. Unreadable parts are ignored.

@@ -14,7 +14,7 @@ use crate::{
             trace::{SpanId, SpanKind},
         },
         recorder::{KeptSpan, OpenSpan, Recorder, TracePosition},
-        span::{Span, SpanParent},
+        span::{RecorderSpan, Span, SpanParent},
     },
 };
 
@@ -129,18 +129,19 @@ impl Tracer {
             detail: String::new(),
             attributes: Vec::new(),
         };
-        let kept = Some((Arc::clone(recorder), OpenSpan { mark, span }));
+        let kept = Some(RecorderSpan { recorder: Arc::clone(recorder), open: OpenSpan { mark, span } });
         Span::new(SpanParent { context, kept: Some(mark) }, is_exported, kept)
     }
 
     /// Starts the span of a call on either side, or of an attempt.
     pub(crate) fn start_call(
         &self,
-        call: (String, SpanKind, Moment),
+        method: String,
+        kind: SpanKind,
+        since: Moment,
         above: &SpanParent,
         is_exported: bool,
     ) -> Span {
-        let (method, kind, since) = call;
         let mut attributes = Vec::new();
         if is_exported {
             attributes.extend([

@@ -223,7 +223,7 @@ impl Watch {
     pub(crate) fn read(&self) -> Traffic {
         let now = Instant::now();
         let since = self.lease.lock().since;
-        let (waiting, waiting_left_out) = self.waits.read(now);
+        let waits::WaitList { waiting, left_out: waiting_left_out } = self.waits.read(now);
         Traffic {
             clock_us: self.clock_us(now),
             since_us: self.clock_us(since),

@@ -24,6 +24,12 @@ pub(crate) struct Head {
     pub(crate) trace: Trace,
 }
 
+/// The head of a call, and the caller's number for its method.
+pub(crate) struct MethodHead {
+    pub(crate) method: u64,
+    pub(crate) head: Head,
+}
+
 /// The largest size of an encoded head.
 pub(crate) const fn bytes_max(limits: &Limits) -> usize {
     limits.metadata_bytes_max + ENTRIES_MAX * ENTRY_OVERHEAD + HEAD_OVERHEAD
@@ -88,7 +94,7 @@ impl Head {
 
     /// Takes a method's number and the head off the front of `payload`.
     #[inline]
-    pub(crate) fn take(payload: &mut &[u8], kind: u8, limits: &Limits) -> Result<(u64, Self), FrameError> {
+    pub(crate) fn take(payload: &mut &[u8], kind: u8, limits: &Limits) -> Result<MethodHead, FrameError> {
         let method = frame::take_varint(payload, kind)?;
         let head = match method & 1 {
             0 => Self::USUAL,
@@ -100,7 +106,7 @@ impl Head {
                 None => Self::take_rare(payload, kind, limits)?,
             },
         };
-        Ok((method >> 1, head))
+        Ok(MethodHead { method: method >> 1, head })
     }
 
     #[cold]
@@ -157,7 +163,8 @@ mod tests {
         assert_eq!(buffer[0], 11);
         buffer.extend_from_slice(b"arguments");
         let mut payload = &buffer[..];
-        let (method, read) = Head::take(&mut payload, kind::CALL, &Limits::default()).unwrap();
+        let MethodHead { method, head: read } =
+            Head::take(&mut payload, kind::CALL, &Limits::default()).unwrap();
         assert_eq!((method, payload), (5, &b"arguments"[..]));
         assert_eq!((read.allowance, read.labels.metadata()), (head.allowance, head.labels.metadata()));
     }
@@ -168,7 +175,7 @@ mod tests {
         let buffer = bytes(&Head::new(Allowance::USUAL, labels("k", &long)));
         let malformed = Err(FrameError::Malformed(kind::CALL));
         let take = |mut payload: &[u8]| {
-            Head::take(&mut payload, kind::CALL, &Limits::default()).map(|(method, _)| method)
+            Head::take(&mut payload, kind::CALL, &Limits::default()).map(|taken| taken.method)
         };
         assert_eq!(take(&buffer), malformed);
         assert_eq!(take(&[11, 200]), malformed);

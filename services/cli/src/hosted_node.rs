@@ -9,6 +9,7 @@ use qmesh::{
 
 use crate::{
     Process,
+    connect::identity::NodeIdentity,
     exit::Problem,
     held_log::HeldLog,
     hosting::{self, Plan},
@@ -58,7 +59,7 @@ impl HostedNode {
         if args.mdns {
             args.hosting.listen_in_the_network();
         }
-        let (identity, certified) = args.identity.of_node()?;
+        let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
         let chosen = args.name.as_ref().map(|name| names::get(name, output)).or(certified);
         let plan = Plan {
             is_numbered: chosen.is_none(),

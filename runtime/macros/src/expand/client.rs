@@ -6,7 +6,7 @@ use quote::{ToTokens as _, quote_spanned};
 use syn::Attribute;
 use syn::spanned::Spanned as _;
 
-use super::{Expansion, located, own, own_span, shape};
+use super::{Expansion, located, own, own_span, proof::AnswerForms, shape};
 use crate::contract::{Method, Output, Parameter};
 use crate::signature;
 
@@ -69,7 +69,7 @@ impl Expansion<'_> {
         let fields = method.values().map(fill_field);
         let returned = self.returned(method);
         let place = own_span(method.output.value.span());
-        let (proofs, forms) = self.answer_forms(method);
+        let AnswerForms { proofs, forms } = self.answer_forms(method);
         let body = if method.is_streaming() {
             let upload = method.upload().map(|upload| own(&upload.ident).into_token_stream());
             let make = match upload {

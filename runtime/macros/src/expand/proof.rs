@@ -19,6 +19,12 @@ use crate::signature;
 #[derive(Debug)]
 pub(super) struct TypeLocations(BTreeMap<String, Span>);
 
+/// The code that proves and encodes a method's answer.
+pub(super) struct AnswerForms {
+    pub(super) proofs: TokenStream,
+    pub(super) forms: TokenStream,
+}
+
 // === impl TypeLocations ===
 
 impl TypeLocations {
@@ -54,7 +60,7 @@ impl Expansion<'_> {
     }
 
     /// The proofs that a method's answer can be sent, and the form in which it is sent.
-    pub(super) fn answer_forms(&self, method: &Method) -> (TokenStream, TokenStream) {
+    pub(super) fn answer_forms(&self, method: &Method) -> AnswerForms {
         let Self { private, .. } = self;
         let Output { value, item, error } = &method.output;
         let sent = item.as_ref().unwrap_or(value);
@@ -64,7 +70,7 @@ impl Expansion<'_> {
         let error = error
             .as_ref()
             .map_or_else(|| generate!(#private::form::<#private::Never>()), |error| self.form(error, false));
-        (proofs, generate!(#value, #error))
+        AnswerForms { proofs, forms: generate!(#value, #error) }
     }
 
     /// A function that is never called. It compiles only if every type in the contract can be sent

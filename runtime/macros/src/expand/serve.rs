@@ -2,7 +2,7 @@
 
 use proc_macro2::TokenStream;
 
-use super::{Expansion, own};
+use super::{Expansion, own, proof::AnswerForms};
 use crate::contract::Method;
 
 // === impl Expansion ===
@@ -70,7 +70,7 @@ impl Expansion<'_> {
         } else {
             generate!(::core::result::Result::Ok(#handler.await))
         };
-        let (proofs, forms) = self.answer_forms(method);
+        let AnswerForms { proofs, forms } = self.answer_forms(method);
         generate! {
             #call::#variant(#arguments #upload, reply) => {
                 #proofs

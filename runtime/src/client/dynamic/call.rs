@@ -14,7 +14,10 @@ use crate::{
     },
     codec::{Codec, Json},
     node::NodeInner,
-    service::{Endpoint, StreamsByName, negotiate},
+    service::{
+        Endpoint, StreamsByName,
+        negotiate::{self, NumberedMethod},
+    },
     task,
 };
 
@@ -79,7 +82,8 @@ async fn call_here(
     streams: JsonStreams<Value>,
     arguments: &[u8],
 ) -> Result<Result<StreamAnswer, ServiceError>, Failure> {
-    let (method, known) = negotiate::find(&attempts.route.spec.methods[0], &*endpoint)?;
+    let NumberedMethod { number: method, method: known } =
+        negotiate::find(&attempts.route.spec.methods[0], &*endpoint)?;
     check(known.name, Shape { upload: known.upload, items: known.download }, &streams)?;
     let head = attempts.terms.begin_attempt(Choice::local(&attempts.node));
     let item_bytes_max = attempts.node.config().limits.message_bytes_max;

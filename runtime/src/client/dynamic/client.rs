@@ -11,7 +11,7 @@ use super::{
     DynamicError, StreamAnswer,
     call::{self, StreamingCall},
     call_on, one_method, read_answer,
-    record::CallRecord,
+    record::{BegunRecord, CallRecord},
     route_by_name,
 };
 use crate::{
@@ -185,7 +185,7 @@ impl DynamicCall {
         let Self { client, method, arguments, options, upload, idle_timeout } = self;
         let arguments = &arguments.map_err(|failure| failure.of(&client.service, &method))?;
         let route = client.route(&method);
-        let (record, options) = CallRecord::begin(&client.node, &route, arguments, options);
+        let BegunRecord { record, options } = CallRecord::begin(&client.node, &route, arguments, options);
         let call = StreamingCall { arguments, upload, wants_items, idle_timeout };
         let answer = call::call(&client.node, &route, call, &options).await;
         record.end(answer, Result::is_ok)?.map_err(CallError::Service)

@@ -7,7 +7,9 @@ use crate::{
     client::{CallOptions, Route},
     codec::Json,
     node::NodeInner,
-    telemetry::{self, CallShape, CalledMethod, Recorded, UnkeptFailure},
+    telemetry::{
+        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, Recorded, UnkeptFailure,
+    },
 };
 
 /// Records a call from its begin to its end.
@@ -18,10 +20,16 @@ pub(super) struct CallRecord<'a> {
     started_at: Instant,
 }
 
+/// The record of a call, and the options that carry the call's trace.
+pub(super) struct BegunRecord<'a> {
+    pub(super) record: CallRecord<'a>,
+    pub(super) options: CallOptions,
+}
+
 /// The service and the method of a route for one method.
-pub(super) fn names(route: &Route) -> (&str, &str) {
+pub(super) fn names(route: &Route) -> MethodName<'_> {
     let method = route.spec.methods.first().map_or("", |method| &method.name);
-    (&route.spec.service, method)
+    MethodName { service: &route.spec.service, method }
 }
 
 impl<'a> CallRecord<'a> {
@@ -32,13 +40,13 @@ impl<'a> CallRecord<'a> {
         route: &'a Route,
         arguments: &Json,
         options: CallOptions,
-    ) -> (Self, CallOptions) {
-        let (telemetry, guest, (service, method)) = (node.telemetry(), &route.spec.guest, names(route));
-        let metrics = telemetry.others().map(|others| (others, 0));
-        let (trace, recorded) =
-            telemetry::begin_below(telemetry, options.trace.clone(), (service, method), metrics);
+    ) -> BegunRecord<'a> {
+        let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
+        let metrics = telemetry.others().map(|others| MeasuredMethod { metrics: others, number: 0 });
+        let CallTrace { trace, recorded } =
+            telemetry::begin_below(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
-            let called = CalledMethod { service, method, guest: guest.as_ref() };
+            let called = CalledMethod { service: name.service, method: name.method, guest: guest.as_ref() };
             watch.call(called, || trace.clone(), || telemetry::shown(arguments))
         });
         let recorded = recorded.map(|recorded| match guest {
@@ -47,7 +55,7 @@ impl<'a> CallRecord<'a> {
         });
         let recorded = Recorded::watched(recorded, watched.clone());
         let options = CallOptions { trace, watched, ..options };
-        (Self { node, route, recorded, started_at: Instant::now() }, options)
+        BegunRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
     }
 
     /// Ends the record. `is_value` tells a value from the service's own error. Returns the answer; a
@@ -57,12 +65,12 @@ impl<'a> CallRecord<'a> {
         answer: Result<T, Failure>,
         is_value: impl Fn(&T) -> bool,
     ) -> Result<T, Failure> {
-        let method = names(self.route);
+        let name = names(self.route);
         if let Err(failure) = &answer
             && !self.recorded.as_ref().is_some_and(Recorded::has_span)
         {
             self.node.telemetry().failed(UnkeptFailure {
-                method,
+                method: name,
                 shape: CallShape::Call,
                 is_served: false,
                 since: Some(self.started_at),
@@ -76,7 +84,7 @@ impl<'a> CallRecord<'a> {
         }
         answer.map_err(|failure| {
             let caller = self.node.telemetry().calling_method();
-            failure.of(method.0, method.1).made_by(caller)
+            failure.of(name.service, name.method).made_by(caller)
         })
     }
 }

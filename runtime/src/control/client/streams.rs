@@ -21,6 +21,7 @@ use crate::{
     config::{Limits, deadline_after},
     control::client::ControlClient,
     report::MethodInfo,
+    telemetry::{CallTrace, MethodName},
     time::duration::millis,
     wire::{
         head::Head,
@@ -86,8 +87,8 @@ impl ControlClient {
         upload: Option<Receiver<T>>,
         times: StreamTimes,
     ) -> Result<StreamAnswer<T>, DynamicError<T>> {
-        let target = (method.service.as_str(), method.name.as_str());
-        let (trace, recorded) = self.begin(target);
+        let target = MethodName { service: &method.service, method: &method.name };
+        let CallTrace { trace, recorded } = self.begin(target);
         let head = Head::USUAL.traced(trace);
         let called = self.start(method, &head, arguments, upload, times).await;
         if let Some(recorded) = recorded {

@@ -16,6 +16,12 @@ const SILENT_NODES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct SilentNodes(Mutex<VecDeque<(Instant, Arc<NodeRecord>)>>);
 
+/// A node that fell silent, with its last record.
+pub(crate) struct SilentNode {
+    pub(crate) silence: Duration,
+    pub(crate) record: Arc<NodeRecord>,
+}
+
 impl SilentNodes {
     /// Records a node that fell silent.
     pub(crate) fn record(&self, record: Arc<NodeRecord>) {
@@ -33,9 +39,12 @@ impl SilentNodes {
     }
 
     /// The silent nodes, and for how long they are silent.
-    pub(crate) fn list(&self) -> Vec<(Duration, Arc<NodeRecord>)> {
+    pub(crate) fn list(&self) -> Vec<SilentNode> {
         let mut silent = self.0.lock();
         silent.retain(|(since, _)| since.elapsed() < LISTED_FOR);
-        silent.iter().map(|(since, record)| (since.elapsed(), Arc::clone(record))).collect()
+        silent
+            .iter()
+            .map(|(since, record)| SilentNode { silence: since.elapsed(), record: Arc::clone(record) })
+            .collect()
     }
 }

@@ -1,6 +1,6 @@
 //! [`Rules`]: a policy as two lists of patterns, which can be read from a configuration file.
 
-mod idle;
+pub(super) mod idle;
 
 use std::str::FromStr;
 

@@ -68,6 +68,12 @@ struct Refused<C: Contract> {
     failure: Failure,
 }
 
+/// An entity that no call uses.
+struct IdleEntity<'a> {
+    since: Instant,
+    key: &'a Arc<str>,
+}
+
 impl<C: Serve<S>, S: Send + 'static> Keeper<C, S> {
     pub(super) fn new(parts: Arc<KeeperParts<C, S>>, desk: Arc<Desk>) -> Self {
         let (sender, events) = mpsc::channel(EVENTS);
@@ -213,7 +219,8 @@ impl<C: Serve<S>, S: Send + 'static> Keeper<C, S> {
         }
         let surplus = (self.entities.len() + 1).saturating_sub(allowed + self.endings.len());
         if surplus > 0 && Instant::now() >= self.crowded_until {
-            let mut idle: Vec<_> = self.idle().map(|(since, key)| (since, Arc::clone(key))).collect();
+            let mut idle: Vec<_> =
+                self.idle().map(|IdleEntity { since, key }| (since, Arc::clone(key))).collect();
             if idle.is_empty() {
                 self.crowded_until = Instant::now() + CROWDED;
             }
@@ -226,12 +233,12 @@ impl<C: Serve<S>, S: Send + 'static> Keeper<C, S> {
     }
 
     /// The entities that no call uses and that do not end yet, and since when no call has used them.
-    fn idle(&self) -> impl Iterator<Item = (Instant, &Arc<str>)> {
+    fn idle(&self) -> impl Iterator<Item = IdleEntity<'_>> {
         let others = self
             .entities
             .iter()
             .filter(|(key, entity)| entity.phase != Phase::Ends && !self.endings.has(key));
-        others.filter_map(|(key, entity)| Some((entity.idle_since()?, key)))
+        others.filter_map(|(key, entity)| Some(IdleEntity { since: entity.idle_since()?, key }))
     }
 
     fn handle(&mut self, event: Event) {
@@ -348,8 +355,8 @@ impl<C: Serve<S>, S: Send + 'static> Keeper<C, S> {
     fn sweep(&mut self) {
         let (now, settings) = (Instant::now(), &self.parts.settings);
         let is_over = |since: &Instant| now.saturating_duration_since(*since) >= settings.idle_timeout;
-        let idle: Vec<_> = self.idle().filter(|(since, _)| is_over(since)).collect();
-        let idle: Vec<_> = idle.into_iter().map(|(_, key)| Arc::clone(key)).collect();
+        let idle: Vec<_> = self.idle().filter(|entity| is_over(&entity.since)).collect();
+        let idle: Vec<_> = idle.into_iter().map(|entity| Arc::clone(entity.key)).collect();
         for key in idle {
             self.endings.add(key);
         }

@@ -12,7 +12,7 @@ use crate::{
     report::{SpanInfo, TraceInfo},
     telemetry::{
         moment::Moment,
-        names::{self, Status},
+        names::{self, MethodName, Status},
         open_telemetry::{
             Array, KeyValue, StringValue, Value,
             trace::{SpanId, SpanKind, TraceId},
@@ -90,7 +90,7 @@ impl KeptSpan {
 
     /// The entry of the span in a list of traces.
     pub(crate) fn summary(&self, trace: TraceId, node: &str) -> TraceInfo {
-        let (service, method) = self.method();
+        let MethodName { service, method } = self.method();
         TraceInfo {
             trace: trace.to_string(),
             unix_us: unix_us(self.since.wall),
@@ -107,8 +107,9 @@ impl KeptSpan {
     }
 
     /// The service and its method.
-    pub(crate) fn method(&self) -> (&str, &str) {
-        self.name.rsplit_once('/').unwrap_or((&self.name, ""))
+    pub(crate) fn method(&self) -> MethodName<'_> {
+        let (service, method) = self.name.rsplit_once('/').unwrap_or((&self.name, ""));
+        MethodName { service, method }
     }
 
     /// The value of a text attribute.

@@ -32,6 +32,12 @@ pub(super) struct Wait {
     pub(super) trace: Option<String>,
 }
 
+/// The recorded waits, and how many more there are.
+pub(super) struct WaitList {
+    pub(super) waiting: Vec<Waiting>,
+    pub(super) left_out: u64,
+}
+
 impl Waits {
     /// A new number for a handler.
     pub(super) fn number(&self) -> u64 {
@@ -66,7 +72,7 @@ impl Waits {
     }
 
     /// All recorded waits, and how many more there are.
-    pub(super) fn read(&self, now: Instant) -> (Vec<Waiting>, u64) {
+    pub(super) fn read(&self, now: Instant) -> WaitList {
         let table = self.0.lock();
         let waiting = table.calls.iter().map(|(_, wait)| Waiting {
             from: wait.from.clone(),
@@ -79,6 +85,6 @@ impl Waits {
             for_ms: millis(now.saturating_duration_since(wait.since)),
             trace: wait.trace.clone(),
         });
-        (waiting.collect(), table.left_out)
+        WaitList { waiting: waiting.collect(), left_out: table.left_out }
     }
 }

@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::{
     Process,
-    connect::identity::IdentityArgs,
+    connect::identity::{IdentityArgs, NodeIdentity},
     exit::Problem,
     hosting::{self, Hosting, Plan},
     output::{self, OutputFormat},
@@ -110,7 +110,7 @@ fn describe_failure(kind: &str) -> String {
 /// The node does not start.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::listen()?;
-    let (identity, certified) = args.identity.of_node()?;
+    let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
     let name =
         args.name.map(|name| names::get(&name, output)).or(certified).unwrap_or_else(|| "load".to_owned());
     let plan = Plan {

@@ -2,7 +2,9 @@
 
 use std::{io::ErrorKind, path::Path};
 
-pub(crate) use qmesh::__cli::identity::{DataDir, IdentityArgs, name_authority_file, name_certificate_file};
+pub(crate) use qmesh::__cli::identity::{
+    DataDir, IdentityArgs, NodeIdentity, name_authority_file, name_certificate_file,
+};
 use qmesh::{
     __cli::identity::{DATA_DIR, permission_denied},
     Identity, Role,

@@ -18,19 +18,27 @@ pub(crate) struct IdleDenial<'a> {
 /// How many letters of a service's name may be wrong. Two swapped letters count as one.
 const ERRORS_MAX: usize = 1;
 
+/// A service of this node, and the names of its methods.
+pub(crate) struct ServedMethods<'a> {
+    pub(crate) service: &'a str,
+    pub(crate) methods: Vec<&'a str>,
+}
+
 impl Rules {
     /// The idle denials for a node that serves these services, each with its methods. Patterns for
     /// services of other nodes are not reported, since one file may hold the rules of a whole mesh.
-    pub(crate) fn idle_denials<'a>(&'a self, served: &'a [(&'a str, Vec<&'a str>)]) -> Vec<IdleDenial<'a>> {
+    pub(crate) fn idle_denials<'a>(&'a self, served: &'a [ServedMethods<'a>]) -> Vec<IdleDenial<'a>> {
         let patterns = self.deny.iter().flat_map(|rule| &rule.calls);
         let is_idle = |pattern: &&CallPattern| {
-            !served.iter().any(|(service, methods)| {
+            !served.iter().any(|ServedMethods { service, methods }| {
                 pattern.service.matches(service)
                     && methods.iter().any(|method| pattern.method.matches(method))
             })
         };
         let find_service = |pattern: &'a CallPattern| {
-            let near = served.iter().map(|(service, methods)| (pattern.distance(service), service, methods));
+            let near = served
+                .iter()
+                .map(|ServedMethods { service, methods }| (pattern.distance(service), service, methods));
             let (errors, service, methods) = near.min_by_key(|(errors, _, _)| *errors)?;
             (errors <= ERRORS_MAX).then_some(IdleDenial { pattern, service, methods })
         };

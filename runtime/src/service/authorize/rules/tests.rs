@@ -2,7 +2,7 @@
 
 use qmesh_transport::{Authority, Identity};
 
-use super::*;
+use super::{idle::ServedMethods, *};
 
 fn caller(name: &str) -> Caller {
     let authority = Authority::ephemeral("home").unwrap();
@@ -129,7 +129,10 @@ fn rules_can_be_tried_without_a_caller() {
 
 #[test]
 fn a_denial_with_a_typing_error_is_told() {
-    let served = [("echo.Echo", vec!["say", "fail"]), ("clock.Clock", vec!["now"])];
+    let served = [
+        ServedMethods { service: "echo.Echo", methods: vec!["say", "fail"] },
+        ServedMethods { service: "clock.Clock", methods: vec!["now"] },
+    ];
     for (pattern, meant) in [
         ("echo.Echo/say", None),
         ("*", None),
