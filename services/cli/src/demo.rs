@@ -61,7 +61,10 @@ const WORKERS: [&str; 3] = ["words-1", "words-2", "words-3"];
 const REPLACEMENT: &str = "words-4";
 
 /// What to try while the mesh runs.
-const NEXT: [NextStep; 2] = [("top", "who calls whom, live"), ("trace", "slow and failed calls")];
+const NEXT: [NextStep; 2] = [
+    NextStep { command: "top", shows: "who calls whom, live" },
+    NextStep { command: "trace", shows: "slow and failed calls" },
+];
 
 /// How to run the demo.
 #[derive(Debug, clap::Args)]
@@ -97,6 +100,12 @@ struct FinishedRun {
 /// The longest time for a call, in milliseconds.
 const PACE_MAX: u64 = 4000;
 
+/// A run of the mesh, and the counts that it should have reached.
+struct CountedRun {
+    finished: FinishedRun,
+    expected: Counts,
+}
+
 fn parse_pace(text: &str) -> Result<u64, String> {
     let pace = durations::parse_milliseconds(text)?;
     let pace = u64::try_from(pace.as_millis()).ok().filter(|pace| *pace <= PACE_MAX);
@@ -110,7 +119,7 @@ fn parse_pace(text: &str) -> Result<u64, String> {
 pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::listen()?;
     let data = tempfile::Builder::new().prefix("qmesh-demo-").tempdir().context("cannot make a directory")?;
-    let (finished, expected) = tokio::select! {
+    let CountedRun { finished, expected } = tokio::select! {
         finished = Box::pin(run_mesh(&args, data.path(), telemetry)) => finished?,
         // The processes and their directory are removed when this function returns.
         signal = signals.next() => {
@@ -138,7 +147,7 @@ pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) 
 }
 
 /// Starts the mesh, and runs it until the last answer. Also counts the text in this process.
-async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Result<(FinishedRun, Counts)> {
+async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Result<CountedRun> {
     let input = Input::read(args.file.as_deref(), args.batch.map(|lines| lines as usize))?;
     let (expected, calls) = (input.count(), input.batches.len());
     let sample = input.batches.iter().take(encore::SAMPLE).cloned().collect();
@@ -157,7 +166,7 @@ async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Res
     }
     let outcome = Run::new(&mut setup, &mut progress).finish().await?;
     progress.clear();
-    Ok((FinishedRun { setup, console, sample, outcome }, expected))
+    Ok(CountedRun { finished: FinishedRun { setup, console, sample, outcome }, expected })
 }
 
 /// The names of all workers.

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::{
     held_log::HeldLog,
-    output::{self, OutputFormat, Shade, Table, bold},
+    output::{self, OutputFormat, Shade, Table, TableCell, bold},
     text,
 };
 
@@ -92,9 +92,9 @@ impl Started<'_> {
                 continue;
             }
             facts.row([
-                (format!("  {key}"), Shade::Faint),
-                (value, Shade::Plain),
-                (String::new(), Shade::Plain),
+                TableCell::new(format!("  {key}"), Shade::Faint),
+                TableCell::new(value, Shade::Plain),
+                TableCell::new(String::new(), Shade::Plain),
             ]);
         }
         Ok(facts.print()?)

@@ -7,7 +7,10 @@ use crate::{
 };
 
 /// A command without the name of the program, and what it shows.
-pub(crate) type NextStep = (&'static str, &'static str);
+pub(crate) struct NextStep {
+    pub(crate) command: &'static str,
+    pub(crate) shows: &'static str,
+}
 
 /// Formats commands that use this data directory, one on each line of at most `room` columns if
 /// possible: a long `--data-dir` is set once, in the environment, and without room for them, the
@@ -16,16 +19,16 @@ pub(crate) fn format(data_dir: &DataDir, room: usize, steps: &[NextStep], colour
     let (flag, program) = (data_dir_flag(data_dir), text::program());
     let (mut lines, mut flag) = (Vec::new(), flag.as_str());
     let longest = |flag: &str| {
-        let commands = steps.iter().map(|(command, _)| command.chars().count()).max().unwrap_or_default();
+        let commands = steps.iter().map(|step| step.command.chars().count()).max().unwrap_or_default();
         "  ".len() + program.chars().count() + 1 + commands + flag.chars().count()
     };
-    let remarks = steps.iter().map(|(_, shows)| "  # ".len() + shows.len()).max().unwrap_or_default();
+    let remarks = steps.iter().map(|step| "  # ".len() + step.shows.len()).max().unwrap_or_default();
     if !flag.is_empty() && longest(flag) + remarks > room {
         lines.push(format!("  {}", coloured(&export_data_dir(data_dir), Shade::Name, colours)));
         flag = "";
     }
     let longest = longest(flag);
-    for (command, shows) in steps {
+    for NextStep { command, shows } in steps {
         let command = format!("{program} {command}{flag}");
         let mut line = format!("  {}", coloured(&command, Shade::Name, colours));
         if longest + remarks <= room {
@@ -47,7 +50,10 @@ mod tests {
 
     #[test]
     fn a_command_stays_on_one_line_wherever_the_data_is() {
-        let steps = [("top", "the mesh at work"), ("call echo.Echo/Say", "a call")];
+        let steps = [
+            NextStep { command: "top", shows: "the mesh at work" },
+            NextStep { command: "call echo.Echo/Say", shows: "a call" },
+        ];
         let told = |path: &str, room| format(&DataDir { path: path.into() }, room, &steps, false);
         let program = text::program();
         let room = program.len() + 50;

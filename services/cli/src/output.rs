@@ -17,7 +17,7 @@ pub(crate) use qmesh::__cli::terminal::{alarm, has_colours, is_drawn_on};
 
 pub(crate) use self::{
     columns::Columns,
-    table::{Table, error_width, terminal_width},
+    table::{Table, TableCell, error_width, terminal_width},
     wrap::wrap,
 };
 

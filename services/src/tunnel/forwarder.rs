@@ -17,7 +17,7 @@ use crate::tunnel::{
     ledger::Ledger,
     postgres::Sessions,
     relay::{self, Side},
-    socket::{Listener, ReadBuffer, Socket},
+    socket::{AcceptedSocket, Listener, ReadBuffer, Socket},
     socks::{self, Answer, Read},
 };
 
@@ -162,7 +162,7 @@ impl Port {
                 accepted = listener.accept(), if connections.len() < self.forwarding.connections_max => accepted,
             };
             match accepted {
-                Ok((socket, origin)) => {
+                Ok(AcceptedSocket { socket, origin }) => {
                     let _handle = connections.spawn(Arc::clone(&self).serve(socket, origin));
                 }
                 Err(error) => {

@@ -76,6 +76,12 @@ macro_rules! on_either {
     };
 }
 
+/// The socket of a client, and where the client comes from.
+pub(super) struct AcceptedSocket {
+    pub(super) socket: Socket,
+    pub(super) origin: Origin,
+}
+
 /// Checks that a plain program can be at this address.
 ///
 /// # Errors
@@ -244,17 +250,17 @@ impl Listener {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub(super) async fn accept(&self) -> io::Result<(Socket, Origin)> {
+    pub(super) async fn accept(&self) -> io::Result<AcceptedSocket> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, client) = listener.accept().await?;
                 let origin = Origin { client: Some(client), server: stream.local_addr().ok() };
-                Ok((Socket::tcp(stream)?, origin))
+                Ok(AcceptedSocket { socket: Socket::tcp(stream)?, origin })
             }
             #[cfg(unix)]
             Self::Unix(listener, _) => {
                 let (stream, _unnamed) = listener.accept().await?;
-                Ok((Socket::new(Stream::Unix(stream)), Origin::default()))
+                Ok(AcceptedSocket { socket: Socket::new(Stream::Unix(stream)), origin: Origin::default() })
             }
         }
     }

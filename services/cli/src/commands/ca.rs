@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::{
     connect::identity::{self, DataDir},
     exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, bold},
+    output::{self, OutputFormat, Shade, Table, TableCell, bold},
     parse::{
         encoding,
         names::{self, Name},
@@ -203,7 +203,7 @@ fn issue(
         ("private key", text::path(&key)),
         ("authority", text::path(&trusted)),
     ] {
-        files.row([(format!("  {what}"), Shade::Faint), (value, Shade::Plain)]);
+        files.row([TableCell::new(format!("  {what}"), Shade::Faint), TableCell::new(value, Shade::Plain)]);
     }
     files.print()?;
     Ok(certificate)

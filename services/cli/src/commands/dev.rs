@@ -18,10 +18,10 @@ use crate::{
 
 /// What to try when the node runs.
 const NEXT: [NextStep; 4] = [
-    (r#"call echo.Echo/Say '{"text":"hello"}'"#, "a first call"),
-    (r#"call clock.Clock/Ticks '{"every_ms":1000}'"#, "a stream"),
-    ("nodes", "all nodes"),
-    ("serve echo.Echo --name b", "a second node"),
+    NextStep { command: r#"call echo.Echo/Say '{"text":"hello"}'"#, shows: "a first call" },
+    NextStep { command: r#"call clock.Clock/Ticks '{"every_ms":1000}'"#, shows: "a stream" },
+    NextStep { command: "nodes", shows: "all nodes" },
+    NextStep { command: "serve echo.Echo --name b", shows: "a second node" },
 ];
 
 /// Which node to run.
@@ -44,6 +44,12 @@ pub(crate) struct Args {
     console: ConsoleArgs,
 }
 
+/// The running node. Its console is served until `console` is dropped.
+struct DevNode {
+    node: Node,
+    console: Option<OpenConsole>,
+}
+
 /// Runs the node until a signal comes.
 ///
 /// # Errors
@@ -63,7 +69,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
     };
     let console = (!args.no_console).then(|| args.console.by_default());
-    let (node, _console) = start(plan, console.as_ref(), &args.data_dir, output).await?;
+    let DevNode { node, console: _console } = start(plan, console.as_ref(), &args.data_dir, output).await?;
     hosting::end_announcement(&process.log.held, output)?;
     Ok(signals::run_until_signal(node, signals, || {}).await)
 }
@@ -73,7 +79,7 @@ async fn start(
     console: Option<&ConsoleArgs>,
     data_dir: &DataDir,
     output: OutputFormat,
-) -> anyhow::Result<(Node, Option<OpenConsole>)> {
+) -> anyhow::Result<DevNode> {
     let serve = |node| hosting::serve(&Stock::ALL, node);
     let mut started = plan.start(serve).await;
     if let Err(StartError::Seeds(error)) = &started
@@ -93,5 +99,5 @@ async fn start(
             "\nIn another terminal, in this directory (Ctrl-C ends what goes on):\n\n{commands}"
         ))?;
     }
-    Ok((node, console))
+    Ok(DevNode { node, console })
 }

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::{
     connect::Target,
     health,
-    output::{self, OutputFormat, Shade, Table, faint},
+    output::{self, OutputFormat, Shade, Table, TableCell, faint},
     text,
 };
 
@@ -59,31 +59,31 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(node: &NodeInfo, asked: &str) -> [(String, Shade); 8] {
+fn row(node: &NodeInfo, asked: &str) -> [TableCell; 8] {
     let state = match node.state.as_str() {
         "ready" => Shade::Good,
         "gone" => Shade::Bad,
         _ => Shade::Odd,
     };
     let round_trip = match node.round_trip_us {
-        _ if node.name == asked => ("-".to_owned(), Shade::Faint),
-        _ if node.gone_ms.is_some() => ("-".to_owned(), Shade::Faint),
-        _ if !node.connected => ("no session".to_owned(), Shade::Odd),
-        Some(us) => (text::duration_us(us), Shade::Plain),
-        None => ("-".to_owned(), Shade::Faint),
+        _ if node.name == asked => TableCell::new("-".to_owned(), Shade::Faint),
+        _ if node.gone_ms.is_some() => TableCell::new("-".to_owned(), Shade::Faint),
+        _ if !node.connected => TableCell::new("no session".to_owned(), Shade::Odd),
+        Some(us) => TableCell::new(text::duration_us(us), Shade::Plain),
+        None => TableCell::new("-".to_owned(), Shade::Faint),
     };
     [
-        (node.name.clone(), Shade::Name),
-        (
+        TableCell::new(node.name.clone(), Shade::Name),
+        TableCell::new(
             node.gone_ms
                 .map_or_else(|| node.state.clone(), |since| format!("gone {}", text::duration_ms(since))),
             state,
         ),
-        (node.id.chars().take(6).collect(), Shade::Faint),
-        (text::addresses(&node.addresses).join("\n"), Shade::Plain),
-        (node.services.join(", "), Shade::Plain),
-        (node.zone.clone().unwrap_or_default(), Shade::Plain),
-        (
+        TableCell::new(node.id.chars().take(6).collect(), Shade::Faint),
+        TableCell::new(text::addresses(&node.addresses).join("\n"), Shade::Plain),
+        TableCell::new(node.services.join(", "), Shade::Plain),
+        TableCell::new(node.zone.clone().unwrap_or_default(), Shade::Plain),
+        TableCell::new(
             node.path.clone().unwrap_or_else(|| "-".to_owned()),
             if node.blocked.is_empty() { Shade::Plain } else { Shade::Odd },
         ),

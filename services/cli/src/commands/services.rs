@@ -8,7 +8,7 @@ use qmesh::{ControlClient, ControlError, MethodInfo, ServiceInfo};
 use crate::{
     connect::Target,
     exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, faint},
+    output::{self, OutputFormat, Shade, Table, TableCell, faint},
     parse::names::{self, Match},
 };
 
@@ -54,9 +54,9 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
     let mut table = Table::new(["SERVICE", "NODES", "VERSION"]).spare(&["VERSION"]);
     for service in &services {
         table.row([
-            (service.name.clone(), Shade::Name),
-            (nodes(service), Shade::Plain),
-            (service.versions.join(", "), Shade::Plain),
+            TableCell::new(service.name.clone(), Shade::Name),
+            TableCell::new(nodes(service), Shade::Plain),
+            TableCell::new(service.versions.join(", "), Shade::Plain),
         ]);
     }
     table.print()?;
@@ -105,9 +105,9 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
     let mut table = Table::new(["METHOD", "STREAMS", ""]);
     for method in &methods {
         table.row([
-            (method.signature.clone(), Shade::Name),
-            (streams(method).to_owned(), Shade::Plain),
-            (if method.one_way { "no answer" } else { "" }.to_owned(), Shade::Faint),
+            TableCell::new(method.signature.clone(), Shade::Name),
+            TableCell::new(streams(method).to_owned(), Shade::Plain),
+            TableCell::new(if method.one_way { "no answer" } else { "" }.to_owned(), Shade::Faint),
         ]);
     }
     Ok(table.print()?)

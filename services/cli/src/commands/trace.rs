@@ -15,7 +15,7 @@ use selection::select;
 use crate::{
     connect::Target,
     local_time,
-    output::{self, OutputFormat, Shade, Table, faint, notice},
+    output::{self, OutputFormat, Shade, Table, TableCell, faint, notice},
     parse::{durations, moments, names, one_of::OneOf},
     text,
 };
@@ -158,7 +158,7 @@ async fn service(client: &mut ControlClient, typed: &str, output: OutputFormat) 
     }
 }
 
-fn row(call: &TraceInfo) -> [(String, Shade); 7] {
+fn row(call: &TraceInfo) -> [TableCell; 7] {
     let shade = match &*call.status {
         "ok" => Shade::Good,
         "service_error" => Shade::Odd,
@@ -167,12 +167,12 @@ fn row(call: &TraceInfo) -> [(String, Shade); 7] {
     let (node, peer) = (call.node.clone(), call.peer.clone().unwrap_or_default());
     let (from, to) = if call.is_from_caller() { (node, peer) } else { (peer, node) };
     [
-        (call.trace.chars().take(text::TRACE_CHARS).collect(), Shade::Name),
-        (local_time::second(call.unix_us / 1000), Shade::Faint),
-        (format!("{}/{}", call.service, call.method), Shade::Plain),
-        (from, Shade::Plain),
-        (to, Shade::Plain),
-        (text::duration_us(call.duration_us), Shade::Plain),
-        (call.status.replace('_', " "), shade),
+        TableCell::new(call.trace.chars().take(text::TRACE_CHARS).collect(), Shade::Name),
+        TableCell::new(local_time::second(call.unix_us / 1000), Shade::Faint),
+        TableCell::new(format!("{}/{}", call.service, call.method), Shade::Plain),
+        TableCell::new(from, Shade::Plain),
+        TableCell::new(to, Shade::Plain),
+        TableCell::new(text::duration_us(call.duration_us), Shade::Plain),
+        TableCell::new(call.status.replace('_', " "), shade),
     ]
 }

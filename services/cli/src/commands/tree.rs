@@ -9,7 +9,7 @@ use crate::{
     branches::branches,
     connect::{self, Target},
     exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, faint},
+    output::{self, OutputFormat, Shade, Table, TableCell, faint},
     text,
 };
 
@@ -33,6 +33,12 @@ pub(crate) struct Args {
     all: bool,
     #[command(flatten)]
     target: Target,
+}
+
+/// An actor, and its name behind the branch that leads to it.
+struct TreeLine {
+    line: String,
+    actor: ActorRow,
 }
 
 /// Shows the supervision tree of a node, or of all.
@@ -117,20 +123,24 @@ fn show_all(
 fn print(actors: Vec<ActorInfo>) -> anyhow::Result<()> {
     let headings = ["ACTOR", "STATE", "FOR", "RESTARTS", "QUEUE", "OLDEST", "LAST FAILURE"];
     let mut table = Table::new(headings).spare(&["FOR", "OLDEST", "QUEUE", "RESTARTS", "LAST FAILURE"]);
-    for (line, actor) in lines(actors) {
+    for TreeLine { line, actor } in lines(actors) {
         table.row(row(line, &actor));
     }
     Ok(table.print()?)
 }
 
 /// The actors in the order of the tree, each with its name behind the branch that leads to it.
-fn lines(actors: Vec<ActorInfo>) -> Vec<(String, ActorRow)> {
+fn lines(actors: Vec<ActorInfo>) -> Vec<TreeLine> {
     let rows = ActorRow::tree(actors);
     let branches = branches(rows.iter().map(|row| row.depth));
-    branches.into_iter().zip(rows).map(|(branch, row)| (format!("{branch}{}", row.name), row)).collect()
+    branches
+        .into_iter()
+        .zip(rows)
+        .map(|(branch, row)| TreeLine { line: format!("{branch}{}", row.name), actor: row })
+        .collect()
 }
 
-fn row(line: String, row: &ActorRow) -> [(String, Shade); 7] {
+fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
     let actor = &row.actor;
     let shade = match actor.state {
         ActorState::Running if actor.connected != Some(false) => Shade::Good,
@@ -142,13 +152,13 @@ fn row(line: String, row: &ActorRow) -> [(String, Shade); 7] {
     // The age of nothing says nothing.
     let oldest = actor.oldest_ms.filter(|_| actor.queue_depth.is_some_and(|depth| depth > 0));
     [
-        (line, Shade::Plain),
-        (row.doing.clone(), shade),
-        (text::duration_ms(actor.since_ms), Shade::Faint),
-        (actor.restarts.to_string(), restarts),
-        (queue.unwrap_or_default(), Shade::Plain),
-        (oldest.map(text::duration_ms).unwrap_or_default(), Shade::Plain),
-        (actor.last_failure.clone().unwrap_or_default(), Shade::Odd),
+        TableCell::new(line, Shade::Plain),
+        TableCell::new(row.doing.clone(), shade),
+        TableCell::new(text::duration_ms(actor.since_ms), Shade::Faint),
+        TableCell::new(actor.restarts.to_string(), restarts),
+        TableCell::new(queue.unwrap_or_default(), Shade::Plain),
+        TableCell::new(oldest.map(text::duration_ms).unwrap_or_default(), Shade::Plain),
+        TableCell::new(actor.last_failure.clone().unwrap_or_default(), Shade::Odd),
     ]
 }
 
@@ -185,7 +195,7 @@ mod tests {
             "node/listener/quic://[::1]:4433",
         ]
         .map(actor);
-        let lines: Vec<_> = lines(actors.into()).into_iter().map(|(line, _)| line).collect();
+        let lines: Vec<_> = lines(actors.into()).into_iter().map(|TreeLine { line, .. }| line).collect();
         assert_eq!(
             lines,
             [

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use crate::{
     commands::trace::kept,
     connect::Target,
-    output::{self, OutputFormat, Shade, Table, bold, faint, shaded},
+    output::{self, OutputFormat, Shade, Table, TableCell, bold, faint, shaded},
     text,
 };
 use story::{Attempt, Call, Candidate, calls};
@@ -163,14 +163,14 @@ fn reason(attempt: &Attempt) -> String {
     }
 }
 
-fn row(candidate: &Candidate) -> [(String, Shade); 4] {
+fn row(candidate: &Candidate) -> [TableCell; 4] {
     let shade = if candidate.state == "connected" { Shade::Good } else { Shade::Odd };
     let chosen = if candidate.chosen { "chosen" } else { "" };
     [
-        (format!("    {}", candidate.node), Shade::Plain),
-        (candidate.score.to_string(), Shade::Plain),
-        (candidate.state.replace('_', " "), shade),
-        (chosen.to_owned(), Shade::Name),
+        TableCell::new(format!("    {}", candidate.node), Shade::Plain),
+        TableCell::new(candidate.score.to_string(), Shade::Plain),
+        TableCell::new(candidate.state.replace('_', " "), shade),
+        TableCell::new(chosen.to_owned(), Shade::Name),
     ]
 }
 

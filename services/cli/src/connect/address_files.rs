@@ -11,6 +11,12 @@ use super::race::Candidate;
 /// How many nodes are tried at most, so that a directory full of dead nodes does not take for ever.
 const NODES_MAX: usize = 64;
 
+/// When a node started, and where it listens.
+struct AddressFile {
+    since: Duration,
+    candidates: Vec<Candidate>,
+}
+
 /// Reads the addresses of all nodes of this host, the longest running first, or those of the node
 /// `name`. Killed nodes are among them, since they leave their file behind.
 pub(super) fn read(data_dir: &Path, name: Option<&str>) -> Vec<Candidate> {
@@ -22,20 +28,19 @@ pub(super) fn read(data_dir: &Path, name: Option<&str>) -> Vec<Candidate> {
             wanted.then(|| read_node(&entry.path(), &node))?
         })
         .collect();
-    found.sort_by_key(|(since, _)| *since);
+    found.sort_by_key(|file| file.since);
     found.truncate(NODES_MAX);
-    found.into_iter().flat_map(|(_, candidates)| candidates).collect()
+    found.into_iter().flat_map(|file| file.candidates).collect()
 }
 
-/// When a node started, and where it listens.
-fn read_node(folder: &Path, node: &str) -> Option<(Duration, Vec<Candidate>)> {
+fn read_node(folder: &Path, node: &str) -> Option<AddressFile> {
     let path = folder.join("address");
     let text = fs::read_to_string(&path).ok()?;
     let since = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
     let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let addresses = text.lines().filter_map(|line| line.trim().parse().ok());
     let candidates = addresses.map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
-    Some((since, candidates))
+    Some(AddressFile { since, candidates })
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ use crate::{
         progress::{number, things},
         record,
         run::Outcome,
-        words::Counts,
+        words::{Counts, WordFrequency},
     },
-    output::{self, OutputFormat, Shade, Table},
+    output::{self, OutputFormat, Shade, Table, TableCell},
     text,
 };
 
@@ -130,10 +130,10 @@ impl Report {
             };
             let (answered, executed) = (row.answered.len() as u64, row.executed.len() as u64);
             table.row([
-                (row.name.clone(), Shade::Name),
-                (format!("{:>8}", number(answered)), Shade::Plain),
-                (format!("{:>8}", number(executed)), Shade::Plain),
-                (note, shade),
+                TableCell::new(row.name.clone(), Shade::Name),
+                TableCell::new(format!("{:>8}", number(answered)), Shade::Plain),
+                TableCell::new(format!("{:>8}", number(executed)), Shade::Plain),
+                TableCell::new(note, shade),
             ]);
         }
         table
@@ -141,7 +141,7 @@ impl Report {
 
     fn summary(&self) -> Table {
         let (figures, expected) = (&self.figures, &self.expected);
-        let (word, times) = expected.most_frequent().unwrap_or_default();
+        let WordFrequency { word, times } = expected.most_frequent().unwrap_or_default();
         let different = number(expected.frequencies.len() as u64);
         let words = number(expected.words);
         let dead = text::duration_ms(figures.dead_in_directory_ms);
@@ -158,7 +158,7 @@ impl Report {
             ("executed twice", format!("{}, counted once", number(figures.executed_twice as u64))),
             ("death noticed", format!("{dead} after {} was killed", figures.killed)),
         ] {
-            table.row([(figure.to_owned(), Shade::Faint), (value, Shade::Plain)]);
+            table.row([TableCell::new(figure.to_owned(), Shade::Faint), TableCell::new(value, Shade::Plain)]);
         }
         table
     }

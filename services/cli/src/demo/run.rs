@@ -76,11 +76,14 @@ enum Phase {
 }
 
 /// The batch and the result of a call.
-type Ended = (u64, Result<Counted, CallError<CountError>>);
+struct BatchAnswer {
+    batch: u64,
+    answer: Result<Counted, CallError<CountError>>,
+}
 
 /// What the loop waits for.
 enum Event {
-    Ended(Ended),
+    Ended(BatchAnswer),
     Received(Received),
     Changed(Vec<Change>),
     Stuck,
@@ -95,7 +98,7 @@ pub(crate) struct Run<'a> {
     /// The batches that are still to be sent.
     waiting: VecDeque<(u64, Vec<String>)>,
     total: usize,
-    calls: JoinSet<Ended>,
+    calls: JoinSet<BatchAnswer>,
     ledger: Ledger,
     phase: Phase,
     kill: Option<Kill>,
@@ -129,7 +132,7 @@ impl<'a> Run<'a> {
     pub(crate) async fn finish(mut self) -> anyhow::Result<Outcome> {
         while !self.is_over() {
             match self.next().await {
-                Event::Ended((batch, answer)) => self.settle(batch, answer),
+                Event::Ended(BatchAnswer { batch, answer }) => self.settle(batch, answer),
                 Event::Received(received) => self.hear(received)?,
                 Event::Changed(changes) => changes.iter().for_each(|change| self.change(change)),
                 Event::Stuck => bail!("the run is stuck: {}", self.waits_for()),
@@ -263,7 +266,7 @@ impl<'a> Run<'a> {
         while self.waiting.len() > kept && self.calls.len() < in_flight_max {
             let Some((batch, lines)) = self.waiting.pop_front() else { return };
             let call = self.client.count(batch, lines);
-            self.calls.spawn(async move { (batch, call.await) });
+            self.calls.spawn(async move { BatchAnswer { batch, answer: call.await } });
         }
     }
 

@@ -39,6 +39,13 @@ pub(crate) trait Counter {
     async fn count(&self, batch: u64, lines: Vec<String>) -> Result<Counted, CountError>;
 }
 
+/// A word, and how often it occurs.
+#[derive(Default)]
+pub(crate) struct WordFrequency<'a> {
+    pub(crate) word: &'a str,
+    pub(crate) times: u64,
+}
+
 /// Counts lines, words and bytes. Words are separated by white space, and counted in lower case
 /// without punctuation around them.
 pub(crate) fn count<'a>(lines: impl IntoIterator<Item = &'a String>) -> Counts {
@@ -69,9 +76,9 @@ impl Counts {
     }
 
     /// The most frequent word, the first by alphabet among equals.
-    pub(crate) fn most_frequent(&self) -> Option<(&str, u64)> {
+    pub(crate) fn most_frequent(&self) -> Option<WordFrequency<'_>> {
         let most = self.frequencies.iter().rev().max_by_key(|(_, times)| **times);
-        most.map(|(word, times)| (word.as_str(), *times))
+        most.map(|(word, times)| WordFrequency { word: word.as_str(), times: *times })
     }
 }
 
@@ -90,7 +97,7 @@ mod tests {
         let frequencies: Vec<_> =
             counts.frequencies.iter().map(|(word, times)| (word.as_str(), *times)).collect();
         assert_eq!(frequencies, [("don't", 1), ("one", 1), ("two", 2), ("über", 2)]);
-        assert_eq!(counts.most_frequent(), Some(("two", 2)));
+        assert_eq!(counts.most_frequent().map(|most| (most.word, most.times)), Some(("two", 2)));
     }
 
     #[test]

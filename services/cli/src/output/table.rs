@@ -15,7 +15,7 @@ const WIDTH_MAX: u16 = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     headings: Vec<&'static str>,
-    rows: Vec<Vec<(String, Shade)>>,
+    rows: Vec<Vec<TableCell>>,
     spares: &'static [&'static str],
 }
 
@@ -26,6 +26,19 @@ struct Fitting {
     /// itself.
     widths: Option<Vec<u16>>,
     left_out: Vec<&'static str>,
+}
+
+/// The content of one column in one row.
+#[derive(Debug)]
+pub(crate) struct TableCell {
+    text: String,
+    shade: Shade,
+}
+
+impl TableCell {
+    pub(crate) const fn new(text: String, shade: Shade) -> Self {
+        Self { text, shade }
+    }
 }
 
 impl Table {
@@ -40,7 +53,7 @@ impl Table {
     }
 
     /// Adds a row with a cell for each heading.
-    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = (String, Shade)>) {
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = TableCell>) {
         self.rows.push(cells.into_iter().collect());
     }
 
@@ -67,7 +80,7 @@ impl Table {
             table.set_header(shown.iter().map(heading));
         }
         for row in &self.rows {
-            table.add_row(shown.iter().map(|column| cell(&row[*column].0, row[*column].1, colours)));
+            table.add_row(shown.iter().map(|column| cell(&row[*column].text, row[*column].shade, colours)));
         }
         for (place, column) in table.column_iter_mut().enumerate() {
             // Spaces after the last column could make the line too long.
@@ -82,7 +95,7 @@ impl Table {
 
     /// Chooses the columns that fit. If the width is unknown, all are shown.
     fn fitting(&self, room: Option<u16>) -> Fitting {
-        let used = |column: &usize| self.rows.iter().any(|row| !row[*column].0.is_empty());
+        let used = |column: &usize| self.rows.iter().any(|row| !row[*column].text.is_empty());
         let mut shown: Vec<_> = (0..self.headings.len()).filter(used).collect();
         let Some(room) = room else { return Fitting { shown, widths: None, left_out: Vec::new() } };
         let mut left_out = Vec::new();
@@ -115,7 +128,7 @@ impl Table {
     /// The length of the longest line of a column, or of its longest word. Lines of the first
     /// column are never broken, as it has the names.
     fn widest(&self, column: usize, whole_lines: bool) -> u16 {
-        let texts = self.rows.iter().map(|row| row[column].0.as_str()).chain([self.headings[column]]);
+        let texts = self.rows.iter().map(|row| row[column].text.as_str()).chain([self.headings[column]]);
         let length = |text: &str| text.chars().count();
         let widest = if whole_lines {
             texts.flat_map(str::lines).map(length).max()
@@ -156,7 +169,7 @@ mod tests {
     fn table(headings: &[&'static str], rows: &[&[&str]]) -> Table {
         let mut table = Table::new(headings.iter().copied());
         for row in rows {
-            table.row(row.iter().map(|text| ((*text).to_owned(), Shade::Plain)));
+            table.row(row.iter().map(|text| TableCell::new((*text).to_owned(), Shade::Plain)));
         }
         table
     }

@@ -23,6 +23,12 @@ const COLUMNS_FOR_TWO: u16 = 120;
 /// What the trend takes.
 const TREND: u16 = 12;
 
+/// A column for which there is room, and its index among all columns.
+struct ShownColumn<R: 'static> {
+    at: usize,
+    column: &'static Column<R>,
+}
+
 /// A mesh is drawn.
 pub(crate) fn draw(frame: &mut Frame<'_>, look: &Look, snapshot: &MeshRates) {
     let deadlocks = u16::try_from(snapshot.deadlocks.len().min(3)).unwrap_or(0);
@@ -181,12 +187,12 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>
     let block = Block::bordered().border_type(BorderType::Rounded).border_style(border).title(title);
     let room = block.inner(area).width;
     let columns = fitting::<R>(room);
-    let used: u16 = columns.iter().map(|(_, column)| column.width + 1).sum();
+    let used: u16 = columns.iter().map(|shown| shown.column.width + 1).sum();
     let trend = trend.filter(|_| room.saturating_sub(used) >= TREND + 16);
-    let mut widths: Vec<_> = columns.iter().map(|(_, column)| width(column)).collect();
+    let mut widths: Vec<_> = columns.iter().map(|shown| width(shown.column)).collect();
     let mut head: Vec<_> = columns
         .iter()
-        .map(|(at, column)| {
+        .map(|ShownColumn { at, column }| {
             let arrow = if *at != table.sort || focus == Focus::Nowhere {
                 ""
             } else if table.is_reversed {
@@ -203,7 +209,7 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>
         head.push(Cell::from("TREND"));
     }
     let lines = rows.iter().map(|row| {
-        let mut cells: Vec<_> = columns.iter().map(|(_, column)| cell(column, row)).collect();
+        let mut cells: Vec<_> = columns.iter().map(|shown| cell(shown.column, row)).collect();
         if let Some(trend) = trend {
             cells.push(Cell::from(trend(row).unwrap_or_default()).style(Style::new().cyan()));
         }
@@ -222,12 +228,14 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>
 }
 
 /// The columns for which there is room: those that can be spared go first.
-fn fitting<R: Listed>(room: u16) -> Vec<(usize, &'static Column<R>)> {
-    let mut shown: Vec<_> = R::COLUMNS.iter().enumerate().collect();
-    while shown.iter().map(|(_, column)| column.width + 1).sum::<u16>() > room + 1 {
-        let least = shown.iter().enumerate().max_by_key(|(at, (_, column))| (column.spare, *at));
+fn fitting<R: Listed>(room: u16) -> Vec<ShownColumn<R>> {
+    let mut shown: Vec<_> =
+        R::COLUMNS.iter().enumerate().map(|(at, column)| ShownColumn { at, column }).collect();
+    while shown.iter().map(|shown| shown.column.width + 1).sum::<u16>() > room + 1 {
+        let least =
+            shown.iter().enumerate().max_by_key(|(at, ShownColumn { column, .. })| (column.spare, *at));
         match least {
-            Some((at, (_, column))) if column.spare > 0 => drop(shown.remove(at)),
+            Some((at, ShownColumn { column, .. })) if column.spare > 0 => drop(shown.remove(at)),
             _ => break,
         }
     }

@@ -11,7 +11,7 @@ use crate::{
     connect::{Target, identity::NamedIdentity},
     exit::{Exit, Problem},
     local_time,
-    output::{self, OutputFormat, Shade, Table, bold, notice},
+    output::{self, OutputFormat, Shade, Table, TableCell, bold, notice},
     parse::names::{self, Name},
     text,
 };
@@ -208,9 +208,9 @@ pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::R
     let mut table = Table::new(["NAME", "ROLE", "REVOKED"]);
     for owner in revoked {
         table.row([
-            (owner.name, Shade::Name),
-            (owner.role.to_string(), Shade::Plain),
-            (local_time::second(owner.number), Shade::Plain),
+            TableCell::new(owner.name, Shade::Name),
+            TableCell::new(owner.role.to_string(), Shade::Plain),
+            TableCell::new(local_time::second(owner.number), Shade::Plain),
         ]);
     }
     table.print()?;
