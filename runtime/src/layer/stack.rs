@@ -119,11 +119,19 @@ impl Layers {
     where
         F: Future<Output = Result<T, Failure>> + Send + 'static,
     {
-        let forward_state = Arc::clone(&facts.forward_state);
+        let forward = forward_once(Arc::clone(&facts.forward_state), forward);
+        let response = self.answer_in_time(Request { facts, forward }).await?;
+        let wrong_type =
+            |_| Failure::unknown(Reason::BadReply, "a layer returned the answer of another call");
+        response.answer.downcast().map(|answer| *answer).map_err(wrong_type)
+    }
+
+    /// The part of [`call`](Self::call) that is the same for all methods.
+    async fn answer_in_time(&self, request: Request) -> Result<Response, Failure> {
+        let forward_state = Arc::clone(&request.facts.forward_state);
         let _given_up = GiveUpGuard(&forward_state);
-        let forward = forward_once(Arc::clone(&forward_state), forward);
-        let (deadline, cancel) = (facts.deadline, facts.cancel.clone());
-        let mut answering = pin!(self.answer_caught(Request { facts, forward }));
+        let (deadline, cancel) = (request.facts.deadline, request.facts.cancel.clone());
+        let mut answering = pin!(self.answer_caught(request));
         let answer = tokio::select! {
             biased;
             answer = &mut answering => answer,
@@ -137,15 +145,12 @@ impl Layers {
                 }
             }
         };
-        let answer = match answer {
+        match answer {
             Err(failure) if forward_state.give_up() => {
                 Err(failure.with_outcome(self.side.outcome_if_not_forwarded()))
             }
             answer => answer,
-        };
-        let wrong_type =
-            |_| Failure::unknown(Reason::BadReply, "a layer returned the answer of another call");
-        answer?.answer.downcast().map(|answer| *answer).map_err(wrong_type)
+        }
     }
 
     /// As [`answer`](Self::answer), but in front of a service, a panic of a layer only fails its

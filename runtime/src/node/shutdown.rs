@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use qmesh_discovery::NodeState;
 use qmesh_transport::CloseCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -75,11 +75,13 @@ impl NodeInner {
         Failure::not_sent(Reason::Unavailable, why)
     }
 
-    pub(crate) async fn shutdown(self: &Arc<Self>) {
-        self.end_in_order().await;
-        // Last, since the caller may be one of these tasks, or run on a shard.
-        self.entrusted().end();
-        self.shards().end().await;
+    pub(crate) fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.end_in_order().await;
+            // Last, since the caller may be one of these tasks, or run on a shard.
+            self.entrusted().end();
+            self.shards().end().await;
+        })
     }
 
     async fn end_in_order(self: &Arc<Self>) {

@@ -29,7 +29,7 @@ use crate::{
         warm_up::{Hook, WarmUp},
     },
     supervisor::{RestartPolicy, looper},
-    task::Tasks,
+    task::{Executor, Tasks},
     telemetry::ServiceTelemetry,
     time::rate_limit::RateLimit,
 };
@@ -51,8 +51,11 @@ const JOB_EVENTS: u32 = 16;
 pub struct Server<C, S> {
     pub(crate) name: Arc<str>,
     factory: Factory<S>,
-    /// None if the service has one state for all calls.
-    entities: Option<EntityLimits>,
+    /// Unused if the service has one state for all calls.
+    entities: EntityLimits,
+    /// Makes the actor, or the keeper of entities. As a pointer, it lets the compiler leave out the
+    /// code of the other one.
+    spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
     queue: usize,
     restart: RestartPolicy,
     version: String,
@@ -116,7 +119,7 @@ pub(crate) type SpawnService =
 impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// A service whose state is made by `factory`, at the start and after every panic.
     pub fn new(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |_no_key| Ok(factory())), None)
+        Self::of(Arc::new(move |_no_key| Ok(factory())), Self::into_actor)
     }
 
     /// As [`new`](Self::new), with a factory that may fail, since it opens a database, for example.
@@ -126,7 +129,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// a panic, that is one more failure of the service, and its [restart policy](Self::restart)
     /// decides.
     pub fn try_new<E: fmt::Display>(factory: impl Fn() -> Result<S, E> + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |_no_key| factory().map_err(|error| error.to_string())), None)
+        Self::of(Arc::new(move |_no_key| factory().map_err(|error| error.to_string())), Self::into_actor)
     }
 
     /// A service with an *entity* for each key: a state and a queue of its own, which `factory` makes
@@ -165,15 +168,15 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// # }
     /// ```
     pub fn per_key(factory: impl Fn(&str) -> S + Send + Sync + 'static) -> Self {
-        let limits = EntityLimits { idle_timeout: IDLE_TIMEOUT, entities_max: ENTITIES_MAX };
-        Self::of(Arc::new(move |key| Ok(factory(key))), Some(limits))
+        Self::of(Arc::new(move |key| Ok(factory(key))), Self::into_keeper)
     }
 
-    fn of(factory: Factory<S>, entities: Option<EntityLimits>) -> Self {
+    fn of(factory: Factory<S>, spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService) -> Self {
         Self {
             name: C::NAME.into(),
             factory,
-            entities,
+            entities: EntityLimits { idle_timeout: IDLE_TIMEOUT, entities_max: ENTITIES_MAX },
+            spawnable,
             queue: 1024,
             restart: RestartPolicy::default(),
             version: String::new(),
@@ -231,7 +234,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// its call was answered does not count as a call. No effect without [entities](Self::per_key).
     #[must_use]
     pub fn idle_timeout(mut self, time: Duration) -> Self {
-        self.entities = self.entities.map(|limits| EntityLimits { idle_timeout: time, ..limits });
+        self.entities.idle_timeout = time;
         self
     }
 
@@ -239,7 +242,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// put away, the longest unused first. No effect without [entities](Self::per_key).
     #[must_use]
     pub fn entities_max(mut self, count: usize) -> Self {
-        self.entities = self.entities.map(|limits| EntityLimits { entities_max: count, ..limits });
+        self.entities.entities_max = count;
         self
     }
 
@@ -491,7 +494,21 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
     }
 
     fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService {
-        let (name, has_entities) = (self.name, self.entities.is_some());
+        (self.spawnable)(*self, host)
+    }
+}
+
+/// What a service has on its node, with entities and without.
+struct Installed<C: Contract> {
+    inbox: Arc<Inbox<C>>,
+    core: Arc<ServiceCore>,
+    endpoint: LocalEndpoint<C>,
+    place: Executor,
+}
+
+impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
+    fn install(&mut self, host: Arc<dyn Host>, has_entities: bool) -> Installed<C> {
+        let name = Arc::clone(&self.name);
         let slots = if has_entities { entities::CALLS_MAX } else { self.queue };
         let inbox = Arc::new(Inbox::<C>::new(Arc::clone(&name), slots, Arc::clone(host.events())));
         let caller = host.as_caller();
@@ -521,17 +538,25 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
         {
             watch.name_service(core.address(), Arc::clone(&core.name));
         }
-        let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), self.layers, caller);
-        let (factory, warm_up, lifecycle) = (self.factory, self.warm_up, self.lifecycle);
-        if let Some(EntityLimits { idle_timeout, entities_max }) = self.entities {
-            let (queue, restart) = (self.queue, self.restart);
-            let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
-            let (making, lives) = (Arc::new(Making { factory, lifecycle }), Arc::<Lives>::default());
-            let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&lives)));
-            let parts = Arc::new(KeeperParts { core, inbox, making, settings, warm_up, lives });
-            let spawn = looper(place, move || entities::keep(Arc::clone(&parts)));
-            return SpawnableService { endpoint, spawn };
-        }
+        let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), self.layers.take(), caller);
+        Installed { inbox, core, endpoint, place }
+    }
+
+    fn into_keeper(mut self, host: Arc<dyn Host>) -> SpawnableService {
+        let Installed { inbox, core, endpoint, place } = self.install(host, true);
+        let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
+        let EntityLimits { idle_timeout, entities_max } = self.entities;
+        let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
+        let (making, lives) = (Arc::new(Making { factory, lifecycle }), Arc::<Lives>::default());
+        let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&lives)));
+        let parts = Arc::new(KeeperParts { core, inbox, making, settings, warm_up, lives });
+        let spawn = looper(place, move || entities::keep(Arc::clone(&parts)));
+        SpawnableService { endpoint, spawn }
+    }
+
+    fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {
+        let Installed { inbox, core, endpoint, place } = self.install(host, false);
+        let Self { factory, warm_up, lifecycle, .. } = self;
         let spawn = move |supervisor: ActorCell| {
             let arguments = ServiceArguments {
                 inbox: Arc::clone(&inbox),

@@ -110,31 +110,31 @@ fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(29_506))]
+#[library_benchmark(config = within(25_379))]
 #[bench::one_at_a_time(there())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(29_526))]
+#[library_benchmark(config = within(25_444))]
 #[bench::one_at_a_time(keeping(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(57_797))]
+#[library_benchmark(config = within(54_676))]
 #[bench::one_at_a_time(keeping(1_000_000))]
 fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(30_040))]
+#[library_benchmark(config = within(26_007))]
 #[bench::one_at_a_time(unsampled())]
 fn call_unsampled(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(44_673))]
+#[library_benchmark(config = within(40_399))]
 #[bench::one_at_a_time(layered())]
 fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
