@@ -38,7 +38,7 @@ use crate::{
     telemetry::TraceParent,
     wire::{
         failure_code,
-        frame::{Chunk, FrameError, Frames, kind},
+        frame::{Chunk, FrameError, Frames, RawFrame, kind},
         head::{Head, MethodHead},
         items,
         messages::{Claim, Control, Hello, Open, Opened, OpenedMethod, WireFailure, Yielded},
@@ -91,7 +91,7 @@ pub(crate) async fn all_frames(mut frames: Frames) -> (Vec<(u8, Bytes)>, Option<
     loop {
         match frames.next().await {
             Ok(Some(mut chunk)) => {
-                while let Some((kind, payload)) = chunk.next() {
+                while let Some(RawFrame { kind, payload }) = chunk.next() {
                     seen.push((kind, chunk.bytes.slice(payload)));
                 }
             }

@@ -36,7 +36,7 @@ use crate::{
     telemetry::Trace,
     wire::{
         failure_code,
-        frame::{Chunk, HEADER_BYTES, kind},
+        frame::{Chunk, HEADER_BYTES, RawFrame, kind},
         framed,
         head::{Head, MethodHead},
         items,
@@ -340,7 +340,7 @@ fn failure_of(reason: &Reason) -> Vec<u8> {
 fn payload(name: &str, kind: u8) -> Bytes {
     let mut bytes = Bytes::from(golden::vector("runtime", name));
     let mut chunk = Chunk::of(bytes.clone());
-    let (found, payload) = chunk.next().unwrap();
+    let RawFrame { kind: found, payload } = chunk.next().unwrap();
     assert_eq!((found, payload.end, chunk.next()), (kind, bytes.len(), None), "{name}");
     bytes.advance(HEADER_BYTES);
     bytes

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use crate::{
     client::ServiceClient,
     service::{Contract, Inbox},
-    wire::frame::{self, Chunk, kind},
+    wire::frame::{self, Chunk, RawFrame, kind},
 };
 
 /// The bytes of a number of frames with the same payload.
@@ -24,7 +24,7 @@ pub fn encode_frames(count: usize, payload: &[u8]) -> Bytes {
 pub fn decode_frames(bytes: Bytes) -> usize {
     let mut chunk = Chunk::of(bytes);
     let mut length = 0;
-    while let Some((_, payload)) = chunk.next() {
+    while let Some(RawFrame { payload, .. }) = chunk.next() {
         length += payload.len();
     }
     length

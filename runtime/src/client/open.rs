@@ -12,7 +12,7 @@ use crate::{
     config::Limits,
     wire::{
         FRAME_OVERHEAD,
-        frame::{FrameError, Frames, LargeFrames, kind},
+        frame::{FrameError, Frames, LargeFrames, RawFrame, kind},
         framed,
         head::Head,
         messages::{Open, Opened},
@@ -58,12 +58,12 @@ pub(crate) async fn open(
             frames.set_share(share);
         }
         match frames.first().await.map_err(|error| lost(&error))? {
-            Some((kind::OPENED, payload)) => {
+            Some(RawFrame { kind: kind::OPENED, payload }) => {
                 let opened = Opened::decode(payload).map_err(|error| lost(&error))?;
                 Ok(OpenChannel { opened, frames, writer })
             }
-            Some((kind::REFUSED, payload)) => Err(framed::decode_refusal(payload)),
-            Some((kind, _)) => Err(lost(&FrameError::Unexpected(kind))),
+            Some(RawFrame { kind: kind::REFUSED, payload }) => Err(framed::decode_refusal(payload)),
+            Some(RawFrame { kind, .. }) => Err(lost(&FrameError::Unexpected(kind))),
             None => Err(lost(&"the peer closed the channel")),
         }
     };

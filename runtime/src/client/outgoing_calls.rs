@@ -42,7 +42,7 @@ use crate::{
     telemetry::counters::OneWayTally,
     wire::{
         HIGH_WATER, channel_end,
-        frame::{self, Chunk, FrameError, Frames, kind, status},
+        frame::{self, Chunk, FrameError, Frames, RawFrame, kind, status},
         framed,
         head::Head,
         link::CallingEnd,
@@ -391,7 +391,7 @@ impl ChannelCaller {
     async fn read_all(&self, frames: &mut Frames) -> Result<(), FrameError> {
         while let Some(mut chunk) = frames.next().await? {
             let mut handed_over = 0;
-            while let Some((kind, payload)) = chunk.next() {
+            while let Some(RawFrame { kind, payload }) = chunk.next() {
                 if handed_over == REPLIES_PER_TURN {
                     handed_over = 0;
                     self.is_between_turns.store(true, Relaxed);
@@ -606,7 +606,7 @@ mod tests {
 
         /// Takes in frames of the service.
         pub(crate) fn told(&self, mut chunk: Chunk) -> Result<(), FrameError> {
-            while let Some((kind, payload)) = chunk.next() {
+            while let Some(RawFrame { kind, payload }) = chunk.next() {
                 self.receive(kind, &chunk, payload)?;
             }
             Ok(())
@@ -722,7 +722,7 @@ mod tests {
         frame::put(&mut bytes, kind::GOSSIP, |_| {});
         let caller = caller();
         let mut chunk = Chunk::of(bytes.freeze());
-        let (kind, payload) = chunk.next().unwrap();
+        let RawFrame { kind, payload } = chunk.next().unwrap();
         assert_eq!(caller.receive(kind, &chunk, payload), Err(FrameError::Unexpected(kind::GOSSIP)));
     }
 }

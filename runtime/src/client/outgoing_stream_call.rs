@@ -12,7 +12,7 @@ use crate::{
     service::RawReply,
     wire::{
         channel_end,
-        frame::{self, Chunk, FrameError, Frames, kind, status},
+        frame::{self, Chunk, FrameError, Frames, RawFrame, kind, status},
         head::Head,
         items::{self, Incoming, Outgoing},
         messages::Opened,
@@ -132,7 +132,7 @@ pub(crate) async fn first_reply(frames: &mut Frames) -> Result<FirstReply, Failu
         }
     };
     let broken = || channel_end::connection_lost(FrameError::Malformed(kind::REPLY));
-    let Some((kind::REPLY, payload)) = chunk.next() else { return Err(broken()) };
+    let Some(RawFrame { kind: kind::REPLY, payload }) = chunk.next() else { return Err(broken()) };
     let end = payload.end;
     let mut bytes = &chunk.bytes[payload];
     let head = frame::take_varint(&mut bytes, kind::REPLY)

@@ -41,7 +41,7 @@ use crate::{
     telemetry::{self, CallShape, CallTrace, KeepDecision, MarkedTrace, MethodName, Telemetry},
     time::duration::millis,
     wire::{
-        frame::{Frames, kind},
+        frame::{Frames, RawFrame, kind},
         framed,
         messages::{CallHead, Control, Request, control::Kind},
         rank::LostDials,
@@ -452,7 +452,7 @@ impl ControlClient {
         let written = self.writer.write_all(framed::encode(kind::CONTROL, &request)).await;
         written.map_err(|error| error.to_string())?;
         loop {
-            let Some((kind::CONTROL, payload)) =
+            let Some(RawFrame { kind: kind::CONTROL, payload }) =
                 self.frames.first().await.map_err(|error| error.to_string())?
             else {
                 return Err("the control channel ended".to_owned());

@@ -22,7 +22,7 @@ use crate::{
     supervisor::Work,
     time::duration::HumanDuration,
     wire::{
-        frame::{self, FrameError, Frames, kind},
+        frame::{self, FrameError, Frames, RawFrame, kind},
         framed,
         link::{Link, MONITORS_MAX, QUESTIONS_MAX},
     },
@@ -216,9 +216,9 @@ pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Res
         let question = serde_json::to_vec(query).map_err(|error| lost(&error))?;
         writer.write_all(framed(kind::QUESTION, &question)).await.map_err(|error| lost(&error))?;
         match Frames::new(reader, ANSWER_BYTES_MAX).first().await.map_err(|error| lost(&error))? {
-            Some((kind::ANSWER, answer)) => Ok(answer),
-            Some((kind::REFUSED, refused)) => Err(framed::decode_refusal(refused)),
-            Some((kind, _)) => Err(lost(&FrameError::Unexpected(kind))),
+            Some(RawFrame { kind: kind::ANSWER, payload: answer }) => Ok(answer),
+            Some(RawFrame { kind: kind::REFUSED, payload: refused }) => Err(framed::decode_refusal(refused)),
+            Some(RawFrame { kind, .. }) => Err(lost(&FrameError::Unexpected(kind))),
             None => Err(lost(&"the peer closed the channel")),
         }
     };

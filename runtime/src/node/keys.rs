@@ -21,7 +21,7 @@ use crate::{
     supervisor::Work,
     task::Following,
     wire::{
-        frame::{FrameError, Frames, kind},
+        frame::{FrameError, Frames, RawFrame, kind},
         framed,
         link::SessionId,
         messages,
@@ -83,12 +83,12 @@ async fn ask(node: &Arc<NodeInner>, instance: Instance, claim: &messages::Claim)
     let Channel { reader, mut writer, .. } = link.session().open().await.map_err(|error| lost(&error))?;
     writer.write_all(framed::encode(kind::CLAIM, claim)).await.map_err(|error| lost(&error))?;
     match Frames::new(reader, ANSWER_BYTES_MAX).first().await.map_err(|error| lost(&error))? {
-        Some((kind::YIELDED, payload)) => {
+        Some(RawFrame { kind: kind::YIELDED, payload }) => {
             let yielded = framed::decode_yielded(payload).map_err(|error| lost(&error))?;
             node.learn_epoch(yielded.epoch);
             Ok(Yielded { clear_in: yielded.is_clear.then(|| link.id()) })
         }
-        Some((other, _)) => Err(lost(&FrameError::Unexpected(other))),
+        Some(RawFrame { kind: other, .. }) => Err(lost(&FrameError::Unexpected(other))),
         None => Err(lost(&"the peer closed the channel")),
     }
 }

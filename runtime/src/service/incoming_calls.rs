@@ -20,7 +20,7 @@ use crate::{
     },
     telemetry::Trace,
     wire::{
-        frame::{self, Chunk, FrameError, Frames, kind},
+        frame::{self, Chunk, FrameError, Frames, RawFrame, kind},
         head::{Head, MethodHead},
         link::ServingGuard,
     },
@@ -178,7 +178,7 @@ impl<C: Contract> CallReceiver<C> {
         let mut next = first?;
         while let Some(mut chunk) = next {
             let now = Instant::now();
-            while let Some((kind, payload)) = chunk.next() {
+            while let Some(RawFrame { kind, payload }) = chunk.next() {
                 self.receive(kind, &chunk.bytes[payload], now)?;
                 if self.gathered() >= self.batch_max {
                     self.hand_over(now).await;

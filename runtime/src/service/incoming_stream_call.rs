@@ -21,7 +21,7 @@ use crate::{
     },
     wire::{
         failure_code,
-        frame::{self, Chunk, FrameError, kind, status},
+        frame::{self, Chunk, FrameError, RawFrame, kind, status},
         head::Head,
         items,
         unread::Unread,
@@ -160,7 +160,7 @@ struct ReceivedCall {
 }
 
 fn take_call(chunk: &mut Chunk, agreed: &Agreed) -> Result<ReceivedCall, FrameError> {
-    let Some((kind::STREAM, payload)) = chunk.next() else {
+    let Some(RawFrame { kind: kind::STREAM, payload }) = chunk.next() else {
         return Err(FrameError::Malformed(kind::STREAM));
     };
     let end = payload.end;

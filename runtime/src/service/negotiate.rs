@@ -30,8 +30,16 @@ pub(crate) struct NumberedMethod {
     pub(crate) method: &'static Method,
 }
 
-/// Decides on a request to open a channel. Returns the codec, the rights of the callers to each
-/// method that they asked for, and the answer to them.
+/// The terms of a channel.
+pub(crate) struct Negotiated {
+    pub(crate) codec: Codec,
+    /// The rights of the callers to each method that they asked for.
+    pub(crate) rights: ChannelRights,
+    /// The answer to the callers.
+    pub(crate) opened: Opened,
+}
+
+/// Decides on a request to open a channel.
 ///
 /// # Errors
 /// The codec is unknown, or the caller asks for too many methods: *not executed*.
@@ -40,7 +48,7 @@ pub(crate) fn negotiate(
     endpoint: &dyn Endpoint,
     limits: &Limits,
     callers: ChannelCallers,
-) -> Result<(Codec, ChannelRights, Opened), Failure> {
+) -> Result<Negotiated, Failure> {
     let Some(codec) = Codec::from_name(&open.codec) else {
         let detail = format!("{} speaks msgpack and json, not `{}`", open.service, open.codec);
         return Err(Failure::not_executed(Reason::UnknownCodec, detail));
@@ -70,7 +78,7 @@ pub(crate) fn negotiate(
         message_bytes_max: limits.message_bytes_max as u64,
         metadata_bytes_max: limits.metadata_bytes_max as u64,
     };
-    Ok((codec, rights, opened))
+    Ok(Negotiated { codec, rights, opened })
 }
 
 /// News for the callers of an open channel: which one-way methods they may not use now.

@@ -223,6 +223,13 @@ pub(crate) struct Chunk {
     permit: Option<OwnedSemaphorePermit>,
 }
 
+/// A frame whose payload is not decoded yet. `P` is the bytes of the payload, or their place in a chunk.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RawFrame<P> {
+    pub(crate) kind: u8,
+    pub(crate) payload: P,
+}
+
 impl Frames {
     /// Frames with payloads of at most `limit` bytes.
     pub(crate) fn new(reader: ChannelReader, limit: usize) -> Self {
@@ -289,14 +296,14 @@ impl Frames {
     }
 
     /// Reads a single frame: the first one of a channel, after which the limits may change.
-    pub(crate) async fn first(&mut self) -> Result<Option<(u8, Bytes)>, FrameError> {
+    pub(crate) async fn first(&mut self) -> Result<Option<RawFrame<Bytes>>, FrameError> {
         loop {
             if let Some(length) = self.length_at(0)? {
                 self.permit = None;
                 let mut frame = self.take(length);
                 let kind = frame.get_u8();
                 frame.advance(HEADER_BYTES - 1);
-                return Ok(Some((kind, frame)));
+                return Ok(Some(RawFrame { kind, payload: frame }));
             }
             let read_max = self.prepare_read().await?;
             if self.reader.read(&mut self.buffer, read_max).await? == 0 {
@@ -377,13 +384,13 @@ impl Chunk {
 
     /// Takes the next frame: its kind, and the range of its payload in `bytes`.
     #[inline]
-    pub(crate) fn next(&mut self) -> Option<(u8, Range<usize>)> {
+    pub(crate) fn next(&mut self) -> Option<RawFrame<Range<usize>>> {
         let header = self.bytes.get(self.at..self.at + HEADER_BYTES)?;
         let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
         let kind = header[0];
         let start = self.at + HEADER_BYTES;
         self.at = start + length;
-        Some((kind, start..self.at))
+        Some(RawFrame { kind, payload: start..self.at })
     }
 }
 

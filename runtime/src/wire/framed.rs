@@ -7,7 +7,7 @@ use crate::{
     call::{Failure, Reason},
     wire::{
         failure_code,
-        frame::{self, FrameError, Frames, kind},
+        frame::{self, FrameError, Frames, RawFrame, kind},
         messages::{Open, Opened, WireFailure, Yielded},
     },
 };
@@ -16,10 +16,10 @@ use crate::{
 /// channel without a frame.
 pub(crate) async fn read_request(frames: &mut Frames) -> Result<Option<Open>, FrameError> {
     match frames.first().await? {
-        Some((kind::OPEN, payload)) => {
+        Some(RawFrame { kind: kind::OPEN, payload }) => {
             Open::decode(payload).map(Some).map_err(|_bad| FrameError::Malformed(kind::OPEN))
         }
-        Some((other, _)) => Err(FrameError::Unexpected(other)),
+        Some(RawFrame { kind: other, .. }) => Err(FrameError::Unexpected(other)),
         None => Ok(None),
     }
 }

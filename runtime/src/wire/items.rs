@@ -28,7 +28,7 @@ use crate::{
     task::{self, Apart},
     wire::{
         channel_end, failure_code,
-        frame::{self, Chunk, FrameError, Frames, kind},
+        frame::{self, Chunk, FrameError, Frames, RawFrame, kind},
         messages::WireFailure,
     },
 };
@@ -284,7 +284,7 @@ async fn receive_items(chunk: &mut Chunk, frames: &mut Frames, items: &mut dyn I
 
 /// Passes the items of a chunk to the program. Returns how the stream ended, if it did.
 pub(super) async fn take_items(chunk: &mut Chunk, items: &mut dyn Incoming) -> Option<IncomingEnd> {
-    while let Some((kind, payload)) = chunk.next() {
+    while let Some(RawFrame { kind, payload }) = chunk.next() {
         match kind {
             kind::ITEM => {
                 if items.is_too_much(payload.len()) {
@@ -330,7 +330,7 @@ fn protocol_broken(error: FrameError) -> IncomingEnd {
 /// A frame arrived: the peer broke the protocol.
 pub(crate) async fn expect_end(mut chunk: Chunk, frames: &mut Frames) -> Result<(), FrameError> {
     let more = match chunk.next() {
-        Some((kind, _)) => Some(kind),
+        Some(RawFrame { kind, .. }) => Some(kind),
         None => match frames.next().await {
             Ok(chunk) => chunk.and_then(|chunk| chunk.kind()),
             Err(FrameError::Read(_)) => None,

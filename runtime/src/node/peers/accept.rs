@@ -16,12 +16,12 @@ use crate::{
     },
     service::{
         incoming_calls::{Agreed, ServedChannel},
-        negotiate::negotiate,
+        negotiate::{Negotiated, negotiate},
         rights::ChannelCallers,
     },
     supervisor::Work,
     wire::{
-        frame::{FrameError, Frames, kind},
+        frame::{FrameError, Frames, RawFrame, kind},
         framed, guest,
         link::Link,
         messages::{Claim, Open},
@@ -50,7 +50,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
     let Channel { reader, writer, .. } = channel;
     let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
     let broken = match timeout(node.config().limits.opening_timeout, frames.first()).await {
-        Ok(Ok(Some((kind::OPEN, payload)))) => match Open::decode(payload) {
+        Ok(Ok(Some(RawFrame { kind: kind::OPEN, payload }))) => match Open::decode(payload) {
             Ok(request) => {
                 if let Some(serving) = agree(node, link, request, frames, writer).await {
                     report_broken(node, peer, peer.start_channel(link.executor(), serving).await);
@@ -59,25 +59,25 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             }
             Err(error) => error.to_string(),
         },
-        Ok(Ok(Some((kind::GOSSIP, payload)))) => {
+        Ok(Ok(Some(RawFrame { kind: kind::GOSSIP, payload }))) => {
             node.gopher_map().received(peer.id(), payload);
             let work = Box::pin(gossip::read(Arc::clone(node), peer.id(), frames));
             return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
         }
-        Ok(Ok(Some((kind::QUESTION, question)))) => {
+        Ok(Ok(Some(RawFrame { kind: kind::QUESTION, payload: question }))) => {
             if let Some(answering) = node.parts.control.answer_peer(node, link, question, writer).await {
                 report_broken(node, peer, peer.start_channel(link.executor(), answering).await);
             }
             return;
         }
-        Ok(Ok(Some((kind::CLAIM, payload)))) => match Claim::decode(payload) {
+        Ok(Ok(Some(RawFrame { kind: kind::CLAIM, payload }))) => match Claim::decode(payload) {
             Ok(claim) => {
                 let work = keys::answer(node, peer.id(), claim, writer);
                 return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
             }
             Err(error) => error.to_string(),
         },
-        Ok(Ok(Some((kind, _)))) => FrameError::Unexpected(kind).to_string(),
+        Ok(Ok(Some(RawFrame { kind, .. }))) => FrameError::Unexpected(kind).to_string(),
         // The peer has closed the channel before its first frame.
         Ok(Ok(None)) => return,
         Ok(Err(error)) => error.to_string(),
@@ -117,7 +117,7 @@ pub(crate) async fn agree(
     // Dropped before the answer is written, since the peer may be slow to read it: a decoded
     // request may take 25 times its size on the wire.
     drop(request);
-    let (endpoint, guest, (codec, rights, opened)) = match negotiated {
+    let (endpoint, guest, Negotiated { codec, rights, opened }) = match negotiated {
         Ok(negotiated) => negotiated,
         Err(failure) => {
             refuse(node, &mut writer, &failure).await;

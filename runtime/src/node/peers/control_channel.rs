@@ -15,7 +15,7 @@ use crate::{
     report::Ended,
     supervisor::Work,
     wire::{
-        frame::{self, FrameError, Frames, kind},
+        frame::{self, FrameError, Frames, RawFrame, kind},
         link::{Link, QUESTIONS_MAX},
         messages::{Control, Request, Response, control::Kind},
         outbox::Outbox,
@@ -131,7 +131,7 @@ async fn read(
             }
             frame = frames.first(), if answers.len() < QUESTIONS_MAX => frame?,
         };
-        let Some((kind, payload)) = frame else { return Ok(()) };
+        let Some(RawFrame { kind, payload }) = frame else { return Ok(()) };
         if kind != kind::CONTROL {
             return Err(FrameError::Unexpected(kind));
         }

@@ -11,7 +11,7 @@ use crate::{
     events::{self, MeshEvent},
     node::NodeInner,
     wire::{
-        frame::{self, FrameError, Frames, kind},
+        frame::{self, FrameError, Frames, RawFrame, kind},
         link::Link,
     },
 };
@@ -103,7 +103,7 @@ pub(crate) async fn read(node: Arc<NodeInner>, peer: NodeId, mut frames: Frames)
         error.to_string()
     };
     while let Some(mut chunk) = frames.next().await.map_err(broken)? {
-        while let Some((kind, payload)) = chunk.next() {
+        while let Some(RawFrame { kind, payload }) = chunk.next() {
             if kind != kind::GOSSIP {
                 frames.stop(ResetCode::PROTOCOL);
                 return Err(broken(FrameError::Unexpected(kind)));

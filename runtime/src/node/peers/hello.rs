@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::{
     codec::Codec,
     wire::{
-        frame::{Frames, kind},
+        frame::{Frames, RawFrame, kind},
         framed,
         link::{Knows, Link},
         messages::{Hello, PROTOCOL},
@@ -159,8 +159,10 @@ async fn finish_greeting(
 
 async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
     match frames.first().await.map_err(broken)? {
-        Some((kind::HELLO, payload)) => Hello::decode(payload).map_err(broken),
-        Some((kind, _)) => Err(HelloError::Protocol(format!("a frame of kind {kind:#04x} before the hello"))),
+        Some(RawFrame { kind: kind::HELLO, payload }) => Hello::decode(payload).map_err(broken),
+        Some(RawFrame { kind, .. }) => {
+            Err(HelloError::Protocol(format!("a frame of kind {kind:#04x} before the hello")))
+        }
         None => Err(HelloError::Protocol("the control channel ended before the hello".to_owned())),
     }
 }
