@@ -1,5 +1,6 @@
 //! Measures what a mesh of real processes on one host costs while nobody calls: how soon all nodes know
-//! each other, the processor time at rest, and how soon they notice that one was killed.
+//! each other, the processor time at rest, how soon they notice that one was killed, and how soon they
+//! recover from an overload.
 
 use std::{
     fmt,
@@ -11,6 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use qmesh::prelude::*;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -27,6 +29,10 @@ const AGREEMENT_MAX: Duration = Duration::from_secs(300);
 /// How long the nodes may take to notice a death.
 const DEATH_MAX: Duration = Duration::from_secs(60);
 
+/// During an overload, a process runs for one burst in each round.
+const BURST: Duration = Duration::from_millis(400);
+const BURSTS_PER_ROUND: usize = 20;
+
 /// The unit of processor time in `/proc` on Linux.
 const TICKS_PER_S: u64 = 100;
 
@@ -40,6 +46,8 @@ pub struct Plan {
     pub settle: Duration,
     /// For how long the processor time is measured.
     pub measure: Duration,
+    /// For how long the host is overloaded at the end.
+    pub overload: Duration,
 }
 
 /// The measurements of one mesh.
@@ -57,6 +65,8 @@ pub struct Figures {
     pub first_notice_ms: f64,
     /// Milliseconds until no node lists the killed one.
     pub last_notice_ms: f64,
+    /// Seconds from the end of an overload until each node lists all others for good.
+    pub recover_s: f64,
 }
 
 /// A process with one node.
@@ -106,6 +116,12 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     let noticed = until_all_list(&mut members, &mut said, plan.nodes - 1, DEATH_MAX).await;
     let last_notice = noticed.context("a death is not noticed")?;
     let first_notice = members.iter().map(|member| member.since).min().unwrap_or(last_notice);
+    // Late signs of life must not bring the killed node back.
+    sleep(plan.settle).await;
+    if let Ok(said) = said.try_recv() {
+        bail!("after the kill, a node lists {} nodes, not {}", said.lists, plan.nodes - 1);
+    }
+    let recover_s = recovery(&mut members, &mut said, plan.overload).await?.as_secs_f64();
     let millis = |at: u64| at.saturating_sub(killed_at) as f64 / 1e6;
     Ok(Figures {
         nodes: plan.nodes,
@@ -114,7 +130,40 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
         resident_mib: resident as f64 / plan.nodes as f64 / f64::from(1 << 20),
         first_notice_ms: millis(first_notice),
         last_notice_ms: millis(last_notice),
+        recover_s,
     })
+}
+
+/// Overloads the host, as its processes feel that: each one runs for a twentieth of the time, in
+/// bursts that are seconds apart. Returns how long the mesh then takes until it agrees for good.
+async fn recovery(
+    members: &mut [Member],
+    said: &mut mpsc::Receiver<Said>,
+    overload: Duration,
+) -> Result<Duration> {
+    let signal_all = |members: &[Member], signal| members.iter().try_for_each(|member| member.signal(signal));
+    signal_all(members, Signal::STOP)?;
+    let ends_at = Instant::now() + overload;
+    for group in members.chunks(members.len().div_ceil(BURSTS_PER_ROUND)).cycle() {
+        if Instant::now() >= ends_at {
+            break;
+        }
+        signal_all(group, Signal::CONT)?;
+        sleep(BURST).await;
+        signal_all(group, Signal::STOP)?;
+    }
+    signal_all(members, Signal::CONT)?;
+    let (relieved_at, nodes) = (now(), members.len());
+    let calming = async {
+        loop {
+            let agreed_at = until_all_list(members, said, nodes, AGREEMENT_MAX).await?;
+            match timeout(overload, said.recv()).await {
+                Ok(line) => line.context("all processes have ended")?.enter(members),
+                Err(_calm) => return Ok(Duration::from_nanos(agreed_at.saturating_sub(relieved_at))),
+            }
+        }
+    };
+    timeout(AGREEMENT_MAX + overload, calming).await.context("the mesh does not recover from an overload")?
 }
 
 /// The `main` of a process that is one of the nodes. It prints how many nodes it lists, whenever that
@@ -174,9 +223,7 @@ async fn until_all_list(
 ) -> Result<u64> {
     let agreeing = async {
         while members.iter().any(|member| member.lists != lists) {
-            let Said { member: number, lists, at } = said.recv().await.context("all processes have ended")?;
-            let Some(member) = members.iter_mut().find(|member| member.number == number) else { continue };
-            (member.lists, member.since) = (lists, at);
+            said.recv().await.context("all processes have ended")?.enter(members);
         }
         anyhow::Ok(())
     };
@@ -213,7 +260,20 @@ fn now() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
+impl Said {
+    fn enter(self, members: &mut [Member]) {
+        if let Some(member) = members.iter_mut().find(|member| member.number == self.member) {
+            (member.lists, member.since) = (self.lists, self.at);
+        }
+    }
+}
+
 impl Member {
+    fn signal(&self, signal: Signal) -> Result<()> {
+        let id = Pid::from_raw(self.id()?.try_into()?).context("no process has the id 0")?;
+        Ok(kill_process(id, signal)?)
+    }
+
     fn id(&self) -> Result<u32> {
         self.child.id().context("a process has ended")
     }
@@ -223,14 +283,16 @@ impl Member {
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { nodes, agree_s, cpu_ms_per_s, resident_mib, first_notice_ms, last_notice_ms } = self;
+        let Self { nodes, agree_s, cpu_ms_per_s, resident_mib, first_notice_ms, last_notice_ms, recover_s } =
+            self;
         writeln!(f, "{nodes} processes, each with a node:")?;
         writeln!(f, "  {agree_s:.1} s after the last start, each node knows all others")?;
         writeln!(f, "  {cpu_ms_per_s:.0} ms of processor time per second at rest, all together")?;
         writeln!(f, "  {resident_mib:.0} MiB of memory for each")?;
-        write!(
+        writeln!(
             f,
             "  a kill is noticed after {first_notice_ms:.0} ms, and by all after {last_notice_ms:.0} ms"
-        )
+        )?;
+        write!(f, "  {recover_s:.1} s after an overload, each node knows all others again")
     }
 }

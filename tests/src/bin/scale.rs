@@ -14,6 +14,7 @@ soon the nodes notice that one was killed.
   --nodes N           processes, 3 at least (default: 100)
   --settle SECONDS    rest before the processor time is measured (default: 60)
   --measure SECONDS   for how long it is measured (default: 20)
+  --overload SECONDS  for how long the processes hardly run, at the end (default: 30)
   -o json             print one line of JSON";
 
 /// More processes than these would measure the machine.
@@ -22,7 +23,12 @@ const NODES_MAX: usize = 1000;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let mut plan = Plan { nodes: 100, settle: Duration::from_secs(60), measure: Duration::from_secs(20) };
+    let mut plan = Plan {
+        nodes: 100,
+        settle: Duration::from_secs(60),
+        measure: Duration::from_secs(20),
+        overload: Duration::from_secs(30),
+    };
     let mut is_json = false;
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().with_context(|| format!("{argument} needs a value"));
@@ -32,6 +38,7 @@ async fn main() -> anyhow::Result<()> {
             "--nodes" => plan.nodes = value()?.parse().context("--nodes needs a number")?,
             "--settle" => plan.settle = seconds(value()?)?,
             "--measure" => plan.measure = seconds(value()?)?,
+            "--overload" => plan.overload = seconds(value()?)?,
             "-o" if value()? == "json" => is_json = true,
             "-h" | "--help" => return Ok(writeln!(std::io::stdout(), "{USAGE}")?),
             _ => bail!("unknown argument `{argument}`\n\n{USAGE}"),
