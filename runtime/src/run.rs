@@ -1,7 +1,7 @@
 //! `main` in a few lines: reads settings, starts a node, and ends it in order.
 //!
 //! Only this room of the library does what programs do: it reads the environment, the command line
-//! and the settings' file, installs a log, and listens for signals. The command line `qmesh` shares
+//! and the settings file, installs a log, and listens for signals. The command line `qmesh` shares
 //! it.
 //!
 //! In reading order: `parse` reads single values, `args` has the flags, `settings` puts the

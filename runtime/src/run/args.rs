@@ -1,5 +1,5 @@
 //! The flags of a program that runs a node. Each flag is also a setting of the environment and of
-//! the settings' file (`settings`).
+//! the settings file (`settings`).
 
 use std::{env, path::PathBuf};
 
@@ -40,7 +40,7 @@ pub struct NodeArgs {
     /// The form of each line of the log.
     #[arg(long, value_enum, default_value = "text", value_name = "FORMAT", ignore_case = true)]
     pub log_format: LogFormat,
-    /// The settings' file (default: qmesh.toml in this directory, if it is there). It has a key for
+    /// The settings file (default: qmesh.toml in this directory, if it is there). It has a key for
     /// each flag, with `_` for `-`. A variable such as QMESH_LISTEN overrides the file, and a flag
     /// overrides both.
     #[arg(long, env = "QMESH_CONFIG", hide_env_values = true, value_name = "FILE")]

@@ -74,7 +74,7 @@ impl Program {
         }))
     }
 
-    /// Reads the program's own settings: the table with that name in the settings' file. For each
+    /// Reads the program's own settings: the table with that name in the settings file. For each
     /// field there is a variable, which overrides the file: `QMESH_SHOP_PORT` for `port` in the
     /// table `shop`. Fields of the type [`Duration`](std::time::Duration) are written as `"10m"`.
     ///
@@ -193,7 +193,8 @@ fn announce(node: &Node, mesh: &str, console: Option<&str>, args: &NodeArgs) {
         LogFormat::Json => tracing::info!(target: "qmesh::run", "{text}"),
     };
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
-    say(&format!("node {} is running at {}, in mesh {mesh}", node.name(), addresses.join(", ")));
+    let gap = if args.log_format == LogFormat::Text { ",\n  " } else { ", " };
+    say(&format!("node {} is running at {}, in mesh {mesh}", node.name(), addresses.join(gap)));
     if let Some(console) = console {
         say(&format!("console: {console}"));
     }

@@ -116,7 +116,7 @@ impl Settings {
         setting::warn_of_mistyped_variables();
     }
 
-    /// The settings' file, if there is one.
+    /// The settings file, if there is one.
     pub(super) fn file(&self) -> Option<&Path> {
         self.file.as_ref().map(|file| file.path.as_path())
     }
@@ -139,7 +139,7 @@ impl Settings {
         })?;
         let settings = read.settings.ok_or_else(|| ProgramError::usage("the command has no settings"))?;
         if let (Some(before), None) = (&self.file, &settings.file) {
-            let what = format!("the settings' file {} is gone", before.path.display());
+            let what = format!("the settings file {} is gone", before.path.display());
             return Err(ProgramError::usage(what).hint("put it back, or start the program again without it"));
         }
         Ok(Self { tables: Arc::clone(&self.tables), ..settings })

@@ -35,7 +35,7 @@ pub fn print(settings: &Settings, in_json: bool) -> io::Result<()> {
         json!({ "file": file, "settings": rows }).to_string()
     } else {
         let file = file.unwrap_or_else(|| "none (qmesh.toml is not here)".to_owned());
-        format!("{}\n\nsettings' file: {file}", table(&rows))
+        format!("{}\n\nsettings file: {file}", table(&rows))
     };
     match writeln!(io::stdout().lock(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

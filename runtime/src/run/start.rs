@@ -18,7 +18,7 @@ pub(super) struct Read {
     pub(super) settings: Settings,
 }
 
-/// Reads the command line of this process, with the environment and the settings' file.
+/// Reads the command line of this process, with the environment and the settings file.
 ///
 /// # Errors
 /// The exit code, after an error or what was asked for has been printed.

@@ -3,10 +3,10 @@
 use std::{env, io};
 
 use indicatif::MultiProgress;
-use qmesh::__cli::logs::{self, Logs, OF_A_NODE};
+use qmesh::__cli::logs::{self, LogFormat, Logs, OF_A_NODE};
 use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
 
-use crate::{args::Command, held_log::HeldLog};
+use crate::{args::Command, held_log::HeldLog, output};
 
 /// The log of this process.
 #[derive(Debug)]
@@ -18,6 +18,9 @@ pub(crate) struct Log {
 
 /// Writes to standard error above the progress bars that are drawn there.
 struct AboveBars(MultiProgress);
+
+/// Breaks lines at spaces where the terminal ends. A file or a pipe gets whole lines.
+struct Wrapped(HeldLog);
 
 /// Installs the log. `RUST_LOG` sets what is logged, and the settings of `qmesh serve` do. The
 /// default is warnings, and for commands that run a node also the events of the mesh.
@@ -39,12 +42,29 @@ pub(crate) fn install(command: &Command) -> Log {
     let writer = bars.map_or_else(
         || {
             let held = held.clone();
-            BoxMakeWriter::new(move || held.clone())
+            match command.log_format() {
+                LogFormat::Text => BoxMakeWriter::new(move || Wrapped(held.clone())),
+                LogFormat::Json => BoxMakeWriter::new(move || held.clone()),
+            }
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
     );
     let filter = logs::install(filter.as_deref().unwrap_or(default), command.log_format(), writer);
     Log { filter, held }
+}
+
+// === impl Wrapped ===
+
+impl io::Write for Wrapped {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        let lines = output::wrap(&String::from_utf8_lossy(text), 2, output::error_width());
+        self.0.write_all(lines.as_bytes())?;
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 // === impl AboveBars ===

@@ -1,4 +1,4 @@
-//! The settings' file: the settings of the node, and below them the tables of the program.
+//! The settings file: the settings of the node, and below them the tables of the program.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! The settings of the program itself: a table of the settings' file, with variables of the
+//! The settings of the program itself: a table of the settings file, with variables of the
 //! environment over it, as a value of the program's own type.
 
 mod place;

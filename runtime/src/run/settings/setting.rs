@@ -52,7 +52,7 @@ pub enum Origin {
     Flag,
     /// A variable of the environment.
     Variable(String),
-    /// A line of the settings' file.
+    /// A line of the settings file.
     File {
         /// The file.
         path: PathBuf,

@@ -17,7 +17,7 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Show each setting of `qmesh serve`, its value, and where the value comes from: a flag, the
-    /// environment or the settings' file. Secrets are hidden.
+    /// environment or the settings file. Secrets are hidden.
     Show(Box<NodeArgs>),
 }
 

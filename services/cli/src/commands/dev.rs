@@ -96,7 +96,7 @@ async fn start(
         let room = usize::from(output::terminal_width().unwrap_or(80));
         let commands = next_steps::format(data_dir, room, &NEXT, output::has_colours(&io::stdout()));
         output::line(format!(
-            "\nIn another terminal, in this directory (Ctrl-C ends what goes on):\n\n{commands}"
+            "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;
     }
     Ok(DevNode { node, console })

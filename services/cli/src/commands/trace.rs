@@ -30,7 +30,9 @@ use crate::{
   qmesh why 3f2a91                            why the call went where it went
 
 Nodes keep a sample of all traces in memory for a while. They keep slow and failed traces for longer, and those of \
-`qmesh call`, which prints the id of its trace if it fails. Of a failed call that was not sampled, they keep a single span.")]
+`qmesh call`, which prints the id of its trace if it fails. Of a failed call that was not sampled, they keep a single span.
+
+FROM is the node that made the call. `qmesh call` asks a node to call for it; `qmesh why` names both.")]
 pub(crate) struct Args {
     /// The id of a trace, or its first digits.
     #[arg(value_name = "ID", value_parser = kept::parse_id)]

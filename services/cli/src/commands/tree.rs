@@ -81,7 +81,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     print(actors)?;
     let program = text::program();
     output::prose(faint(&format!(
-        "\nwhat {of} runs, and for how long; another node: {program} tree NAME; all of them: --all; --help explains the rows"
+        "\nwhat {of} runs, and for how long; --help explains the rows\n\
+         another node: {program} tree NAME; all nodes: --all"
     )))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -19,7 +19,9 @@ use story::{Attempt, Call, Candidate, calls};
   qmesh why 3f2a91
 
 For each call of the trace, it shows which endpoints there were, with their scores (lower is better) and states; which \
-one was chosen, and how it was reached; how each attempt ended; how many retries were left; and where the time was spent.")]
+one was chosen, and how it was reached; how each attempt ended; how many retries were left; and where the time was spent.
+
+The trace of a call with streams ends when the method returns. It does not show how a stream ended later.")]
 pub(crate) struct Args {
     /// The id of the call's trace, or its first digits.
     #[arg(value_name = "ID", value_parser = kept::parse_id)]
@@ -58,6 +60,10 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
+    // Only the serving node reports the calls with streams that a command line makes.
+    if call.status == "ok" && call.node.is_none() && call.guest.is_some() {
+        output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
+    }
     if call.is_alone {
         return Ok(output::prose(faint("  the call was not sampled: only its end is known"))?);
     }
@@ -81,7 +87,7 @@ fn who(call: &Call) -> String {
     match (&call.node, &call.caller) {
         (Some(node), _) => format!("called by {node}{guest}"),
         (None, Some(caller)) if by_itself(caller) => format!("called by client/{caller}"),
-        (None, Some(caller)) => format!("called by {caller}{guest}, which has not kept the call"),
+        (None, Some(caller)) => format!("called by {caller}{guest} ({caller} has no trace of it)"),
         (None, None) => "called by an unknown node".to_owned(),
     }
 }

@@ -66,8 +66,8 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     }
     notice(
         &format!(
-            "with this token, one host becomes the {role} {name} of mesh {}; run there within 10 minutes: \
-             qmesh join TOKEN",
+            "with this token, one host becomes the {role} {name} of mesh {}\n\
+             run on that host within 10 minutes: qmesh join TOKEN",
             invitation.mesh(),
         ),
         output,
