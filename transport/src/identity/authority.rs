@@ -368,8 +368,10 @@ fn issuer_of(
 ) -> Result<Issuer<'static, KeyPair>, IdentityError> {
     let key = pem::private_key(text).and_then(|key| KeyPair::try_from(&key).ok());
     let key = key.ok_or(IdentityError::Pem("authority's key"))?;
-    let fields = CertificateFields::of(certificate).filter(|fields| fields.key == key.public_key_raw());
-    let fields = fields.ok_or(IdentityError::KeyMismatch)?;
+    let fields = CertificateFields::of(certificate).ok_or(IdentityError::NotAnAuthority)?;
+    if fields.key != key.public_key_raw() {
+        return Err(IdentityError::KeyMismatch);
+    }
     let mut params = CertificateParams::default();
     params.distinguished_name = fields.subject().ok_or(rcgen::Error::CouldNotParseCertificate)?;
     if let Some(identifier) = fields.key_identifier() {

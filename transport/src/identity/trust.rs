@@ -73,7 +73,8 @@ impl Trust {
         let path = parsed
             .verify_for_usage(ALL_VERIFICATION_ALGS, &self.anchors, intermediates, now, usage, None, None)
             .map_err(refusal)?;
-        if signs_certificates(end_entity) {
+        // SPIFFE forbids members to sign certificates, and webpki does not check that.
+        if CertificateFields::of(end_entity).ok_or(CertificateRefused::Malformed)?.signs_certificates() {
             return Err(CertificateRefused::Purpose);
         }
         let key = &path.anchor().subject_public_key_info;
@@ -95,12 +96,6 @@ impl Trust {
 pub(super) fn authority_id(certificate: &CertificateDer<'static>) -> Option<NodeId> {
     let parsed = EndEntityCert::try_from(certificate).ok()?;
     Some(NodeId::of_public_key(&parsed.subject_public_key_info()))
-}
-
-/// Whether the key of this certificate may issue other certificates. SPIFFE forbids this for
-/// members, and webpki does not check it.
-fn signs_certificates(certificate: &CertificateDer<'_>) -> bool {
-    CertificateFields::of(certificate).is_none_or(|fields| fields.signs_certificates())
 }
 
 fn refusal(error: webpki::Error) -> CertificateRefused {

@@ -169,7 +169,7 @@ impl Socket {
             #[cfg(unix)]
             Self::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                let connected = match unix::ends(&stream, local)? {
+                let connected = match unix::ends(&stream, local, crate::mux::SideRole::Acceptor)? {
                     Ok(ends) => Ok(Connected { stream: Box::new(QuietStream::new(stream)?), ends }),
                     Err(reason) => Err(HandshakeError::Refused { remote: local.clone(), reason }),
                 };

@@ -14,7 +14,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::{connect::Connected, sessions::Ends, unix_stream::QuietStream};
-use crate::{Address, DialError};
+use crate::{Address, DialError, mux::SideRole};
 
 /// The mode of a socket: for processes of our own user alone.
 const MODE: u32 = 0o600;
@@ -78,32 +78,32 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
     let failed =
         |error: io::Error| DialError::Transport { address: address.clone(), reason: error.to_string() };
     let stream = UnixStream::from_std(stream.into()).map_err(failed)?;
-    match ends_if(&stream, address, |ours| ours == ROOT).map_err(failed)? {
+    match ends(&stream, address, SideRole::Dialer).map_err(failed)? {
         Ok(ends) => Ok(Connected { stream: Box::new(QuietStream::new(stream).map_err(failed)?), ends }),
         Err(reason) => Err(DialError::RefusedPeer { address: address.clone(), reason }),
     }
 }
 
-/// The ends of a connection, if the process at the other one belongs to our user or to root. Otherwise
+/// The ends of a connection, if the process at the other one belongs to a trusted user. Otherwise
 /// says why not.
-pub(super) fn ends(stream: &UnixStream, address: &Address) -> io::Result<Result<Ends, String>> {
-    ends_if(stream, address, |_ours| false)
-}
-
-/// As [`ends`]. `may_meet_all` says of our user whether any other one will do: root may dial everybody.
-fn ends_if(
+pub(super) fn ends(
     stream: &UnixStream,
     address: &Address,
-    may_meet_all: fn(u32) -> bool,
+    role: SideRole,
 ) -> io::Result<Result<Ends, String>> {
     let peer = stream.peer_cred()?;
     // Both ends of this pair are ours.
     let (theirs, ours) = (peer.uid(), UnixStream::pair()?.0.peer_cred()?.uid());
-    if theirs != ours && theirs != ROOT && !may_meet_all(ours) {
+    if !trusts(ours, theirs, role) {
         return Ok(Err(format!("its process belongs to user {theirs}, ours to user {ours}")));
     }
     let process = peer.pid().and_then(|process| u32::try_from(process).ok());
     Ok(Ok(Ends { local: address.clone(), remote: address.clone(), process }))
+}
+
+/// Each user trusts itself and root. Root may also dial every user.
+fn trusts(ours: u32, theirs: u32, role: SideRole) -> bool {
+    theirs == ours || theirs == ROOT || (ours == ROOT && role == SideRole::Dialer)
 }
 
 // === impl SocketFile ===
@@ -212,6 +212,16 @@ impl Reachable {
 mod tests {
     use super::*;
 
+    #[test]
+    fn another_user_is_refused_unless_it_is_root_or_root_dials() {
+        for role in [SideRole::Dialer, SideRole::Acceptor] {
+            assert!(trusts(1000, 1000, role) && trusts(1000, ROOT, role));
+            assert!(!trusts(1000, 1001, role));
+        }
+        assert!(trusts(ROOT, 1000, SideRole::Dialer));
+        assert!(!trusts(ROOT, 1000, SideRole::Acceptor));
+    }
+
     #[tokio::test]
     async fn a_dead_socket_is_replaced_a_living_one_and_other_files_are_not() {
         let dir = tempfile::tempdir().unwrap();
@@ -252,7 +262,7 @@ mod tests {
         let ListeningSocket { listener, file: _file } = listen(&path, 8).unwrap();
         let connected = open(&path).unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let ends = ends(&stream, &Address::unix("/")).unwrap().unwrap();
+        let ends = ends(&stream, &Address::unix("/"), SideRole::Dialer).unwrap().unwrap();
         assert_eq!(ends.process, Some(std::process::id()));
         drop(connected);
         let refused = listen(&deep.join("n".repeat(120)), 8).unwrap_err().to_string();
