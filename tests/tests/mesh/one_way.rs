@@ -235,3 +235,14 @@ async fn a_node_waits_for_what_it_sent_no_longer_than_it_may_drain() {
     });
     assert_eq!(cut.await, [10, 0, 10], "nobody knows what becomes of them");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_send_that_fails_fast_does_not_wait_for_an_endpoint() {
+    let node = TestMesh::new().node("node-0").start().await.unwrap();
+    let (client, began) = (node.client::<NotesClient>(), Instant::now());
+    assert_eq!(client.note(1).fail_fast().await.unwrap_err().outcome(), Outcome::NotSent);
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(client.note(2).timeout(secs(3)).await.unwrap_err().outcome(), Outcome::NotSent);
+    assert!(began.elapsed() > secs(2), "without `fail_fast`, a send waits");
+    node.shutdown().await;
+}

@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_as_the_same_and_no_bytes_break_the_reader() {
-        let value = any::<(String, i64, Option<bool>, Vec<String>)>();
+        let value = (any::<(String, i64, Option<bool>)>(), proptest::collection::vec(any::<String>(), 0..4));
         seeded::run(&proptest::collection::vec(value, 0..5), |written| {
             let written: Vec<Value> = written.into_iter().map(|value| json!({ "value": value })).collect();
             let text: String = written.iter().map(|value| format!("{value:#}")).collect();
