@@ -12,7 +12,7 @@ use crate::{
     connect::identity::NodeIdentity,
     exit::Problem,
     held_log::HeldLog,
-    hosting::{self, Plan},
+    hosting::{self, Plan, Started},
     output::OutputFormat,
     parse::names,
     signals::{self, INTERRUPTED, Signals},
@@ -31,6 +31,7 @@ pub(crate) struct Offer<'a> {
 #[derive(Debug)]
 pub(crate) struct HostedNode {
     pub(crate) node: Node,
+    started: Started,
     signals: Signals,
     reloader: Reloader,
     /// Open as long as the node runs.
@@ -40,7 +41,7 @@ pub(crate) struct HostedNode {
 }
 
 impl HostedNode {
-    /// Starts the node with what `serve` adds, and prints where it is.
+    /// Starts the node with what `serve` adds. It does not print yet that the node runs.
     ///
     /// # Errors
     /// A setting is wrong, or the node does not start.
@@ -73,17 +74,27 @@ impl HostedNode {
         };
         let node = plan.start(serve).await.map_err(|error| problem(error, &plan))?;
         let console = args.console.open(&node)?;
-        hosting::announce(&plan, offer.services, &node, console.as_ref(), output)?;
+        let started = Started::new(&plan, offer.services, &node, console.as_ref());
         let reloader =
             Reloader { settings, node: node.clone(), identity: identity.clone(), logs: log.filter };
-        Ok(Self { node, signals, reloader, _console: console, log: log.held, output })
+        Ok(Self { node, started, signals, reloader, _console: console, log: log.held, output })
     }
 
-    /// Runs the node until a signal comes, and then shuts it down. A second signal ends it at once.
+    /// Prints that the node runs, and where.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub(crate) fn announce(&self) -> anyhow::Result<()> {
+        self.started.announce(self.output)
+    }
+
+    /// Announces the node, runs it until a signal comes, and then shuts it down. A second signal
+    /// ends it at once.
     ///
     /// # Errors
     /// Standard output cannot be written to.
     pub(crate) async fn run(mut self) -> anyhow::Result<ExitCode> {
+        self.announce()?;
         self.wait_for_signal().await?;
         Ok(signals::shut_down(&self.node, self.signals).await)
     }

@@ -15,12 +15,12 @@ use crate::{
 
 /// What is printed when a node has started.
 #[derive(Debug, Serialize)]
-struct Started<'a> {
-    node: &'a str,
+pub(crate) struct Started {
+    node: String,
     id: String,
-    mesh: &'a str,
+    mesh: String,
     addresses: Vec<String>,
-    services: &'a [&'a str],
+    services: Vec<String>,
     data_dir: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     metrics: Option<String>,
@@ -44,21 +44,7 @@ pub(crate) fn announce(
     console: Option<&OpenConsole>,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let started = Started {
-        node: node.name(),
-        id: node.id().to_string(),
-        mesh: plan.identity.mesh(),
-        addresses: node.addresses().iter().map(Address::to_string).collect(),
-        services,
-        data_dir: plan.data_dir.display().to_string(),
-        metrics: plan.hosting.metrics.map(|address| address.url("metrics")),
-        console: console.map(OpenConsole::url),
-    };
-    match output {
-        OutputFormat::Json => output::json(&started)?,
-        OutputFormat::Table => started.print()?,
-    }
-    Ok(())
+    Started::new(plan, services, node, console).announce(output)
 }
 
 /// Says how to end the node, and begins to show its log.
@@ -75,12 +61,42 @@ pub(crate) fn end_announcement(log: &HeldLog, output: OutputFormat) -> io::Resul
 
 // === impl Started ===
 
-impl Started<'_> {
+impl Started {
+    pub(crate) fn new(
+        plan: &Plan<'_>,
+        services: &[&str],
+        node: &Node,
+        console: Option<&OpenConsole>,
+    ) -> Self {
+        Self {
+            node: node.name().to_owned(),
+            id: node.id().to_string(),
+            mesh: plan.identity.mesh().to_owned(),
+            addresses: node.addresses().iter().map(Address::to_string).collect(),
+            services: services.iter().copied().map(str::to_owned).collect(),
+            data_dir: plan.data_dir.display().to_string(),
+            metrics: plan.hosting.metrics.map(|address| address.url("metrics")),
+            console: console.map(OpenConsole::url),
+        }
+    }
+
+    /// Prints that the node runs.
+    ///
+    /// # Errors
+    /// Standard output cannot be written to.
+    pub(crate) fn announce(&self, output: OutputFormat) -> anyhow::Result<()> {
+        match output {
+            OutputFormat::Json => output::json(self)?,
+            OutputFormat::Table => self.print()?,
+        }
+        Ok(())
+    }
+
     fn print(&self) -> anyhow::Result<()> {
-        output::line(format!("The node {} is running.\n", bold(self.node)))?;
+        output::line(format!("The node {} is running.\n", bold(&self.node)))?;
         let mut facts = Table::new(["", "", ""]);
         for (key, value) in [
-            ("mesh", self.mesh.to_owned()),
+            ("mesh", self.mesh.clone()),
             ("id", self.id.clone()),
             ("address", text::addresses(&self.addresses).join("\n")),
             ("services", self.services.join(", ")),

@@ -60,29 +60,40 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let Args { tunnel, port, protocol, socks, node } = args;
     let offer = Offer { name: "forward", services: &[] };
     let mut node = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
-    let mut ports = Vec::new();
+    let protocol = protocol.map_or(Protocol::Any, |Spoken::Postgres| Protocol::Postgres);
+    let mut wanted = Vec::new();
     if let Some(tunnel) = &tunnel {
-        let protocol = protocol.map_or(Protocol::Any, |Spoken::Postgres| Protocol::Postgres);
-        let forwarding = Forwarding::to(tunnel).protocol(protocol);
-        ports.push(open(&node.node, forwarding, &port, Some(tunnel), output).await?);
+        wanted.push((Some(tunnel.as_str()), Forwarding::to(tunnel).protocol(protocol), port));
     }
-    if let Some(port) = &socks {
-        ports.push(open(&node.node, Forwarding::socks(), port, None, output).await?);
+    if let Some(port) = socks {
+        wanted.push((None, Forwarding::socks(), port));
+    }
+    let mut ports = Vec::new();
+    for (tunnel, forwarding, port) in wanted {
+        let opened = open(&node.node, forwarding, &port).await;
+        if opened.is_err() {
+            // Otherwise its peers would report that it died.
+            node.node.shutdown().await;
+        }
+        ports.push((tunnel, opened?));
+    }
+    node.announce()?;
+    for (tunnel, forwarder) in &ports {
+        announce(forwarder, *tunnel, output)?;
     }
     node.wait_for_signal().await?;
-    let closing: JoinSet<()> = ports.into_iter().map(Forwarder::close).collect();
+    let closing: JoinSet<()> = ports.into_iter().map(|(_, forwarder)| forwarder.close()).collect();
     Ok(node.end_after(async { drop(closing.join_all().await) }).await)
 }
 
-async fn open(
-    node: &Node,
-    forwarding: Forwarding,
-    port: &Address,
-    tunnel: Option<&str>,
-    output: OutputFormat,
-) -> anyhow::Result<Forwarder> {
-    let opened = forwarding.listen(node, port).await;
-    let forwarder = opened.map_err(|error| Problem::usage(format!("{port} cannot be opened: {error}")))?;
+async fn open(node: &Node, forwarding: Forwarding, port: &Address) -> Result<Forwarder, Problem> {
+    forwarding.listen(node, port).await.map_err(|error| {
+        Problem::usage(format!("{port} cannot be opened: {error}"))
+            .hint("choose another port; 0 is any free one")
+    })
+}
+
+fn announce(forwarder: &Forwarder, tunnel: Option<&str>, output: OutputFormat) -> anyhow::Result<()> {
     let address = forwarder.address();
     match (output, tunnel) {
         (OutputFormat::Json, _) => output::json(&Opened { tunnel, address: address.to_string() })?,
@@ -96,5 +107,5 @@ async fn open(
             ))?;
         }
     }
-    Ok(forwarder)
+    Ok(())
 }

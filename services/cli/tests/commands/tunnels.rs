@@ -62,3 +62,15 @@ async fn wrong_addresses_and_missing_names_are_refused_with_what_to_write() {
         assert!(ran.stderr.contains(told), "{typed:?}: {ran:?}");
     }
 }
+
+#[tokio::test]
+async fn a_forwarder_whose_port_is_taken_does_not_say_that_it_runs() {
+    let host = Host::new();
+    let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    for flag in ["--port", "--socks"] {
+        let ran = host.run(&["forward", "db", flag, &port]).await;
+        assert_eq!((ran.code, ran.stdout.as_str()), (2, ""), "{flag}: {ran:?}");
+        assert!(ran.stderr.contains("cannot be opened"), "{flag}: {ran:?}");
+    }
+}
