@@ -1,6 +1,9 @@
 //! Writes the log of the command line to standard error.
 
-use std::{env, io};
+use std::{
+    env,
+    io::{self, IsTerminal as _},
+};
 
 use indicatif::MultiProgress;
 use qmesh::__cli::logs::{self, LogFormat, Logs, OF_A_NODE};
@@ -19,8 +22,12 @@ pub(crate) struct Log {
 /// Writes to standard error above the progress bars that are drawn there.
 struct AboveBars(MultiProgress);
 
-/// Breaks lines at spaces where the terminal ends. A file or a pipe gets whole lines.
-struct Wrapped(HeldLog);
+/// Breaks lines at spaces where the terminal ends.
+struct Wrapped<W> {
+    terminal: W,
+    /// None if the terminal does not report its size.
+    width: Option<u16>,
+}
 
 /// Installs the log. `RUST_LOG` sets what is logged, and the settings of `qmesh serve` do. The
 /// default is warnings, and for commands that run a node also the events of the mesh.
@@ -43,8 +50,12 @@ pub(crate) fn install(command: &Command) -> Log {
         || {
             let held = held.clone();
             match command.log_format() {
-                LogFormat::Text => BoxMakeWriter::new(move || Wrapped(held.clone())),
-                LogFormat::Json => BoxMakeWriter::new(move || held.clone()),
+                // The width is read for each line, since a window can be resized.
+                LogFormat::Text if io::stderr().is_terminal() => BoxMakeWriter::new(move || Wrapped {
+                    terminal: held.clone(),
+                    width: output::error_width(),
+                }),
+                LogFormat::Text | LogFormat::Json => BoxMakeWriter::new(move || held.clone()),
             }
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
@@ -55,15 +66,15 @@ pub(crate) fn install(command: &Command) -> Log {
 
 // === impl Wrapped ===
 
-impl io::Write for Wrapped {
+impl<W: io::Write> io::Write for Wrapped<W> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        let lines = output::wrap(&String::from_utf8_lossy(text), 2, output::error_width());
-        self.0.write_all(lines.as_bytes())?;
+        let lines = output::wrap(&String::from_utf8_lossy(text), 2, self.width);
+        self.terminal.write_all(lines.as_bytes())?;
         Ok(text.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.terminal.flush()
     }
 }
 
@@ -76,5 +87,22 @@ impl io::Write for AboveBars {
 
     fn flush(&mut self) -> io::Result<()> {
         io::stderr().flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::Wrapped;
+
+    #[test]
+    fn a_line_is_broken_between_fields_where_the_terminal_ends() {
+        let line = "INFO joined node=a peer=b\n";
+        for (width, shown) in [(Some(24), "INFO joined node=a\n  peer=b\n"), (Some(25), line), (None, line)] {
+            let mut log = Wrapped { terminal: Vec::<u8>::new(), width };
+            assert_eq!(log.write(line.as_bytes()).unwrap(), line.len(), "the indent does not count");
+            assert_eq!(String::from_utf8(log.terminal).unwrap(), shown, "{width:?}");
+        }
     }
 }
