@@ -13,7 +13,7 @@ pub use follow::Events;
 use crate::time::duration::HumanDuration;
 
 /// The target of the log lines.
-const TARGET: &str = "qmesh::event";
+pub(crate) const TARGET: &str = "qmesh::event";
 /// The maximum length of a text in an event, in bytes. Some texts come from peers.
 const WHY_BYTES_MAX: usize = 512;
 /// The maximum number of addresses of a node in an event.

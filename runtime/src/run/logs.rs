@@ -1,19 +1,33 @@
 //! The log of a program, which goes to standard error.
 
-use std::{fmt, io};
+use std::{
+    fmt,
+    io::{self, IsTerminal as _},
+};
 
 use clap::ValueEnum;
+use tracing::{
+    Event, Level,
+    field::{Field, Visit as _},
+};
 use tracing_subscriber::{
     EnvFilter, Registry,
+    field::VisitOutput as _,
     fmt::{
-        FormatEvent, FormatFields, SubscriberBuilder, format::Writer, time::FormatTime, writer::BoxMakeWriter,
+        FmtContext, FormatEvent, FormatFields, SubscriberBuilder,
+        format::{DefaultVisitor, Writer},
+        time::FormatTime,
+        writer::BoxMakeWriter,
     },
 };
 
-use crate::run::{
-    local_time,
-    parse::names::{self, Match},
-    terminal,
+use crate::{
+    events,
+    run::{
+        local_time,
+        parse::names::{self, Match},
+        terminal,
+    },
 };
 
 /// What the log of a node shows unless a setting says otherwise: warnings, and the events of the
@@ -23,6 +37,10 @@ pub const OF_A_NODE: &str = "warn,qmesh=info,mdns_sd=off";
 
 /// How much a log may show, from the least on.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+/// The fields of ordinary events that a terminal does not show: they are long, or only help to
+/// debug qmesh.
+const DETAILS: [&str; 3] = ["addresses", "dialled", "incarnation"];
 
 /// The log of this process, whose filter can be replaced.
 #[derive(Clone)]
@@ -43,6 +61,13 @@ pub enum LogFormat {
 /// Begins each line with the time of day.
 struct TimeOfDay;
 
+/// Writes ordinary events of the mesh without their [`DETAILS`] on a terminal.
+struct Brief<E> {
+    /// Writes all other lines.
+    full: E,
+    is_terminal: bool,
+}
+
 /// Installs the log, unless the program has one of its own. `filter` says what is logged, and is
 /// ignored if it is wrong: [`parse_filter`] checks it.
 pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
@@ -54,7 +79,8 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
     match format {
         LogFormat::Text => {
             let log = log.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
-            install_lines(log.with_timer(TimeOfDay))
+            let is_terminal = io::stderr().is_terminal();
+            install_lines(log.with_timer(TimeOfDay).map_event_format(|full| Brief { full, is_terminal }))
         }
         LogFormat::Json => install_lines(log.json().with_ansi(false)),
     }
@@ -104,6 +130,40 @@ impl Logs {
 impl fmt::Debug for Logs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Logs").field(&self.0.is_some()).finish()
+    }
+}
+
+// === impl Brief ===
+
+impl<N, E> FormatEvent<Registry, N> for Brief<E>
+where
+    N: for<'a> FormatFields<'a> + 'static,
+    E: FormatEvent<Registry, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, Registry, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let about = event.metadata();
+        if !self.is_terminal || about.target() != events::TARGET || *about.level() != Level::INFO {
+            return self.full.format_event(context, writer, event);
+        }
+        let now = local_time::now();
+        if writer.has_ansi_escapes() {
+            write!(writer, "\u{1b}[2m{now}\u{1b}[0m \u{1b}[32m INFO\u{1b}[0m ")?;
+        } else {
+            write!(writer, "{now}  INFO ")?;
+        }
+        let mut fields = DefaultVisitor::new(writer.by_ref(), true);
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if !DETAILS.contains(&field.name()) {
+                fields.record_debug(field, value);
+            }
+        });
+        fields.finish()?;
+        writeln!(writer)
     }
 }
 

@@ -40,6 +40,12 @@ async fn a_node_first_says_where_it_runs_and_then_what_happens() {
     assert!(place("The node dev is running.") < place("Its log follows."), "{seen:#?}");
     assert!(place("Its log follows.") < place(" INFO "), "{seen:#?}");
     assert!(place(" started ") < place("the node has shut down"), "{seen:#?}");
+    let started = format!(r#"  INFO started node="dev" version="{}""#, env!("CARGO_PKG_VERSION"));
+    assert!(seen[place(" INFO started ")].ends_with(&started), "{seen:#?}");
+    assert!(
+        !seen.iter().any(|line| line.contains("incarnation=") || line.contains("addresses=")),
+        "{seen:#?}"
+    );
 }
 
 #[tokio::test]
