@@ -17,7 +17,8 @@ pub(crate) const HELP: &str = "\
 Exit codes:
   0    done
   1    failed
-  2    wrong usage
+  2    wrong usage, or a call that has to be corrected and was not executed:
+       unknown method, wrong or too large arguments, missing --by-key
   3    no node answers
   4    the service answered with its own error
   5    the call was not sent: a retry is safe

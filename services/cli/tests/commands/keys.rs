@@ -39,6 +39,6 @@ async fn a_call_names_its_entity() {
         assert_eq!((ran.code, ran.stdout.as_str()), (0, sum), "{asked}, {key}: {ran:?}");
     }
     let ran = host.run(&["call", "tests.Tally/add", TWO, "--node", "dev"]).await;
-    assert!(ran.code != 0 && ran.stderr.contains("--by-key"), "{ran:?}");
+    assert!(ran.code == 2 && ran.stderr.contains("--by-key"), "{ran:?}");
     node.shutdown().await;
 }
