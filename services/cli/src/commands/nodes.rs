@@ -42,21 +42,28 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
         table.row(row(node, &asked));
     }
     table.print()?;
-    for node in nodes.iter().filter(|node| !node.blocked.is_empty()) {
-        let (path, why) = (node.path.as_deref().unwrap_or_default(), node.blocked.values());
-        let why = why.map(String::as_str).collect::<Vec<_>>().join("; ");
-        output::prose(format!(
-            "{asked} talks to {} over {path}, as a better path does not work: {why}",
-            node.name
-        ))?;
+    for why in nodes.iter().filter_map(|node| explain_path(node, &asked)) {
+        output::prose(why)?;
     }
-    output::line(faint(&format!("\nas seen by node {asked}")))?;
+    output::line("")?;
+    output::prose(faint("PATH: how a node is reached (unix is a Unix socket); RTT: round-trip time"))?;
+    output::line(faint(&format!("as seen by node {asked}")))?;
     if refused > 0 {
         let are = if refused == 1 { "is" } else { "are" };
         let (nodes, program) = (text::count(refused, "node"), text::program());
         output::prose(format!("{nodes} {are} refused by others: {program} doctor says why"))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Why the session with a node takes a worse path than the two nodes offer, if it does.
+fn explain_path(node: &NodeInfo, asked: &str) -> Option<String> {
+    if node.blocked.is_empty() {
+        return None;
+    }
+    let (name, path) = (&node.name, node.path.as_deref().unwrap_or_default());
+    let why = node.blocked.values().map(String::as_str).collect::<Vec<_>>().join("; ");
+    Some(format!("{asked} talks to {name} over {path}, as a better path does not work: {why}"))
 }
 
 fn row(node: &NodeInfo, asked: &str) -> [TableCell; 8] {
@@ -89,4 +96,25 @@ fn row(node: &NodeInfo, asked: &str) -> [TableCell; 8] {
         ),
         round_trip,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worse_path_is_explained_with_each_reason() {
+        let node = serde_json::json!({
+            "name": "b", "id": "b0", "state": "ready", "addresses": [], "services": [], "zone": null,
+            "incarnation": 1, "connected": true, "round_trip_us": null, "path": "tcp",
+            "blocked": {"quic": "no answer", "unix": "permission denied"},
+        });
+        let mut node: NodeInfo = serde_json::from_value(node).unwrap();
+        assert_eq!(
+            explain_path(&node, "a").as_deref(),
+            Some("a talks to b over tcp, as a better path does not work: no answer; permission denied")
+        );
+        node.blocked.clear();
+        assert_eq!(explain_path(&node, "a"), None);
+    }
 }

@@ -16,9 +16,19 @@ use crate::{
 /// Whose tree.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Rows:
-  connection/NAME  the session with another node, and the channels on it
-  client/NUMBER    a command line that is connected, such as this one
-  service/NAME     a service, and what it runs
+  service/NAME      a service, and what it runs
+  client/NUMBER     a command line that is connected, such as this one
+  connection/NAME   all that belongs to another node:
+    session         keeps the encrypted connection with it
+    channel/NUMBER  carries calls over that connection
+  gossip            exchanges the list of nodes and services with other nodes
+  listener/ADDRESS  accepts connections at this address
+  listener/unix-N   accepts connections from this host, on a Unix socket;
+                    N is its place among the listeners, from 0
+  peers             follows which nodes join and leave
+  renewal           renews the certificate of the node
+  revocations       keeps the list of revoked certificates up to date
+  seeds             looks for nodes through which to join the mesh
 
 FOR is the time since the state began, OLDEST how long the oldest call in the queue waits.")]
 pub(crate) struct Args {
@@ -81,7 +91,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     print(actors)?;
     let program = text::program();
     output::prose(faint(&format!(
-        "\nwhat {of} runs, and for how long; --help explains the rows\n\
+        "\nwhat {of} runs, and for how long; --help explains each row\n\
+         a listener accepts connections; unix-N is a Unix socket, for this host only\n\
          another node: {program} tree NAME; all nodes: --all"
     )))?;
     Ok(ExitCode::SUCCESS)

@@ -329,7 +329,7 @@ impl Listed for qmesh::SessionLoad {
             |_| Tone::Plain,
         ),
         name(
-            head("DIALLED BY", 10).spare(2),
+            head("OPENED BY", 10).spare(2),
             |row| if row.dialled { "this node" } else { "the peer" }.to_owned(),
             |row| Order::Number(f64::from(u8::from(row.dialled))),
         ),
