@@ -1,6 +1,6 @@
 //! `qmesh expose` and `qmesh forward`: a server that knows nothing of the mesh, by its name.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -73,4 +73,52 @@ async fn a_forwarder_whose_port_is_taken_does_not_say_that_it_runs() {
         assert_eq!((ran.code, ran.stdout.as_str()), (2, ""), "{flag}: {ran:?}");
         assert!(ran.stderr.contains("cannot be opened"), "{flag}: {ran:?}");
     }
+}
+
+#[tokio::test]
+async fn connections_of_a_tunnel_are_counted_and_explained_as_calls() {
+    let host = Host::new();
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = server.local_addr().unwrap().to_string();
+    let _exposer = host.start(&["expose", &address, "--as", "db"]).await;
+    let mut forwarder = host.start(&["forward", "db"]).await;
+    let opened = forwarder.next().await;
+    let port = opened["address"].as_str().unwrap().strip_prefix("tcp://").unwrap();
+    host.eventually(&["services", "--node", "forward"], |services| services[0]["name"] == "db").await;
+    let serve = async {
+        loop {
+            let (mut stream, _) = server.accept().await.unwrap();
+            stream.write_all(b"hello").await.ok();
+        }
+    };
+    let load = async {
+        loop {
+            let mut client = TcpStream::connect(port).await.unwrap();
+            client.read_to_end(&mut Vec::new()).await.ok();
+            // Closed connections hold their ports for a while.
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    let has_rate = |seen: &Value| {
+        seen["edges"].as_array().unwrap().iter().any(|edge| {
+            edge["from_node"] == "forward" && edge["service"] == "db" && edge["rate"].as_f64() > Some(0.0)
+        })
+    };
+    let trace_of = |calls: &Value| {
+        let call =
+            calls.as_array()?.iter().find(|call| call["node"] == "forward" && call["status"] == "ok")?;
+        call["trace"].as_str().map(str::to_owned)
+    };
+    let look = async {
+        host.eventually(&["top"], has_rate).await;
+        host.eventually(&["trace", "--all", "--service", "db"], |calls| trace_of(calls).is_some()).await
+    };
+    let calls = tokio::select! {
+        calls = look => calls,
+        () = serve => unreachable!("it goes on"),
+        () = load => unreachable!("it goes on"),
+    };
+    let why = host.run(&["why", &trace_of(&calls).unwrap(), "--node", "forward"]).await;
+    assert!(why.stdout.contains("db/connect called by forward: ok after "), "{why:?}");
+    assert!(why.stdout.contains(" at db by "), "{why:?}");
 }
