@@ -83,7 +83,7 @@ impl Authority {
             let (not_after, now) = (unix(not_after), unix(now));
             return Err(IdentityError::Certificate(CertificateRefused::Expired { not_after, now }));
         }
-        let key = CertifiableKey::of(&public_key(&certificate)?)?;
+        let key = CertifiableKey::of_authority(&public_key(&certificate)?)?;
         self.certify_authority(owner, &key, Some(host.issued_under), now)
     }
 

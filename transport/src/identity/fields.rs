@@ -1,31 +1,46 @@
 //! Reads the fields of a certificate (RFC 5280, section 4.1) that webpki does not show.
 //!
-//! This module verifies nothing: webpki does. The crate `der` decodes all bytes, and this module only
-//! knows the order of the fields. A library for all of X.509 would add a tenth to the build of a small
-//! program.
+//! This module verifies nothing: webpki does. The crate `der` splits the bytes into values, and this
+//! module knows the order of the fields. A library for all of X.509 would add a tenth to the build of a
+//! small program.
 
 use std::time::{Duration, SystemTime};
 
 use der::{
-    Decode as _, Reader as _, SliceReader, Tag, TagNumber, Tagged as _,
+    Decode as _, Length, Reader as _, SliceReader, Tag, TagNumber, Tagged as _,
     asn1::{AnyRef, BitStringRef, GeneralizedTime, ObjectIdentifier, UtcTime},
 };
 use rcgen::{
     DistinguishedName, DnType, DnValue, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519,
-    PublicKeyData, SignatureAlgorithm, string::BmpString,
+    PKCS_RSA_SHA256, PublicKeyData, SignatureAlgorithm,
+    string::{BmpString, UniversalString},
 };
 
 use super::{IdentityError, credentials::Validity};
 
 const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+/// The tag of a `UniversalString`, which `der` does not know.
+const UNIVERSAL_STRING: u8 = 0x1C;
+
+/// The longest number in an object identifier: 63 bits, which fit into the `u64` that rcgen takes.
+const NUMBER_BYTES_MAX: usize = 9;
 
 const KEY_IDENTIFIER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.14");
 const KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.15");
 const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
 
-/// `keyCertSign` and `cRLSign`, in the first byte of a key's usage.
-const USAGES_OF_AUTHORITIES: u8 = 0b0000_0110;
+/// `keyCertSign` and `cRLSign`, as places among the bits of a key's usage.
+const USAGES_OF_AUTHORITIES: [usize; 2] = [5, 6];
+
+static KEYS_OF_MEMBERS: &[&SignatureAlgorithm] =
+    &[&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384];
+/// The further keys that an authority may have. A public key names no hash, so any hash will do.
+static KEYS_OF_AUTHORITIES: &[&SignatureAlgorithm] = &[
+    &PKCS_RSA_SHA256,
+    #[cfg(feature = "aws-lc")]
+    &rcgen::PKCS_ECDSA_P521_SHA512,
+];
 
 /// The fields of a certificate, as parts of its bytes.
 pub(super) struct CertificateFields<'a> {
@@ -43,7 +58,9 @@ pub(super) struct CertificateFields<'a> {
 struct Entry<'a> {
     /// The object identifier, without tag and length.
     kind: &'a [u8],
-    value: AnyRef<'a>,
+    /// `None` for a `UniversalString`.
+    tag: Option<Tag>,
+    value: &'a [u8],
 }
 
 /// A public key for which an authority can issue a certificate.
@@ -111,14 +128,18 @@ impl<'a> CertificateFields<'a> {
         constraints.and_then(|all| bool::from_der(all.first()?).ok()).unwrap_or(false)
     }
 
-    /// Whether the key may sign certificates or lists of them. An unreadable usage counts as such.
+    /// Whether the usage of the key says that it may sign certificates or lists of them.
+    ///
+    /// An unreadable usage says nothing, like a missing one. That gives no right: webpki takes only a
+    /// certificate for an issuer whose basic constraints make it an authority.
     pub(super) fn signs_certificates(&self) -> bool {
-        let Some(usage) = self.extension(&KEY_USAGE) else { return false };
-        bits(usage).is_none_or(|usage| usage.first().is_some_and(|first| first & USAGES_OF_AUTHORITIES != 0))
+        let usage = self.extension(&KEY_USAGE).and_then(|value| SliceReader::new(value).ok());
+        let Some(Ok(usage)) = usage.map(|mut reader| BitStringRef::decode(&mut reader)) else { return false };
+        USAGES_OF_AUTHORITIES.into_iter().any(|place| usage.bits().nth(place) == Some(true))
     }
 
     fn extension(&self, kind: &ObjectIdentifier) -> Option<&'a [u8]> {
-        Some(self.extensions.iter().find(|extension| extension.kind == kind.as_bytes())?.value.value())
+        Some(self.extensions.iter().find(|extension| extension.kind == kind.as_bytes())?.value)
     }
 }
 
@@ -126,25 +147,53 @@ impl<'a> CertificateFields<'a> {
 
 impl<'a> Entry<'a> {
     fn of(bytes: &'a [u8]) -> Option<Self> {
-        // Between the two, an extension may say that it is critical.
-        let ([kind, value] | [kind, _, value]) = parts(bytes, Tag::Sequence)?[..] else { return None };
-        Some(Self { kind: content(kind, Tag::ObjectIdentifier)?, value: AnyRef::from_der(value).ok()? })
+        let mut reader = SliceReader::new(content(bytes, Tag::Sequence)?).ok()?;
+        let kind = content(reader.tlv_bytes().ok()?, Tag::ObjectIdentifier)?;
+        // Before its value, an extension may say that it is critical.
+        if matches!(Tag::peek(&reader), Ok(Tag::Boolean)) {
+            reader.tlv_bytes().ok()?;
+        }
+        let tag = match reader.read_byte().ok()? {
+            UNIVERSAL_STRING => None,
+            byte => Some(Tag::from_der(&[byte]).ok()?),
+        };
+        let length = Length::decode(&mut reader).ok()?;
+        let value = reader.read_slice(length).ok()?;
+        reader.is_finished().then_some(Self { kind, tag, value })
     }
 
-    /// The numbers of the object identifier.
+    /// The numbers of the object identifier (X.690, section 8.19). `der` reads only short identifiers,
+    /// with numbers of 32 bits.
     fn numbers(&self) -> Option<Vec<u64>> {
-        Some(ObjectIdentifier::from_bytes(self.kind).ok()?.arcs().map(u64::from).collect())
+        let mut numbers = Vec::new();
+        for bytes in self.kind.split_inclusive(|byte| *byte < 0x80) {
+            if bytes.len() > NUMBER_BYTES_MAX || *bytes.last()? >= 0x80 {
+                return None;
+            }
+            let number = bytes.iter().fold(0_u64, |number, byte| (number << 7) | u64::from(*byte & 0x7F));
+            if numbers.is_empty() {
+                // The first two numbers are written as one.
+                let first = (number / 40).min(2);
+                numbers.extend([first, number - 40 * first]);
+            } else {
+                numbers.push(number);
+            }
+        }
+        (!numbers.is_empty()).then_some(numbers)
     }
 
     fn text(&self) -> Option<&'a str> {
         let texts = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String, Tag::NumericString];
-        str::from_utf8(self.value.value()).ok().filter(|_| texts.contains(&self.value.tag()))
+        str::from_utf8(self.value).ok().filter(|_| self.tag.is_some_and(|tag| texts.contains(&tag)))
     }
 
     fn as_name(&self) -> Option<DnValue> {
-        let bytes = self.value.value();
+        let bytes = self.value;
+        let Some(tag) = self.tag else {
+            return UniversalString::from_utf32be(bytes.to_vec()).ok().map(DnValue::UniversalString);
+        };
         let text = str::from_utf8(bytes).ok();
-        Some(match self.value.tag() {
+        Some(match tag {
             Tag::Utf8String => DnValue::Utf8String(text?.to_owned()),
             Tag::PrintableString => DnValue::PrintableString(text?.try_into().ok()?),
             Tag::Ia5String => DnValue::Ia5String(text?.try_into().ok()?),
@@ -158,10 +207,19 @@ impl<'a> Entry<'a> {
 // === impl CertifiableKey ===
 
 impl CertifiableKey {
-    /// Reads a DER `SubjectPublicKeyInfo`.
+    /// Reads the key of a member from a DER `SubjectPublicKeyInfo`.
     pub(super) fn of(info: &[u8]) -> Result<Self, IdentityError> {
+        Self::among(KEYS_OF_MEMBERS, info)
+    }
+
+    /// Reads the key of an authority, which another tool may have made.
+    pub(super) fn of_authority(info: &[u8]) -> Result<Self, IdentityError> {
+        Self::of(info).or_else(|_unsupported| Self::among(KEYS_OF_AUTHORITIES, info))
+    }
+
+    fn among(algorithms: &[&'static SignatureAlgorithm], info: &[u8]) -> Result<Self, IdentityError> {
         let key = key_in(info).ok_or(IdentityError::UnsupportedKey)?;
-        for algorithm in [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384] {
+        for &algorithm in algorithms {
             let key = Self { algorithm, key: key.to_vec() };
             if key.subject_public_key_info() == info {
                 return Ok(key);

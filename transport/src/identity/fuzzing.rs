@@ -40,7 +40,7 @@ pub fn transport_certificates(mut bytes: &[u8]) {
 
 /// Reads all fields, although no authority may have signed them.
 fn read_fields(certificate: &[u8]) {
-    drop(CertifiableKey::of(certificate));
+    drop(CertifiableKey::of_authority(certificate));
     let Some(fields) = CertificateFields::of(certificate) else { return };
     assert!(fields.signed.len() + fields.signature.len() < certificate.len());
     black_box((fields.validity(), fields.subject(), fields.attribute(&DN_QUALIFIER)));

@@ -1,8 +1,15 @@
 //! Compares what is read with what x509-parser reads.
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, IsCa, KeyPair, KeyUsagePurpose, SanType,
+    date_time_ymd,
+};
 
 use super::*;
+use crate::identity::{
+    Authority, CertificateRefused, Credentials, Role,
+    authority::{first_certificate, sign_others},
+};
 
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
@@ -72,5 +79,95 @@ fn keys_of_three_algorithms_can_be_certified() {
         // A byte of the algorithm's identifier.
         info[8] ^= 1;
         assert!(matches!(CertifiableKey::of(&info), Err(IdentityError::UnsupportedKey)));
+    }
+}
+
+fn params_for(uri: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
+    params
+}
+
+#[test]
+fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
+    let plain = || DnValue::Utf8String("plain".to_owned());
+    for (kind, value) in [
+        (COMMON_NAME.to_vec(), DnValue::UniversalString("Zürich".try_into().unwrap())),
+        (vec![2, 25, u64::MAX >> 1], plain()),
+        (vec![2, 999, 1], plain()),
+        (vec![1; 60], plain()),
+    ] {
+        let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        let mut params = params_for("spiffe://home");
+        sign_others(&mut params, 1);
+        params.distinguished_name.push(DnType::from_oid(&kind), value);
+        let certificate = params.self_signed(&key).unwrap();
+        // The files of this authority are replaced, and keep their permissions.
+        Authority::init(dir.path(), "home").unwrap();
+        std::fs::write(dir.path().join("authority.pem"), certificate.pem()).unwrap();
+        std::fs::write(dir.path().join("authority.key.pem"), key.serialize_pem()).unwrap();
+
+        let issued = Authority::open(dir.path()).unwrap().issue("attic", Role::Node).unwrap();
+        issued.credentials().unwrap();
+        let issued = first_certificate(issued.certificate_pem()).unwrap();
+        let (_, member) = x509_parser::parse_x509_certificate(&issued).unwrap();
+        let (_, authority) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
+        assert_eq!(member.issuer().as_raw(), authority.subject().as_raw(), "{kind:?}");
+    }
+}
+
+#[test]
+fn an_identifier_that_is_empty_or_cut_or_too_large_has_no_numbers() {
+    let too_large = [vec![0x81_u8; NUMBER_BYTES_MAX], vec![0]].concat();
+    for kind in [vec![], vec![0x55, 0x84], too_large] {
+        let entry = Entry { kind: &kind, tag: None, value: &[] };
+        assert_eq!(entry.numbers(), None, "{kind:?}");
+    }
+}
+
+#[test]
+fn an_authority_is_extended_with_a_key_that_no_member_may_have() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = Authority::init(dir.path(), "home").unwrap();
+    let mut params = params_for("spiffe://home/node/attic");
+    sign_others(&mut params, 0);
+    for algorithm in [
+        &PKCS_RSA_SHA256,
+        &rcgen::PKCS_RSA_SHA512,
+        #[cfg(feature = "aws-lc")]
+        &rcgen::PKCS_ECDSA_P521_SHA256,
+    ] {
+        // The key signs nothing here, so any bytes will do.
+        let key = CertifiableKey { algorithm, key: vec![4; 133] };
+        let info = key.subject_public_key_info();
+        assert!(matches!(CertifiableKey::of(&info), Err(IdentityError::UnsupportedKey)));
+        let present = params.signed_by(&key, root.issuer()).unwrap();
+        let extended = root.extend(&present.pem(), "attic", SystemTime::now()).unwrap();
+        let extended = first_certificate(&extended).unwrap();
+        let (_, theirs) = x509_parser::parse_x509_certificate(&extended).unwrap();
+        assert_eq!(theirs.public_key().raw, info.as_slice());
+    }
+}
+
+#[test]
+fn a_member_is_refused_only_for_a_key_usage_that_can_be_read() {
+    let (root, key) = (Authority::ephemeral("home").unwrap(), KeyPair::generate().unwrap());
+    for (what, usage, signs) in [
+        ("no bit string", vec![0x05, 0], false),
+        ("cut", vec![0x03, 2, 7], false),
+        ("unused bits that are set", vec![0x03, 2, 7, 0x86], false),
+        ("keyCertSign and a further byte", vec![0x03, 2, 2, 0x04, 0], true),
+    ] {
+        let mut params = params_for("spiffe://home/client/ada");
+        params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 15], usage));
+        let certificate = params.signed_by(&key, root.issuer()).unwrap();
+        let (_, theirs) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
+        let theirs = theirs.key_usage().ok().flatten().is_some_and(|usage| usage.value.key_cert_sign());
+        assert_eq!(theirs, signs, "{what}");
+        match Credentials::from_pem(&certificate.pem(), &key.serialize_pem(), root.certificate_pem()) {
+            Ok(_) => assert!(!signs, "{what}"),
+            Err(IdentityError::Certificate(CertificateRefused::Purpose)) => assert!(signs, "{what}"),
+            Err(other) => panic!("{what}: {other}"),
+        }
     }
 }
