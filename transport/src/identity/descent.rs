@@ -16,8 +16,9 @@ use webpki::EndEntityCert;
 
 use super::{
     IdentityError, PeerIdentity, Role,
+    fields::CertificateFields,
     name::{SpiffeId, is_name},
-    peer::{attribute, issued_under},
+    peer::issued_under,
 };
 
 /// How many hosts a renewed certificate names at most. The attribute has room for 1024 characters.
@@ -49,7 +50,8 @@ impl IssuingHost {
     pub(super) fn named_by(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         let host = parsed.valid_uri_names().find_map(SpiffeId::parse).filter(|id| id.role == Role::Node)?;
-        Some(Self { name: host.name, issued_under: issued_under(certificate) })
+        let number = CertificateFields::of(certificate).map_or(0, |fields| issued_under(&fields));
+        Some(Self { name: host.name, issued_under: number })
     }
 }
 
@@ -57,8 +59,8 @@ impl IssuingHost {
 
 impl Descent {
     /// What a certificate says of its origin.
-    pub(super) fn named_by(certificate: &CertificateDer<'_>) -> Self {
-        let text = attribute(certificate, DESCRIPTION).unwrap_or_default();
+    pub(super) fn named_by(fields: &CertificateFields<'_>) -> Self {
+        let text = fields.attribute(&DESCRIPTION).unwrap_or_default();
         let host = |words: &str| {
             let (name, number) = words.split_once(' ')?;
             let name = Some(name).filter(|name| is_name(name))?.to_owned();

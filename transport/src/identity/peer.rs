@@ -132,6 +132,15 @@ impl PeerIdentity {
 
     /// Reads the identity that a certificate claims. It is proven only after the chain is verified.
     pub(super) fn claimed_by(certificate: &CertificateDer<'_>) -> Result<Self, CertificateRefused> {
+        let fields = CertificateFields::of(certificate).ok_or(CertificateRefused::Malformed)?;
+        Self::claimed_with(certificate, &fields)
+    }
+
+    /// As [`claimed_by`](Self::claimed_by), for a caller that has read the fields of the certificate.
+    pub(super) fn claimed_with(
+        certificate: &CertificateDer<'_>,
+        fields: &CertificateFields<'_>,
+    ) -> Result<Self, CertificateRefused> {
         let parsed =
             EndEntityCert::try_from(certificate).map_err(|_bad_der| CertificateRefused::Malformed)?;
         let mut uris = parsed.valid_uri_names();
@@ -140,8 +149,8 @@ impl PeerIdentity {
             id: NodeId::of_public_key(&parsed.subject_public_key_info()),
             spiffe: spiffe.ok_or(CertificateRefused::Anonymous)?,
             certificate: certificate.clone().into_owned(),
-            issued_under: issued_under(certificate),
-            descent: Descent::named_by(certificate),
+            issued_under: issued_under(fields),
+            descent: Descent::named_by(fields),
             proof: Proof::default(),
         })))
     }
@@ -164,13 +173,8 @@ pub(super) fn is_signed_by(certificate: &CertificateDer<'_>, message: &[u8], sig
 
 /// The number in the subject of a certificate. A certificate without a readable one counts as the
 /// oldest, so that every revocation ends it.
-pub(super) fn issued_under(certificate: &CertificateDer<'_>) -> u64 {
-    attribute(certificate, DN_QUALIFIER).and_then(|number| number.parse().ok()).unwrap_or(0)
-}
-
-/// An attribute in the subject of a certificate.
-pub(super) fn attribute(certificate: &CertificateDer<'_>, kind: [u64; 4]) -> Option<String> {
-    CertificateFields::of(certificate)?.attribute(&kind).map(str::to_owned)
+pub(super) fn issued_under(fields: &CertificateFields<'_>) -> u64 {
+    fields.attribute(&DN_QUALIFIER).and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 /// The public key in a certificate, as DER `SubjectPublicKeyInfo`.

@@ -61,7 +61,8 @@ impl Trust {
         now: UnixTime,
     ) -> Result<PeerIdentity, CertificateRefused> {
         let (end_entity, intermediates) = chain.split_first().ok_or(CertificateRefused::Missing)?;
-        let peer = PeerIdentity::claimed_by(end_entity)?;
+        let fields = CertificateFields::of(end_entity).ok_or(CertificateRefused::Malformed)?;
+        let peer = PeerIdentity::claimed_with(end_entity, &fields)?;
         if peer.mesh() != self.mesh {
             return Err(CertificateRefused::OtherMesh {
                 theirs: peer.mesh().to_owned(),
@@ -74,7 +75,7 @@ impl Trust {
             .verify_for_usage(ALL_VERIFICATION_ALGS, &self.anchors, intermediates, now, usage, None, None)
             .map_err(refusal)?;
         // SPIFFE forbids members to sign certificates, and webpki does not check that.
-        if CertificateFields::of(end_entity).ok_or(CertificateRefused::Malformed)?.signs_certificates() {
+        if fields.signs_certificates() {
             return Err(CertificateRefused::Purpose);
         }
         let key = &path.anchor().subject_public_key_info;
