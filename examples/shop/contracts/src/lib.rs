@@ -100,9 +100,10 @@ pub enum ShopError {
     Database(String),
 }
 
-impl ShopError {
-    /// The error of a database cannot travel, but its text can.
-    pub fn database(error: impl std::error::Error) -> Self {
+/// The error of a database cannot travel, but its text can.
+#[cfg(feature = "rusqlite")]
+impl From<rusqlite::Error> for ShopError {
+    fn from(error: rusqlite::Error) -> Self {
         Self::Database(error.to_string())
     }
 }

@@ -37,21 +37,18 @@ async fn fill(
     Path((name, article)): Path<(String, String)>,
     Json(pieces): Json<u32>,
 ) -> Answer<Basket> {
-    let filled = customer(&node, &name).put(article, pieces).await;
-    Ok(Json(filled.map_err(CallError::flatten)?))
+    Ok(Json(customer(&node, &name).put(article, pieces).await?))
 }
 
 async fn order(
     State(node): State<Node>,
     Path((name, number)): Path<(String, u32)>,
 ) -> Answer<Order> {
-    let ordered = customer(&node, &name).order(number).await;
-    Ok(Json(ordered.map_err(CallError::flatten)?))
+    Ok(Json(customer(&node, &name).order(number).await?))
 }
 
 async fn pay(State(node): State<Node>, Path((name, number)): Path<(String, u32)>) -> Answer<Order> {
-    let paid = customer(&node, &name).pay(number).await;
-    Ok(Json(paid.map_err(CallError::flatten)?))
+    Ok(Json(customer(&node, &name).pay(number).await?))
 }
 
 async fn find(
@@ -70,9 +67,22 @@ fn customer(node: &Node, name: &str) -> CustomerClient {
 /// A failed call as a response.
 pub struct Problem(CallError<ShopError>);
 
-impl<E: Into<CallError<ShopError>>> From<E> for Problem {
-    fn from(error: E) -> Self {
-        Self(error.into())
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        Self(failure.into())
+    }
+}
+
+impl From<CallError<ShopError>> for Problem {
+    fn from(error: CallError<ShopError>) -> Self {
+        Self(error)
+    }
+}
+
+/// A customer hands on the errors of the services behind it.
+impl From<CallError<CallError<ShopError>>> for Problem {
+    fn from(error: CallError<CallError<ShopError>>) -> Self {
+        Self(error.flatten())
     }
 }
 

@@ -21,7 +21,7 @@ pub fn server(settings: Settings) -> Server<OrdersContract, Book> {
 impl Orders for Book {
     async fn basket(&mut self, customer: String) -> Result<Basket, ShopError> {
         let sql = "SELECT article, pieces FROM baskets WHERE customer = ?1 AND pieces > 0";
-        self.lines(sql, &customer).map_err(ShopError::database)
+        Ok(self.lines(sql, &customer)?)
     }
 
     async fn put(
@@ -31,7 +31,7 @@ impl Orders for Book {
         pieces: u32,
     ) -> Result<(), ShopError> {
         let sql = "INSERT OR REPLACE INTO baskets VALUES (?1, ?2, ?3)";
-        self.0.execute(sql, params![customer, article, pieces]).map_err(ShopError::database)?;
+        self.0.execute(sql, params![customer, article, pieces])?;
         Ok(())
     }
 
@@ -42,18 +42,18 @@ impl Orders for Book {
         basket: Basket,
         cents: u32,
     ) -> Result<Order, ShopError> {
-        self.write(&customer, &order, &basket, cents).map_err(ShopError::database)?;
+        self.write(&customer, &order, &basket, cents)?;
         self.find(order).await
     }
 
     async fn pay(&mut self, order: String) -> Result<Order, ShopError> {
         let sql = "UPDATE orders SET paid = TRUE WHERE id = ?1";
-        self.0.execute(sql, [&order]).map_err(ShopError::database)?;
+        self.0.execute(sql, [&order])?;
         self.find(order).await
     }
 
     async fn find(&mut self, order: String) -> Result<Order, ShopError> {
-        self.read(&order).map_err(ShopError::database)?.ok_or(ShopError::NoOrder(order))
+        self.read(&order)?.ok_or(ShopError::NoOrder(order))
     }
 }
 

@@ -29,21 +29,44 @@ impl Stock for Shelves {
     async fn count(&mut self, article: Article) -> Result<(), ShopError> {
         let Article { name, cents, pieces } = article;
         let sql = "INSERT OR REPLACE INTO articles VALUES (?1, ?2, ?3)";
-        self.db.execute(sql, params![name, cents, pieces]).map_err(ShopError::database)?;
+        self.db.execute(sql, params![name, cents, pieces])?;
         Ok(())
     }
 
     async fn articles(&mut self) -> Result<Vec<Article>, ShopError> {
-        self.list().map_err(ShopError::database)
+        Ok(self.list()?)
     }
 
+    /// Reserves once for each order. A transaction that is not committed changes nothing.
     async fn reserve(&mut self, order: String, basket: Basket) -> Result<u32, ShopError> {
-        self.take(&order, &basket).map_err(ShopError::database)?
+        let db = self.db.transaction()?;
+        let before = reserved(&db, &order)?;
+        if before.is_empty() {
+            for (article, &pieces) in &basket {
+                let sql = "SELECT pieces FROM articles WHERE name = ?1";
+                match db.query_row(sql, [article], |row| row.get(0)).optional()? {
+                    None => return Err(ShopError::NoArticle(article.clone())),
+                    Some(left) if left < pieces => {
+                        return Err(ShopError::TooFew { article: article.clone(), left });
+                    }
+                    Some(_) => {}
+                }
+                let sql = "INSERT INTO reserved SELECT ?1, name, ?3, cents, unixepoch() + ?4
+                           FROM articles WHERE name = ?2";
+                db.execute(sql, params![order, article, pieces, self.reserve.as_secs_f64()])?;
+            }
+        } else if before != basket {
+            return Err(ShopError::Taken(order));
+        }
+        let sql = "SELECT coalesce(sum(pieces * cents), 0) FROM reserved WHERE id = ?1";
+        let cents = db.query_row(sql, [&order], |row| row.get(0))?;
+        db.commit()?;
+        Ok(cents)
     }
 
     async fn sell(&mut self, order: String) -> Result<(), ShopError> {
         let sql = "UPDATE reserved SET until = NULL WHERE id = ?1";
-        match self.db.execute(sql, [&order]).map_err(ShopError::database)? {
+        match self.db.execute(sql, [&order])? {
             0 => Err(ShopError::Expired(order)),
             _ => Ok(()),
         }
@@ -70,33 +93,6 @@ impl Shelves {
             Ok(Article { name: row.get(0)?, cents: row.get(1)?, pieces: row.get(2)? })
         };
         articles.query_map([], read)?.collect()
-    }
-
-    /// Reserves a basket, once for each order. A transaction that is not committed changes nothing.
-    fn take(&mut self, order: &str, basket: &Basket) -> rusqlite::Result<Result<u32, ShopError>> {
-        let db = self.db.transaction()?;
-        let before = reserved(&db, order)?;
-        if before.is_empty() {
-            for (article, &pieces) in basket {
-                let sql = "SELECT pieces FROM articles WHERE name = ?1";
-                match db.query_row(sql, [article], |row| row.get(0)).optional()? {
-                    None => return Ok(Err(ShopError::NoArticle(article.clone()))),
-                    Some(left) if left < pieces => {
-                        return Ok(Err(ShopError::TooFew { article: article.clone(), left }));
-                    }
-                    Some(_) => {}
-                }
-                let sql = "INSERT INTO reserved SELECT ?1, name, ?3, cents, unixepoch() + ?4
-                           FROM articles WHERE name = ?2";
-                db.execute(sql, params![order, article, pieces, self.reserve.as_secs_f64()])?;
-            }
-        } else if before != *basket {
-            return Ok(Err(ShopError::Taken(order.to_owned())));
-        }
-        let sql = "SELECT coalesce(sum(pieces * cents), 0) FROM reserved WHERE id = ?1";
-        let cents = db.query_row(sql, [order], |row| row.get(0))?;
-        db.commit()?;
-        Ok(Ok(cents))
     }
 }
 
