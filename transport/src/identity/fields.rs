@@ -135,7 +135,7 @@ impl<'a> CertificateFields<'a> {
     pub(super) fn signs_certificates(&self) -> bool {
         let usage = self.extension(&KEY_USAGE).and_then(|value| SliceReader::new(value).ok());
         let Some(Ok(usage)) = usage.map(|mut reader| BitStringRef::decode(&mut reader)) else { return false };
-        USAGES_OF_AUTHORITIES.into_iter().any(|place| usage.bits().nth(place) == Some(true))
+        USAGES_OF_AUTHORITIES.into_iter().any(|place| usage.get(place) == Some(true))
     }
 
     fn extension(&self, kind: &ObjectIdentifier) -> Option<&'a [u8]> {
