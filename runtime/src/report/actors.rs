@@ -21,7 +21,7 @@ pub struct ActorRow {
     /// How many actors are above it.
     pub depth: usize,
     /// Its state in words: `running`, `dialling`, `warming up`, `restarting` or `failed`; of a service
-    /// with entities also how many there are.
+    /// with entities also how many there are; of a busy service also its job or method: `running: prune`.
     pub doing: String,
 }
 
@@ -62,8 +62,11 @@ impl ActorRow {
         let row = |actor: ActorInfo| Self {
             name: actor.path.get(prefix..).unwrap_or_default().to_owned(),
             depth: above.map_or(0, |above| above.depth + 1),
-            doing: match actor.entities {
-                Some(count) if actor.state == ActorState::Running => format!("running, entities: {count}"),
+            doing: match (actor.entities, &actor.running) {
+                (Some(count), _) if actor.state == ActorState::Running => {
+                    format!("running, entities: {count}")
+                }
+                (_, Some(name)) => format!("{}: {name}", doing(&actor)),
                 _ => doing(&actor).to_owned(),
             },
             actor,

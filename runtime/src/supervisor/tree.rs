@@ -103,6 +103,10 @@ pub struct ActorInfo {
     /// the session, or the time without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected: Option<bool>,
+    /// For a service: the [job](crate::Job) or the `&mut self` method that runs on its state now. Those
+    /// of entities are not named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running: Option<String>,
 }
 
 /// The state of an actor.
@@ -249,6 +253,7 @@ impl TreeEntry {
             oldest_ms: queue.map(|(_, oldest, _)| millis(oldest)),
             entities,
             connected: session.map(|(is_up, _)| is_up),
+            running: None,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{
 };
 
 use qmesh::{
-    CallError, Context, Failure, MeshEvent, Outcome, Reason, RestartPolicy, Server,
+    ActorRow, CallError, Context, Failure, MeshEvent, Outcome, Reason, RestartPolicy, Server,
     prelude::{Deserialize, Serialize},
 };
 use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
@@ -101,6 +101,29 @@ async fn a_service_loads_its_state_checks_it_at_intervals_and_saves_it() {
         }
     }
     assert_eq!(failed, [("tests.Till".to_owned(), "check".to_owned(), "too much".to_owned())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_tree_names_the_job_that_runs() {
+    async fn tidy(_till: &mut Drawer, _cx: &Context) {
+        sleep(secs(1)).await;
+    }
+
+    let (mesh, store) = (TestMesh::new(), Store::default());
+    let server = server(&store).started(Drawer::load).every(secs(5), tidy);
+    let host = mesh.node("node-0").serve(server).start().await.unwrap();
+    let row =
+        || ActorRow::tree(host.tree()).into_iter().find(|row| row.name == "service/tests.Till").unwrap();
+    for (doing, job) in [
+        ("warming up: load", Some("load")),
+        ("running", None),
+        ("running: tidy", Some("tidy")),
+        ("running", None),
+    ] {
+        watch::within(secs(10), doing, || row().doing == doing).await;
+        assert_eq!(row().actor.running.as_deref(), job);
+    }
+    host.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

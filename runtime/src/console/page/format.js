@@ -73,11 +73,11 @@ const TONES = {
 };
 
 /**
- * The colour of a node's or an actor's state.
+ * The colour of a node's or an actor's state. Details after a comma or a colon do not count.
  * @param {string} state
  */
 export function tone(state) {
-  return TONES[state] ?? "faint";
+  return TONES[state.replace(/[,:].*/u, "")] ?? "faint";
 }
 
 /**
