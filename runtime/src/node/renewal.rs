@@ -21,14 +21,16 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// How long a node that has just started looks for one that can issue certificates, before it warns.
 const FIRST_WAIT: Duration = Duration::from_secs(60);
-/// How often a node whose certificate has expired asks its seeds for a new one.
+/// How often a node whose certificate has expired asks its seeds for a new one. It is also the pause after
+/// a failed renewal; each further failure doubles that pause, up to [`CHECK_INTERVAL`].
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 /// How long before its end the node warns of a certificate that was not renewed.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), String> {
+    let mut pause = ASK_AGAIN;
     loop {
-        let next_check = Instant::now() + CHECK_INTERVAL;
+        let mut next_check = Instant::now() + CHECK_INTERVAL;
         node.extend_authority().await;
         match identity.credentials(node.name()) {
             Ok(newer) => node.use_newer(newer)?,
@@ -36,8 +38,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
                 node.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(error) });
             }
         }
-        let is_due = node.current_credentials().is_due_for_renewal(node.date());
-        if is_due && identity.is_renewed_by_mesh(node.name()) {
+        if is_due_at_mesh(&node, &identity) {
             let mut renewing = pin!(renew_by_mesh(&node, &identity));
             let first = timeout(FIRST_WAIT, renewing.as_mut()).await;
             let waits_on = first.is_err();
@@ -49,8 +50,20 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
         } else {
             node.warn_before_end();
         }
+        // An answer can be lost, for example with a session that another one replaces.
+        if is_due_at_mesh(&node, &identity) {
+            next_check = next_check.min(Instant::now() + pause);
+            pause = (pause * 2).min(CHECK_INTERVAL);
+        } else {
+            pause = ASK_AGAIN;
+        }
         sleep_until(next_check).await;
     }
+}
+
+/// Whether the node has to ask the mesh for a new certificate.
+fn is_due_at_mesh(node: &NodeInner, identity: &Identity) -> bool {
+    node.current_credentials().is_due_for_renewal(node.date()) && identity.is_renewed_by_mesh(node.name())
 }
 
 /// Asks the mesh for a new certificate as soon as a node can issue one, and stores it.

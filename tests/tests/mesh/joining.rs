@@ -8,9 +8,9 @@ use std::{
 
 use qmesh::{
     Authority, Config, GossipProtocol, Identity, IssueOptions, Issuer, JoinError, MeshEvent, Node,
-    NodeBuilder, Role,
+    NodeBuilder, Role, testing::Link,
 };
-use qmesh_tests::{TestMesh, secs, watch};
+use qmesh_tests::{TestMesh, millis, secs, watch};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -39,16 +39,18 @@ fn node(name: &str, dir: &Path) -> NodeBuilder {
 
 /// Waits for an event of this kind, and returns it.
 async fn event(node: &Node, kind: &str) -> MeshEvent {
-    let mut events = node.events();
+    let (mut events, mut others) = (node.events(), Vec::new());
     let found = async {
         loop {
             let happened = events.next().await.unwrap();
             if happened.event.kind() == kind {
                 return happened.event;
             }
+            others.push(happened.event.to_string());
         }
     };
-    timeout(secs(60), found).await.unwrap_or_else(|_| panic!("no {kind}"))
+    let found = timeout(secs(60), found).await;
+    found.unwrap_or_else(|_| panic!("no {kind} among {others:#?}"))
 }
 
 #[tokio::test]
@@ -199,6 +201,22 @@ async fn a_certificate_is_renewed_where_it_was_issued_unless_that_authority_seem
     event(&first, "certificate_renewed").await;
     assert!(young.credentials("young").unwrap().expires_at() > before && hosts(&young, "young").is_empty());
     TestMesh::end([first, second, attic, cellar]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_whose_answer_is_lost_is_tried_again_within_a_minute() {
+    let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
+    let identity = certificate_of_age(issuer.authority(), "attic", 50, attic.path());
+    let attic = calm(&mesh, "attic").identity(identity).start().await.unwrap();
+    mesh.network.set_link("attic", "node-0", Link { delay: millis(50), ..Link::default() });
+    let cellar =
+        calm(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+    event(&attic, "session_up").await;
+    mesh.network.cut("attic", "node-0");
+    event(&attic, "certificate_not_renewed").await;
+    mesh.network.heal_all();
+    event(&attic, "certificate_renewed").await;
+    TestMesh::end([attic, cellar]).await;
 }
 
 #[tokio::test(start_paused = true)]
