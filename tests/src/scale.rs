@@ -1,4 +1,4 @@
-//! Measures what a mesh of real processes on one host costs while nobody calls: how soon all nodes know
+//! Measures what a mesh of real processes on one host costs without calls: how soon all nodes know
 //! each other, the processor time at rest, how soon they notice that one was killed, and how soon they
 //! recover from an overload.
 
@@ -121,7 +121,7 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     if let Ok(said) = said.try_recv() {
         bail!("after the kill, a node lists {} nodes, not {}", said.lists, plan.nodes - 1);
     }
-    let recover_s = recovery(&mut members, &mut said, plan.overload).await?.as_secs_f64();
+    let recover_s = recovery(&mut members, &mut said, plan).await?.as_secs_f64();
     let millis = |at: u64| at.saturating_sub(killed_at) as f64 / 1e6;
     Ok(Figures {
         nodes: plan.nodes,
@@ -136,14 +136,10 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
 
 /// Overloads the host, as its processes feel that: each one runs for a twentieth of the time, in
 /// bursts that are seconds apart. Returns how long the mesh then takes until it agrees for good.
-async fn recovery(
-    members: &mut [Member],
-    said: &mut mpsc::Receiver<Said>,
-    overload: Duration,
-) -> Result<Duration> {
+async fn recovery(members: &mut [Member], said: &mut mpsc::Receiver<Said>, plan: Plan) -> Result<Duration> {
     let signal_all = |members: &[Member], signal| members.iter().try_for_each(|member| member.signal(signal));
     signal_all(members, Signal::STOP)?;
-    let ends_at = Instant::now() + overload;
+    let ends_at = Instant::now() + plan.overload;
     for group in members.chunks(members.len().div_ceil(BURSTS_PER_ROUND)).cycle() {
         if Instant::now() >= ends_at {
             break;
@@ -154,16 +150,18 @@ async fn recovery(
     }
     signal_all(members, Signal::CONT)?;
     let (relieved_at, nodes) = (now(), members.len());
+    // A false death shows only after a long silence, so the calm has to last longer than that.
+    let calm = plan.settle.max(plan.overload);
     let calming = async {
         loop {
             let agreed_at = until_all_list(members, said, nodes, AGREEMENT_MAX).await?;
-            match timeout(overload, said.recv()).await {
+            match timeout(calm, said.recv()).await {
                 Ok(line) => line.context("all processes have ended")?.enter(members),
                 Err(_calm) => return Ok(Duration::from_nanos(agreed_at.saturating_sub(relieved_at))),
             }
         }
     };
-    timeout(AGREEMENT_MAX + overload, calming).await.context("the mesh does not recover from an overload")?
+    timeout(AGREEMENT_MAX + calm, calming).await.context("the mesh does not recover from an overload")?
 }
 
 /// The `main` of a process that is one of the nodes. It prints how many nodes it lists, whenever that

@@ -118,12 +118,15 @@ impl Driver {
     }
 
     /// A node that stood still has heard nobody, which says nothing of the others. So it listens for as
-    /// long as it was late before it reports a death, at most as long as after its start.
+    /// long as it was late before it reports a death, at most as long as after its start. In a large mesh
+    /// it leaves the pace of rest, and listens for some exchanges more.
     fn allow_for_own_delay(&mut self) {
         let (now, config) = (Instant::now(), &self.shared.config);
         let late = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
         if late > config.interval {
-            self.young_until = self.young_until.max(now + late.min(config.silence() * 2));
+            let listens = late.min(config.silence() * 2) + late.min(self.shared.slowdown() * SUSPECT_PAUSES);
+            self.young_until = self.young_until.max(now + listens);
+            self.shared.pace.lock().note_change(now);
         }
     }
 
@@ -260,7 +263,10 @@ impl Driver {
         let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
         alive.retain(|id| generation(id).is_none_or(|generation| !doubts.is_buried(*id, generation, now)));
         drop((doubts, filter));
-        self.alive.clone_from(&alive);
+        if self.alive != alive {
+            self.shared.pace.lock().note_change(now);
+            self.alive.clone_from(&alive);
+        }
         self.shared.directory.apply(Event::Alive(alive));
     }
 

@@ -40,7 +40,7 @@ impl Pace {
         Self { pause, credit: AT_ONCE, since: now, rests_from, asked: BTreeSet::new() }
     }
 
-    /// Notes a change of the mesh: a new record, or a node that may have ended.
+    /// Notes a change of the mesh: a new record, a node that may have ended or has come back, or a delay.
     pub(super) fn note_change(&mut self, now: Instant) {
         self.rests_from = now + REST_AFTER;
     }

@@ -59,6 +59,29 @@ pub(crate) async fn silence_after_a_dead_session_is_death(protocol: Protocol) {
     mesh.until("the dead is gone", latest, |mesh| mesh.agree(&ids)).await;
 }
 
+pub(crate) async fn a_node_that_stood_still_declares_no_other_dead(protocol: Protocol) {
+    let (mesh, ids) = Mesh::of(protocol, 5).await;
+    // Slow messages leave time for a wrong verdict before the first sign of life.
+    mesh.slow_by(30);
+    mesh.throughout("all live", 10 * SECOND, |mesh| mesh.agree(&ids)).await;
+    // No task runs during this jump of the clock.
+    tokio::time::advance(10 * SECOND).await;
+    mesh.throughout("all live on", 10 * SECOND, |mesh| mesh.agree(&ids)).await;
+}
+
+pub(crate) async fn a_buried_node_stays_away_although_others_still_report_it(protocol: Protocol) {
+    let (mut mesh, mut ids) = Mesh::of_config(slow_detector(protocol), 5).await;
+    mesh.throughout("all live", 15 * SECOND, |mesh| mesh.agree(&ids)).await;
+    let dead = ids.swap_remove(2);
+    mesh.kill(dead);
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    mesh.map(ids[0]).bury(dead);
+    let is_gone = |mesh: &Mesh| mesh.view(ids[0], dead).is_none();
+    mesh.until("it is gone", mesh.config.interval, is_gone).await;
+    assert!(mesh.view(ids[1], dead).is_some(), "the others do not know yet");
+    mesh.throughout("it stays away", 60 * SECOND, is_gone).await;
+}
+
 pub(crate) async fn a_node_whose_sessions_died_lives_as_long_as_others_hear_it(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::of_config(slow_detector(protocol), 4).await;
     let remote = mesh.start_behind(ids[0], "remote").await;

@@ -24,6 +24,8 @@ macro_rules! suite {
                 fifty_nodes_join_through_one_and_a_killed_one_is_gone_everywhere_within_two_seconds,
                 two_that_meet_know_each_other_at_once,
                 silence_after_a_dead_session_is_death,
+                a_node_that_stood_still_declares_no_other_dead,
+                a_buried_node_stays_away_although_others_still_report_it,
                 a_node_whose_sessions_died_lives_as_long_as_others_hear_it,
                 a_change_reaches_all_peers_at_once,
                 only_ready_nodes_are_endpoints,
