@@ -1,7 +1,6 @@
 //! Questions about a mesh: command lines and consoles ask a node, and nodes ask each other.
 
 pub(crate) mod about;
-pub(crate) mod actors;
 pub(crate) mod certificates;
 pub(crate) mod client;
 mod life;

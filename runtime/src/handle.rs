@@ -12,7 +12,7 @@ use crate::{
     call::{CallError, Failure, Reason},
     client::{self, Client, DynamicClient, DynamicError, JsonCall, ServiceClient},
     codec::Json,
-    control::{actors, traffic},
+    control::traffic,
     events::Events,
     node::NodeInner,
     report::{
@@ -236,7 +236,7 @@ impl Node {
     /// The node's supervision tree, by path.
     #[must_use]
     pub fn tree(&self) -> Vec<ActorInfo> {
-        actors::list(self.inner())
+        self.inner().tree().list()
     }
 
     /// The traffic of the node: who calls whom, how fast, and what waits. The node measures from

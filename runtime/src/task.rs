@@ -74,8 +74,9 @@ pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 's
     spawn_boxed_in(tasks, Box::pin(work));
 }
 
-/// tokio's code for a task is large, and is compiled for each type of future. Here is one type.
-fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
+/// [`spawn_in`] for work that has a box already. tokio's code for a task is large, and is compiled for each
+/// type of future: here it gets one type.
+pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     let token = tasks.token.lock().clone();
     drop(Executor::Ambient.start(async move {
         tokio::select! {

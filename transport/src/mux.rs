@@ -106,7 +106,7 @@ impl Mux {
         self.ended.as_ref()
     }
 
-    /// Whether the session goes on, with nothing to send and nobody to wake.
+    /// Whether the session goes on, with nothing to send and no task to wake.
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         self.ended.is_none() && self.woken.is_empty() && !self.has_output()

@@ -75,8 +75,10 @@ impl NodeInner {
             Some(info(Some(record.name.clone()), events::addresses(&record.addresses), problem))
         });
         // Seeds that were not configured count only if the node has found no other node.
-        let seeds = self.silent_seeds().list(self.links().is_empty()).into_iter();
-        peers.chain(seeds.map(|(seed, problem)| info(None, vec![seed], problem))).collect()
+        let seeds = self
+            .silent_seeds()
+            .describe(self.links().is_empty(), |seed, problem| info(None, vec![seed], problem));
+        peers.chain(seeds).collect()
     }
 
     fn unsaved(&self) -> BTreeMap<String, UnsavedEntities> {

@@ -61,7 +61,7 @@ pub(crate) async fn admit(
     };
     let search = Search { query, at_once: ASKED_AT_ONCE, host: None };
     let check = |certificate: &str| check(node, certificate, request);
-    let others = search.ask(node, |_any| Some(0), check).await;
+    let others = search.ask(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
         // That this node cannot issue certificates says nothing if others can.
         let refusal = if own.may_change { others.unwrap_or(own) } else { own.or(others) };
@@ -83,7 +83,7 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
     };
     let host = peer.signing_host().map(str::to_owned);
     let search = Search { query: Query::Renew, at_once: 1, host };
-    let answered = search.ask(node, rank, |certificate| check(node, certificate, &request)).await;
+    let answered = search.ask(node, &rank, &|certificate| check(node, certificate, &request)).await;
     match answered {
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
@@ -97,7 +97,7 @@ pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option
     let rank = |issuing: &Issuing| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
     let search = Search { query: Query::Extend { certificate }, at_once: 1, host: None };
     // Whoever stores the certificate checks it.
-    match search.ask(node, rank, |_certificate| Ok(())).await {
+    match search.ask(node, &rank, &|_certificate| Ok(())).await {
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
     }
@@ -194,8 +194,8 @@ impl Search {
     async fn ask(
         &self,
         node: &NodeInner,
-        rank: impl Fn(&Issuing) -> Option<u8>,
-        check: impl Fn(&str) -> Result<(), String>,
+        rank: &(dyn Fn(&Issuing) -> Option<u8> + Sync),
+        check: &(dyn Fn(&str) -> Result<(), String> + Sync),
     ) -> Result<String, Option<Refusal>> {
         let is_wanted = |issuing: &Issuing| rank(issuing).is_some();
         let mut issuers = node.issuer_links();
@@ -211,7 +211,7 @@ impl Search {
             .iter()
             .filter_map(|IssuerLink { link, issuing }| Some((rank(issuing)?, node.random().next(), link)));
         let mut ranked: Vec<_> = ranked.collect();
-        ranked.sort_by_key(|(rank, chance, _link)| (*rank, *chance));
+        ranked.sort_unstable_by_key(|(rank, chance, _link)| (*rank, *chance));
         let ranked = ranked.into_iter().take(ISSUERS_MAX);
         let asking: Vec<BoxFuture<'_, _>> =
             ranked.map(|(_, _, link)| ask_one(link, &self.query).boxed()).collect();

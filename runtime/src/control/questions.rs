@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        actors, certificates, life,
+        certificates, life,
         query::{Answer, Query},
         traffic,
     },
@@ -49,7 +49,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
     match query.of_node(Some(node.name()), &full_name(node.name(), node.id())) {
         Query::Nodes => Answer::Nodes(node.node_infos()),
         Query::Services => Answer::Services(node.service_infos()),
-        Query::Tree => Answer::Tree(actors::list(node)),
+        Query::Tree => Answer::Tree(node.tree().list()),
         Query::Traffic => Answer::Traffic(traffic::traffic(node)),
         Query::Tap(asked) => traffic::tap(node, &asked).await.map_or_else(Answer::Failed, Answer::Tapped),
         Query::About => Answer::About(Box::new(node.about())),

@@ -20,7 +20,6 @@ mod rest;
 pub(crate) mod seeds;
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -103,14 +102,18 @@ impl NodeInner {
 
     /// The current sessions, by peer.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
-        let links = self.peers.0.iter().filter_map(|peer| Some((*peer.key(), peer.current()?)));
-        links.collect::<BTreeMap<_, _>>().into_values().collect()
+        self.peers_by_id().iter().filter_map(|peer| peer.current()).collect()
     }
 
     /// All sessions with peers, including replaced ones.
     pub(super) fn all_links(&self) -> Vec<Arc<Link>> {
-        let links = self.peers.0.iter().map(|peer| (*peer.key(), peer.links()));
-        links.collect::<BTreeMap<_, _>>().into_values().flatten().collect()
+        self.peers_by_id().iter().flat_map(|peer| peer.links()).collect()
+    }
+
+    fn peers_by_id(&self) -> Vec<Arc<Peer>> {
+        let mut peers: Vec<_> = self.peers.0.iter().map(|peer| Arc::clone(&peer)).collect();
+        peers.sort_unstable_by_key(|peer| peer.id());
+        peers
     }
 }
 

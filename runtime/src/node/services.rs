@@ -3,7 +3,6 @@
 
 use std::{
     any::Any,
-    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{
@@ -161,7 +160,8 @@ impl NodeInner {
                 let (depth, oldest) = (shown_endpoint.depth(), shown_endpoint.oldest_wait(now));
                 let entities = shown_endpoint.entities().map(|lives| lives.entities());
                 let is_warming = !shown_endpoint.is_ready();
-                ActorReport::Queue { depth, oldest, is_warming, entities }
+                let running = shown_endpoint.blocking_call().filter(|call| call.runs).map(|call| call.method);
+                ActorReport::Queue { depth, oldest, is_warming, entities, running }
             })),
         };
         let is_ready = endpoint.is_ready();
@@ -209,9 +209,10 @@ impl NodeInner {
 
     /// The endpoints of the services on this node, by name.
     pub(crate) fn endpoints(&self) -> Vec<Arc<dyn Endpoint>> {
-        let endpoints =
-            self.services.offers.iter().map(|entry| (entry.key().clone(), Arc::clone(&entry.endpoint)));
-        endpoints.collect::<BTreeMap<_, _>>().into_values().collect()
+        let mut endpoints: Vec<_> =
+            self.services.offers.iter().map(|entry| Arc::clone(&entry.endpoint)).collect();
+        endpoints.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+        endpoints
     }
 }
 

@@ -97,7 +97,7 @@ impl<C: Contract> LayeredCalls<C> {
             // them later.
             let first = task::poll_once(call.as_mut()).await;
             if first.is_pending() {
-                task::spawn_in(&self.endpoint.core.calls, call);
+                task::spawn_boxed_in(&self.endpoint.core.calls, call);
             }
         }
     }

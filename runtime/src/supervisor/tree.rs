@@ -27,6 +27,8 @@ pub(crate) enum ActorReport {
         is_warming: bool,
         /// How many entities there are, if the service has entities.
         entities: Option<usize>,
+        /// The job or `&mut self` method that runs now.
+        running: Option<&'static str>,
     },
     /// Whether a session is up, and for how long it has been up or down.
     Session { is_up: bool, age: Duration },
@@ -236,9 +238,9 @@ impl TreeEntry {
             Some(ActorReport::Session { is_up, age }) => (None, Some((is_up, age))),
             None => (None, None),
         };
-        let entities = match glance {
-            Some(ActorReport::Queue { entities, .. }) => entities,
-            _ => None,
+        let (entities, running) = match glance {
+            Some(ActorReport::Queue { entities, running, .. }) => (entities, running),
+            _ => (None, None),
         };
         let warms = self.state == ActorState::Running && queue.is_some_and(|(.., is_warming)| is_warming);
         let age = session.map_or_else(|| now.saturating_duration_since(self.since), |(_, age)| age);
@@ -253,7 +255,7 @@ impl TreeEntry {
             oldest_ms: queue.map(|(_, oldest, _)| millis(oldest)),
             entities,
             connected: session.map(|(is_up, _)| is_up),
-            running: None,
+            running: running.map(str::to_owned),
         }
     }
 }

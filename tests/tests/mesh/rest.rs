@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use qmesh::{Address, Config, GossipProtocol, Node, ServiceClient as _};
+use qmesh::{Address, Config, GossipProtocol, Node, SeedSource, ServiceClient as _};
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch, work};
 use tokio::time::{Instant, sleep};
 
@@ -97,4 +97,22 @@ async fn a_session_stays_if_the_peer_cannot_be_dialled() {
     assert!(age > Some(secs(100)), "the session with its seed is {age:?} old");
     assert_eq!(nodes[0].client::<work::WorkClient>().whoami().await.unwrap(), "hidden");
     TestMesh::end(nodes.into_iter().chain([hidden])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_many_seeds_dials_few_of_them() {
+    let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
+    // They do not know each other, so only a dial can tell the newcomer of one.
+    for number in 0..NODES {
+        let name = format!("seed-{number}");
+        nodes.push(mesh.node(&name).config(with_pulses()).start().await.unwrap());
+    }
+    let seeds = nodes.iter().map(|node| Address::memory(node.name())).collect();
+    let newcomer = mesh.node("newcomer").config(with_pulses()).seeds(SeedSource::Addresses(seeds));
+    let newcomer = newcomer.start().await.unwrap();
+    watch::within(secs(5), "it has sessions", || sessions(&newcomer) >= 2).await;
+    sleep(millis(100)).await;
+    assert_eq!(sessions(&newcomer), 2);
+    nodes.push(newcomer);
+    TestMesh::end(nodes).await;
 }

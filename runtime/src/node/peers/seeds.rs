@@ -175,11 +175,11 @@ impl SilentSeeds {
         self.0.lock().retain(|seed, _| contacted.contains(seed));
     }
 
-    /// The silent seeds of the node's settings, or of all sources.
-    pub(crate) fn list(&self, all: bool) -> BTreeMap<String, DialFailure> {
+    /// Describes the silent seeds of the node's settings, or of all sources.
+    pub(crate) fn describe<T>(&self, all: bool, describe: impl Fn(String, DialFailure) -> T) -> Vec<T> {
         let silent = self.0.lock();
         let listed = silent.iter().filter(|(_, problem)| all || problem.is_configured);
-        listed.map(|(seed, problem)| (seed.clone(), problem.why.clone())).collect()
+        listed.map(|(seed, problem)| describe(seed.clone(), problem.why.clone())).collect()
     }
 }
 
@@ -343,6 +343,6 @@ mod tests {
         assert_eq!(record("it belongs to another mesh", DialFailureKind::Refused), Novelty::NewReason);
         assert_eq!(record("no answer", DialFailureKind::Silent), Novelty::First);
         silent.retain(&BTreeSet::new());
-        assert!(silent.list(true).is_empty());
+        assert!(silent.describe(true, |seed, _why| seed).is_empty());
     }
 }

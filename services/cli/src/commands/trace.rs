@@ -24,7 +24,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh trace                                 failed, or slower than 100ms
-  qmesh trace --all --service echo.Echo       all recorded calls of a service
+  qmesh trace --all --service echo.Echo       all traces of a service
   qmesh trace --outcome deadline_exceeded     calls that ended in this way
   qmesh trace 3f2a91                          one trace, over all nodes
   qmesh why 3f2a91                            why the call went where it went
@@ -121,9 +121,9 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     }
     if selection.traces.is_empty() {
         let none = match args.slower {
-            Some(slower) => format!("no recorded call took {} or longer", HumanDuration(slower)),
-            None if has_filter => "no recorded call matches".to_owned(),
-            None => "no recorded call failed or took 100ms or more; list the others with --all".to_owned(),
+            Some(slower) => format!("no traced call took {} or longer", HumanDuration(slower)),
+            None if has_filter => "no traced call matches".to_owned(),
+            None => "no traced call failed or took 100ms or more; list the others with --all".to_owned(),
         };
         return Ok(output::line(faint(&none))?);
     }

@@ -76,7 +76,7 @@ async fn slow_and_failed_calls_are_listed_and_others_if_asked_for() {
     );
     // If the machine pauses, any call may be slow.
     let is_slow = all[0]["duration_us"].as_u64().unwrap() >= 100_000;
-    assert_ne!(none.stdout.contains("no recorded call failed or took 100ms"), is_slow, "{none:?} {all:#}");
+    assert_ne!(none.stdout.contains("no traced call failed or took 100ms"), is_slow, "{none:?} {all:#}");
     let failed = host.run(&["call", "nowhere.To/go", "--timeout", "0.2"]).await;
     assert_ne!(failed.code, 0);
     let failed = host.run(&["call", "echo.Echo/say", r#"{"wrong":1}"#]).await;
