@@ -4,7 +4,7 @@
     containers.py QMESH BASE
 
 QMESH is the binary. BASE is a folder with a root file system that it runs on, as debootstrap makes it: both become images, so
-that nothing is pulled. It needs root, dockerd, docker with BuildKit, docker-compose and iproute2. Docker runs in namespaces of
+that nothing is pulled. It needs root, cargo, dockerd, docker with BuildKit, docker-compose and iproute2. Docker runs in namespaces of
 its own (network, mounts, processes), with a folder of its own, so that whatever it makes ends with this program.
 """
 
@@ -120,6 +120,15 @@ def build(docker: Docker, qmesh: str, base: str, folder: str) -> None:
     docker.image("qmesh-binary", f"{folder}/binary", "qmesh")
     files = ["--file", "examples/deploy/Dockerfile", "--tag", "qmesh:dev"]
     docker("build", "--build-arg", "BASE=qmesh-base", "--build-arg", "BINARY=qmesh-binary", *files, ".")
+
+
+def the_workspace_is_whole(docker: Docker, folder: str) -> None:
+    """Cargo can read the workspace in what the stage that compiles is given of the checkout."""
+    with open(f"{folder}/Dockerfile", "w") as file:
+        file.write("FROM scratch\nCOPY . .\n")
+    run("cp", f"{ROOT}/examples/deploy/Dockerfile.dockerignore", folder)
+    docker("build", "--file", f"{folder}/Dockerfile", "--output", f"{folder}/sources", ".")
+    run("cargo", "metadata", "--no-deps", "--offline", "--format-version=1", cwd=f"{folder}/sources")
 
 
 def they_are_locked_in(docker: Docker) -> None:
@@ -246,6 +255,7 @@ def main() -> None:
         docker = Docker(folder)
         try:
             docker.compose("config", "--quiet")
+            the_workspace_is_whole(docker, folder)
             build(docker, qmesh, base, folder)
             docker.compose("up", "--detach", "--no-build", *NODES)
             wait("healthy containers", docker.all_healthy)
