@@ -522,6 +522,9 @@ def numbers_agree(browser: Browser, url: str) -> None:
 def graph_is_legible(browser: Browser, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("services")
+    session = {"path": "tcp", "blocked": {"quic": "quic://b:7400: no answer"}}
+    path = tab.page.evaluate("async (session) => (await import('/format.js')).pathOf(session)", session)
+    check(path == "tcp; not by quic://b:7400: no answer", f"a worse path is shown as {path}")
     for count, width in ((2, 1100), (4, 1100), (6, 700), (9, 1184), (9, 700), (9, 330), (11, 600)):
         seen = tab.page.evaluate(CROWDED, [count, width])
         check(not seen["wrong"], f"{count} nodes on {width} px: {seen['wrong']}")

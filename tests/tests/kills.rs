@@ -165,7 +165,14 @@ const MISSED: std::time::Duration = secs(6);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_monitor_tells_that_its_process_is_presumed_dead() -> Result<()> {
-    let server = Server::start(Over::Quic).await?;
+    for over in Over::ALL {
+        kill_monitored(over).await.with_context(|| format!("over {over:?}"))?;
+    }
+    Ok(())
+}
+
+async fn kill_monitored(over: Over) -> Result<()> {
+    let server = Server::start(over).await?;
     let (mut instance, mut service) = (server.shapes.at("server").monitor(), server.shapes.monitor());
     instance.ready().await;
     service.ready().await;

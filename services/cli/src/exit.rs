@@ -17,7 +17,7 @@ pub(crate) const HELP: &str = "\
 Exit codes:
   0    done
   1    failed
-  2    wrong usage, or a call that has to be corrected and was not executed:
+  2    wrong usage, or an invalid call, which was not executed:
        unknown method, wrong or too large arguments, missing --by-key
   3    no node answers
   4    the service answered with its own error

@@ -30,6 +30,7 @@ mod output;
 mod parse;
 mod pretty;
 mod rules;
+mod session_path;
 mod signals;
 mod text;
 mod top;

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use qmesh::{
-    Address, Node,
+    Address, Authority, Identity, Node,
     testing::{Mesh, MeshBuilder, each_seed, seeds},
 };
-use qmesh_tests::{millis, secs, spawn, work};
+use qmesh_tests::{TestMesh, millis, secs, spawn, work};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Two callers and a node with the service. A cut of the link between two nodes cuts their first path
@@ -88,4 +88,29 @@ fn both_nodes_keep_the_same_session_on_whatever_paths_they_dial() {
         assert_eq!(path(&mesh.node(1), "node-0").as_deref(), Some("memory"));
         mesh.shutdown().await;
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn dials_that_fail_become_rarer_and_keep_no_fixed_beat() {
+    let mesh = TestMesh::new();
+    let stranger = Identity::issued_by(&Authority::ephemeral("other").unwrap());
+    let wall = mesh.network.bind("wall", stranger.credentials("wall").unwrap()).unwrap();
+    // Only `caller` reaches the address that `hidden` announces, and gossip tells it that `hidden` lives.
+    mesh.network.cut("node-0", "wall");
+    mesh.network.cut("caller", "hidden");
+    let nodes = [
+        mesh.node("node-0").start().await.unwrap(),
+        mesh.node("hidden").advertise(Address::memory("wall")).start().await.unwrap(),
+        mesh.node("caller").start().await.unwrap(),
+    ];
+    let mut dials = Vec::new();
+    while dials.len() < 20 {
+        drop(timeout(secs(60), wall.listener().accept()).await.unwrap().unwrap());
+        dials.push(Instant::now());
+    }
+    let pauses: Vec<_> = dials.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let (shortest, longest) = (*pauses[8..].iter().min().unwrap(), *pauses[8..].iter().max().unwrap());
+    assert!(shortest > pauses[0] + millis(500), "the pauses grow: {pauses:?}");
+    assert!(longest > shortest + millis(100), "the pauses differ: {pauses:?}");
+    TestMesh::end(nodes).await;
 }

@@ -111,7 +111,7 @@ async fn a_node_with_many_seeds_dials_few_of_them() {
     let newcomer = mesh.node("newcomer").config(with_pulses()).seeds(SeedSource::Addresses(seeds));
     let newcomer = newcomer.start().await.unwrap();
     watch::within(secs(5), "it has sessions", || sessions(&newcomer) >= 2).await;
-    sleep(millis(100)).await;
+    sleep(millis(250)).await;
     assert_eq!(sessions(&newcomer), 2);
     nodes.push(newcomer);
     TestMesh::end(nodes).await;

@@ -13,6 +13,7 @@ use crate::{
     connect::Target,
     exit::Exit,
     output::{self, OutputFormat, Shade, coloured, faint, has_colours},
+    session_path::SessionPath,
     text,
 };
 
@@ -20,6 +21,9 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The exit code is 0 if nothing is wrong, and 1 if there is a finding.")]
 pub(crate) struct Args {
+    /// Also list the path of each session, and why it takes no better one.
+    #[arg(long)]
+    paths: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -45,12 +49,22 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         found = findings::lasting(&found, findings::find(&seen));
     }
     client.close().await;
+    let paths = args.paths.then(|| paths(&seen));
     match output {
         OutputFormat::Json => {
             let nodes: Vec<_> = seen.abouts.keys().collect();
-            output::json(&json!({ "nodes": nodes, "findings": found }))?;
+            let mut report = json!({ "nodes": nodes, "findings": found });
+            if let Some(paths) = paths {
+                report["paths"] = json!(paths);
+            }
+            output::json(&report)?;
         }
-        OutputFormat::Table => print(&seen, &found)?,
+        OutputFormat::Table => {
+            for path in paths.iter().flatten() {
+                output::prose(path.sentence())?;
+            }
+            print(&seen, &found)?;
+        }
     }
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
@@ -66,6 +80,21 @@ async fn look(client: &mut ControlClient) -> anyhow::Result<Seen> {
     }
     seen.took_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
     Ok(seen)
+}
+
+fn paths(seen: &Seen) -> Vec<SessionPath<'_>> {
+    let mut paths = Vec::new();
+    for (node, about) in &seen.abouts {
+        for session in &about.sessions {
+            paths.push(SessionPath {
+                node,
+                peer: &session.peer,
+                path: &session.path,
+                blocked: &session.blocked,
+            });
+        }
+    }
+    paths
 }
 
 fn print(seen: &Seen, found: &[Finding]) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@ use crate::{
     connect::Target,
     health,
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
+    session_path::SessionPath,
     text,
 };
 
@@ -61,9 +62,8 @@ fn explain_path(node: &NodeInfo, asked: &str) -> Option<String> {
     if node.blocked.is_empty() {
         return None;
     }
-    let (name, path) = (&node.name, node.path.as_deref().unwrap_or_default());
-    let why = node.blocked.values().map(String::as_str).collect::<Vec<_>>().join("; ");
-    Some(format!("{asked} talks to {name} over {path}, as a better path does not work: {why}"))
+    let path = node.path.as_deref().unwrap_or_default();
+    Some(SessionPath { node: asked, peer: &node.name, path, blocked: &node.blocked }.sentence())
 }
 
 fn row(node: &NodeInfo, asked: &str) -> [TableCell; 8] {

@@ -16,7 +16,7 @@ use crate::{
 /// Whose tree.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Rows:
-  service/NAME      a service, and what it runs
+  service/NAME      a service; `running: NAME` is its job or method now
   client/NUMBER     a command line that is connected, such as this one
   connection/NAME   all that belongs to another node:
     session         keeps the encrypted connection with it

@@ -125,6 +125,10 @@ async fn the_doctor_finds_nothing_in_a_mesh_that_is_well_and_a_seed_that_is_not_
     }
     let well = host.run(&["doctor"]).await;
     assert_eq!((well.code, well.stdout.as_str()), (0, "2 nodes checked, nothing is wrong\n"), "{well:?}");
+    host.eventually(&["doctor", "--paths"], |report| names(&report["paths"], "path") == ["unix", "unix"])
+        .await;
+    let paths = host.run(&["doctor", "--paths"]).await;
+    assert!(paths.stdout.starts_with("b talks to dev over unix\ndev talks to b over unix\n"), "{paths:?}");
     second.signal("TERM").await;
     assert_eq!(second.ended().await, 0);
 

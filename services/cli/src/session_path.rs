@@ -1,0 +1,27 @@
+//! The path of a session, and why it takes no better one.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+/// How `node` talks to `peer`.
+#[derive(Debug, Serialize)]
+pub(crate) struct SessionPath<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) peer: &'a str,
+    pub(crate) path: &'a str,
+    /// The better paths, and why each one does not work.
+    pub(crate) blocked: &'a BTreeMap<String, String>,
+}
+
+impl SessionPath<'_> {
+    pub(crate) fn sentence(&self) -> String {
+        let Self { node, peer, path, blocked } = self;
+        let talks = format!("{node} talks to {peer} over {path}");
+        if blocked.is_empty() {
+            return talks;
+        }
+        let why = blocked.values().map(String::as_str).collect::<Vec<_>>().join("; ");
+        format!("{talks}, as a better path does not work: {why}")
+    }
+}
