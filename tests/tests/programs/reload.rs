@@ -96,11 +96,7 @@ async fn the_service_manager_hears_of_each_step() {
     let path = host.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let hear = || {
-        let mut word = [0; 256];
-        let length = manager.recv(&mut word).unwrap();
-        String::from_utf8(word[..length].to_vec()).unwrap()
-    };
+    let hear = || qmesh_trial::service_manager::hear(&manager).unwrap();
     let worker = host.start(WORKER, &[], &[("NOTIFY_SOCKET", path.to_str().unwrap())]).await;
     assert_eq!(hear(), "READY=1\n");
     worker.signal("HUP").await;

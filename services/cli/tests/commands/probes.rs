@@ -2,6 +2,7 @@
 
 use std::{os::unix::net::UnixDatagram, time::Duration};
 
+use qmesh_trial::service_manager;
 use tokio::time::Instant;
 
 use crate::host::Host;
@@ -18,9 +19,7 @@ impl Manager {
     }
 
     fn hear(&self) -> String {
-        let mut word = [0; 256];
-        let length = self.0.recv(&mut word).expect("the manager hears of the node");
-        String::from_utf8(word[..length].to_vec()).unwrap().trim().to_owned()
+        service_manager::hear(&self.0).expect("the manager hears of the node").trim().to_owned()
     }
 
     /// Collects the notifications that come within `time`.
