@@ -123,7 +123,7 @@ def build(docker: Docker, qmesh: str, base: str, folder: str) -> None:
 
 
 def the_workspace_is_whole(docker: Docker, folder: str) -> None:
-    """Cargo can read the workspace in what the stage that compiles is given of the checkout."""
+    """Docker's build context contains every member of the workspace."""
     with open(f"{folder}/Dockerfile", "w") as file:
         file.write("FROM scratch\nCOPY . .\n")
     run("cp", f"{ROOT}/examples/deploy/Dockerfile.dockerignore", folder)

@@ -119,7 +119,7 @@ impl Driver {
 
     /// A node that stood still has heard nobody, which says nothing of the others. So it listens for as
     /// long as it was late before it reports a death, at most as long as after its start. In a large mesh
-    /// it leaves the pace of rest, and listens for some exchanges more.
+    /// it also gossips faster, and waits for a few more exchanges.
     fn allow_for_own_delay(&mut self) {
         let (now, config) = (Instant::now(), &self.shared.config);
         let late = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);

@@ -38,7 +38,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
                 node.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(error) });
             }
         }
-        if is_due_at_mesh(&node, &identity) {
+        if needs_renewal_by_mesh(&node, &identity) {
             let mut renewing = pin!(renew_by_mesh(&node, &identity));
             let first = timeout(FIRST_WAIT, renewing.as_mut()).await;
             let waits_on = first.is_err();
@@ -51,7 +51,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
             node.warn_before_end();
         }
         // An answer can be lost, for example with a session that another one replaces.
-        if is_due_at_mesh(&node, &identity) {
+        if needs_renewal_by_mesh(&node, &identity) {
             next_check = next_check.min(Instant::now() + pause);
             pause = (pause * 2).min(CHECK_INTERVAL);
         } else {
@@ -62,7 +62,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
 }
 
 /// Whether the node has to ask the mesh for a new certificate.
-fn is_due_at_mesh(node: &NodeInner, identity: &Identity) -> bool {
+fn needs_renewal_by_mesh(node: &NodeInner, identity: &Identity) -> bool {
     node.current_credentials().is_due_for_renewal(node.date()) && identity.is_renewed_by_mesh(node.name())
 }
 

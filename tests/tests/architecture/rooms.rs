@@ -47,8 +47,8 @@ const EXCEPTIONS: [(&str, &str, &str); 3] = [
     ("builder", "handle", "the builder returns the handle, and the handle's `Node::builder` makes a builder"),
 ];
 
-/// Circles of more than two files, by one of their files, each with its reason.
-const CIRCLES: [(&str, &str); 7] = [
+/// Circles, by one of their files, each with its reason.
+const CIRCLES: [(&str, &str); 14] = [
     (
         "node/state",
         "the loops of peers and services run on the state that they share, and the state keeps what they own",
@@ -62,6 +62,16 @@ const CIRCLES: [(&str, &str); 7] = [
     ("telemetry/watch", "flows and taps are fed by the watch, and forget what it no longer follows"),
     ("service/endpoint", "an endpoint serves a channel, whose calls go to that endpoint"),
     ("console/guard", "the guard judges requests by the token that the console was given"),
+    (
+        "client/route",
+        "a route owns its remote endpoints, which open their channels with what the route knows",
+    ),
+    ("control/certificates", "a question for a certificate may be answered by asking other nodes"),
+    ("events/follow", "the log makes the stream of events, which reads from the log"),
+    ("service/actor/keyed", "the runner hands over calls for a key, and gets them back when the key is here"),
+    ("service/host", "a context asks its host for clients, which inherit from that context"),
+    ("service/reply", "a reply writes into its channel's sending half, which makes the replies"),
+    ("telemetry/logged", "the span of the log names the trace of a handler, which runs within that span"),
 ];
 /// A circle of more files cannot be read in any order.
 const CIRCLE_MAX: usize = 13;
@@ -231,7 +241,7 @@ fn circles_of_files_are_few_and_small() {
         reached[module].iter().copied().filter(|other| reached[*other].contains(module)).collect()
     };
     let circles: BTreeSet<_> =
-        named.keys().map(|module| circle(module)).filter(|circle| circle.len() > 2).collect();
+        named.keys().map(|module| circle(module)).filter(|circle| circle.len() > 1).collect();
     assert!(!circles.is_empty(), "the paths are read");
     let mut rule = Rule::new("a circle of files is small, and has its reason (CIRCLES)");
     for circle in &circles {

@@ -130,8 +130,8 @@ impl<'a> CertificateFields<'a> {
 
     /// Whether the usage of the key says that it may sign certificates or lists of them.
     ///
-    /// An unreadable usage says nothing, like a missing one. That gives no right: webpki takes only a
-    /// certificate for an issuer whose basic constraints make it an authority.
+    /// An unreadable usage counts as missing. This is safe: webpki accepts an issuer only if its basic
+    /// constraints make it an authority.
     pub(super) fn signs_certificates(&self) -> bool {
         let usage = self.extension(&KEY_USAGE).and_then(|value| SliceReader::new(value).ok());
         let Some(Ok(usage)) = usage.map(|mut reader| BitStringRef::decode(&mut reader)) else { return false };
@@ -167,7 +167,8 @@ impl<'a> Entry<'a> {
     fn numbers(&self) -> Option<Vec<u64>> {
         let mut numbers = Vec::new();
         for bytes in self.kind.split_inclusive(|byte| *byte < 0x80) {
-            if bytes.len() > NUMBER_BYTES_MAX || *bytes.last()? >= 0x80 {
+            let is_padded = bytes.first() == Some(&0x80);
+            if is_padded || bytes.len() > NUMBER_BYTES_MAX || *bytes.last()? >= 0x80 {
                 return None;
             }
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 7) | u64::from(*byte & 0x7F));
