@@ -266,7 +266,7 @@ pub mod prelude {
 pub mod __cli {
     pub use crate::run::{
         Exporting, args, console, health, hosting, identity, local_time, logs, parse, reload, rules,
-        settings, show, signals, terminal, with_causes,
+        settings, show, signals, terminal, with_causes, wrap,
     };
 }
 

@@ -36,6 +36,7 @@ mod telemetry;
 pub mod terminal;
 #[cfg(feature = "websocket")]
 mod web;
+pub mod wrap;
 
 use std::{error::Error, future::pending, io, process::ExitCode};
 

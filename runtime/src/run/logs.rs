@@ -27,6 +27,7 @@ use crate::{
         local_time,
         parse::names::{self, Match},
         terminal,
+        wrap::WrappedLog,
     },
 };
 
@@ -71,6 +72,12 @@ struct Brief<E> {
 /// Installs the log, unless the program has one of its own. `filter` says what is logged, and is
 /// ignored if it is wrong: [`parse_filter`] checks it.
 pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
+    let is_terminal = io::stderr().is_terminal();
+    let writer = if is_terminal && format == LogFormat::Text {
+        BoxMakeWriter::new(WrappedLog(writer))
+    } else {
+        writer
+    };
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new(OF_A_NODE)))
         .with_writer(writer)
@@ -79,7 +86,6 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
     match format {
         LogFormat::Text => {
             let log = log.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
-            let is_terminal = io::stderr().is_terminal();
             install_lines(log.with_timer(TimeOfDay).map_event_format(|full| Brief { full, is_terminal }))
         }
         LogFormat::Json => install_lines(log.json().with_ansi(false)),

@@ -16,6 +16,12 @@ pub fn alarm(text: &str) -> String {
     if has_colours(&io::stderr()) { format!("\u{1b}[1;31m{text}\u{1b}[0m") } else { text.to_owned() }
 }
 
+/// The width of the terminal that shows standard error, if there is one that reports its size.
+#[must_use]
+pub fn error_width() -> Option<u16> {
+    terminal_size::terminal_size_of(io::stderr()).map(|(width, _height)| width.0)
+}
+
 /// Whether to use colours on a stream: on a terminal, unless `NO_COLOR` is set.
 pub fn has_colours(stream: &impl IsTerminal) -> bool {
     is_drawn_on(stream) && env::var_os("NO_COLOR").is_none_or(|set| set.is_empty())

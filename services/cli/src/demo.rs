@@ -62,7 +62,7 @@ const REPLACEMENT: &str = "words-4";
 
 /// What to try while the mesh runs.
 const NEXT: [NextStep; 2] = [
-    NextStep { command: "top", shows: "who calls whom, live" },
+    NextStep { command: "top", shows: "calls per second, live" },
     NextStep { command: "trace", shows: "slow and failed calls" },
 ];
 

@@ -1,15 +1,12 @@
 //! Writes the log of the command line to standard error.
 
-use std::{
-    env,
-    io::{self, IsTerminal as _},
-};
+use std::{env, io};
 
 use indicatif::MultiProgress;
-use qmesh::__cli::logs::{self, LogFormat, Logs, OF_A_NODE};
+use qmesh::__cli::logs::{self, Logs, OF_A_NODE};
 use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
 
-use crate::{args::Command, held_log::HeldLog, output};
+use crate::{args::Command, held_log::HeldLog};
 
 /// The log of this process.
 #[derive(Debug)]
@@ -21,13 +18,6 @@ pub(crate) struct Log {
 
 /// Writes to standard error above the progress bars that are drawn there.
 struct AboveBars(MultiProgress);
-
-/// Breaks lines at spaces where the terminal ends.
-struct Wrapped<W> {
-    terminal: W,
-    /// None if the terminal does not report its size.
-    width: Option<u16>,
-}
 
 /// Installs the log. `RUST_LOG` sets what is logged, and the settings of `qmesh serve` do. The
 /// default is warnings, and for commands that run a node also the events of the mesh.
@@ -49,33 +39,12 @@ pub(crate) fn install(command: &Command) -> Log {
     let writer = bars.map_or_else(
         || {
             let held = held.clone();
-            match command.log_format() {
-                // The width is read for each line, since a window can be resized.
-                LogFormat::Text if io::stderr().is_terminal() => BoxMakeWriter::new(move || Wrapped {
-                    terminal: held.clone(),
-                    width: output::error_width(),
-                }),
-                LogFormat::Text | LogFormat::Json => BoxMakeWriter::new(move || held.clone()),
-            }
+            BoxMakeWriter::new(move || held.clone())
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
     );
     let filter = logs::install(filter.as_deref().unwrap_or(default), command.log_format(), writer);
     Log { filter, held }
-}
-
-// === impl Wrapped ===
-
-impl<W: io::Write> io::Write for Wrapped<W> {
-    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        let lines = output::wrap(&String::from_utf8_lossy(text), 2, self.width);
-        self.terminal.write_all(lines.as_bytes())?;
-        Ok(text.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.terminal.flush()
-    }
 }
 
 // === impl AboveBars ===
@@ -87,22 +56,5 @@ impl io::Write for AboveBars {
 
     fn flush(&mut self) -> io::Result<()> {
         io::stderr().flush()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write as _;
-
-    use super::Wrapped;
-
-    #[test]
-    fn a_line_is_broken_between_fields_where_the_terminal_ends() {
-        let line = "INFO joined node=a peer=b\n";
-        for (width, shown) in [(Some(24), "INFO joined node=a\n  peer=b\n"), (Some(25), line), (None, line)] {
-            let mut log = Wrapped { terminal: Vec::<u8>::new(), width };
-            assert_eq!(log.write(line.as_bytes()).unwrap(), line.len(), "the indent does not count");
-            assert_eq!(String::from_utf8(log.terminal).unwrap(), shown, "{width:?}");
-        }
     }
 }

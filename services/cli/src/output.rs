@@ -2,7 +2,6 @@
 
 mod columns;
 mod table;
-mod wrap;
 
 use std::{
     borrow::Cow,
@@ -13,12 +12,15 @@ use clap::ValueEnum;
 use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
 
-pub(crate) use qmesh::__cli::terminal::{alarm, has_colours, is_drawn_on};
+use qmesh::__cli::wrap::indent;
+pub(crate) use qmesh::__cli::{
+    terminal::{alarm, error_width, has_colours, is_drawn_on},
+    wrap::wrap,
+};
 
 pub(crate) use self::{
     columns::Columns,
-    table::{Table, TableCell, error_width, terminal_width},
-    wrap::wrap,
+    table::{Table, TableCell, terminal_width},
 };
 
 /// The output format.
@@ -65,8 +67,7 @@ pub(crate) fn prose(text: impl AsRef<str>) -> io::Result<()> {
 /// The same text, broken at spaces where the terminal ends. The rest of a line stands a little further
 /// right than its beginning.
 pub(crate) fn wrapped(text: &str) -> String {
-    let indent = wrap::indent(text) + 2;
-    wrap(text, indent, terminal_width())
+    wrap(text, indent(text) + 2, terminal_width())
 }
 
 /// Prints a line to standard error. If nobody reads there, as behind `head`, there is nobody to tell of that.

@@ -69,8 +69,8 @@ const CIRCLES: [(&str, &str); 14] = [
     ("control/certificates", "a question for a certificate may be answered by asking other nodes"),
     ("events/follow", "the log makes the stream of events, which reads from the log"),
     ("service/actor/keyed", "the runner hands over calls for a key, and gets them back when the key is here"),
-    ("service/host", "a context asks its host for clients, which inherit from that context"),
-    ("service/reply", "a reply writes into its channel's sending half, which makes the replies"),
+    ("service/host", "the core of a service holds its host, and hands itself to that host"),
+    ("service/reply", "a reply writes into its channel's sending half, which encodes heads as replies do"),
     ("telemetry/logged", "the span of the log names the trace of a handler, which runs within that span"),
 ];
 /// A circle of more files cannot be read in any order.

@@ -47,7 +47,7 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
         if link.gives_way_to(&newer.link, node.id() < peer.id()) {
             return newer;
         }
-        const WHY: &str = "the other session of these two nodes stays";
+        const WHY: &str = "the two nodes had two sessions, and keep the other one";
         newer.link.close(CloseCode::REPLACED, WHY);
         peer.paths.lock().rest(newer.link.rank().path, WHY.to_owned(), Instant::now(), jitter(node));
     }

@@ -47,7 +47,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(30);
 const REST_MIN: Duration = Duration::from_secs(5);
 
 /// The reason with which one of two sessions of the same nodes is closed.
-const ANOTHER_STAYS: &str = "another session of these two nodes stays";
+const ANOTHER_STAYS: &str = "the two nodes had two sessions, and keep the other one";
 /// The reason with which a session is closed that was put to rest.
 const NOT_NEEDED: &str = "neither node needs it; the next call dials again";
 

@@ -133,7 +133,7 @@ fn print(events: &[Happened], output: OutputFormat, columns: &mut Columns) -> an
     for happened in events {
         match output {
             OutputFormat::Json => output::json(&happened.described())?,
-            OutputFormat::Table => output::line(line(happened, columns, has_colours(&io::stdout())))?,
+            OutputFormat::Table => output::prose(line(happened, columns, has_colours(&io::stdout())))?,
         }
     }
     Ok(())

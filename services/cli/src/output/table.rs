@@ -144,11 +144,6 @@ pub(crate) fn terminal_width() -> Option<u16> {
     comfy_table::Table::new().width().filter(|columns| *columns > 0)
 }
 
-/// The width of the terminal that shows standard error, as [`terminal_width`].
-pub(crate) fn error_width() -> Option<u16> {
-    comfy_table::Table::new().use_stderr().width().filter(|columns| *columns > 0)
-}
-
 fn cell(text: &str, shade: Shade, colours: bool) -> Cell {
     let cell = Cell::new(text);
     match shade {

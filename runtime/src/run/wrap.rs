@@ -1,11 +1,28 @@
 //! Breaks long lines at spaces, since a terminal breaks them inside words.
 
+use std::io;
+
+use tracing_subscriber::fmt::{MakeWriter, writer::BoxMakeWriter};
+
+use crate::run::terminal;
+
 const ESCAPE: char = '\u{1b}';
+
+/// A log whose lines fit the terminal that shows standard error.
+pub(super) struct WrappedLog(pub(super) BoxMakeWriter);
+
+/// Breaks lines at spaces where the terminal ends.
+pub(super) struct Wrapped<W> {
+    terminal: W,
+    /// None if the terminal does not report its size.
+    width: Option<u16>,
+}
 
 /// Breaks each line of a text that is longer than `width`. The rest of such a line is indented by
 /// `indent` spaces. A command in backticks stays whole if it fits into a line. Without a width, the
 /// text stays as it is.
-pub(crate) fn wrap(text: &str, indent: usize, width: Option<u16>) -> String {
+#[must_use]
+pub fn wrap(text: &str, indent: usize, width: Option<u16>) -> String {
     let Some(width) = width.map(usize::from) else { return text.to_owned() };
     // A very narrow terminal has no room for an indent.
     let indent = if indent * 2 <= width { indent } else { 0 };
@@ -55,7 +72,8 @@ fn words(line: &str, room: usize) -> Vec<&str> {
 }
 
 /// How many spaces the first line that is not empty begins with.
-pub(super) fn indent(text: &str) -> usize {
+#[must_use]
+pub fn indent(text: &str) -> usize {
     let first = text.split('\n').find(|line| columns(line) > 0).unwrap_or_default();
     let plain =
         first.strip_prefix(ESCAPE).and_then(|rest| rest.split_once('m')).map_or(first, |(_, rest)| rest);
@@ -70,10 +88,46 @@ fn columns(text: &str) -> usize {
     first + parts.map(after_colour).sum::<usize>()
 }
 
+// === impl WrappedLog, Wrapped ===
+
+impl<'a> MakeWriter<'a> for WrappedLog {
+    type Writer = Wrapped<Box<dyn io::Write + 'a>>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        // The width is read for each line, since a window can be resized.
+        Wrapped { terminal: self.0.make_writer(), width: terminal::error_width() }
+    }
+}
+
+impl<W: io::Write> io::Write for Wrapped<W> {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        let lines = wrap(&String::from_utf8_lossy(text), 2, self.width);
+        self.terminal.write_all(lines.as_bytes())?;
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.terminal.flush()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::io::Write as _;
+
     use qmesh_trial::seeded;
+
+    use super::*;
+
+    #[test]
+    fn a_line_is_broken_between_fields_where_the_terminal_ends() {
+        let line = "INFO joined node=a peer=b\n";
+        for (width, shown) in [(Some(24), "INFO joined node=a\n  peer=b\n"), (Some(25), line), (None, line)] {
+            let mut log = Wrapped { terminal: Vec::<u8>::new(), width };
+            assert_eq!(log.write(line.as_bytes()).unwrap(), line.len(), "the indent does not count");
+            assert_eq!(String::from_utf8(log.terminal).unwrap(), shown, "{width:?}");
+        }
+    }
 
     #[test]
     fn lines_are_broken_at_spaces() {
