@@ -262,11 +262,13 @@ impl Driver {
         let filter = self.shared.filter.lock();
         let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
         alive.retain(|id| generation(id).is_none_or(|generation| !doubts.is_buried(*id, generation, now)));
+        // At the pace of rest, a living suspect is often unheard for as long as counts as its death.
+        let has_suspect = alive.iter().any(|id| doubts.is_suspected(*id, now));
         drop((doubts, filter));
-        if self.alive != alive {
+        if has_suspect || self.alive != alive {
             self.shared.pace.lock().note_change(now);
-            self.alive.clone_from(&alive);
         }
+        self.alive.clone_from(&alive);
         self.shared.directory.apply(Event::Alive(alive));
     }
 
