@@ -266,7 +266,8 @@ async fn what_was_not_executed_is_not_repeated() {
     sleep(millis(500)).await;
     let client = nodes[2].client::<DiaryClient>();
     let mut refused = 0;
-    for _ in 0..8 {
+    // Each client draws one of the two endpoints.
+    for _ in 0..40 {
         match client.pinned().enter(1, vec![]).await {
             Ok(name) => assert_eq!(name, "other"),
             Err(failure) => {
