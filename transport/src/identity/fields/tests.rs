@@ -98,12 +98,12 @@ fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
         (vec![1; 60], plain()),
     ] {
         let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
-        let mut params = params_for("spiffe://home");
+        let mut params = params_for("spiffe://house");
         sign_others(&mut params, 1);
         params.distinguished_name.push(DnType::from_oid(&kind), value);
         let certificate = params.self_signed(&key).unwrap();
         // The files of this authority are replaced, and keep their permissions.
-        Authority::init(dir.path(), "home").unwrap();
+        Authority::init(dir.path(), "house").unwrap();
         std::fs::write(dir.path().join("authority.pem"), certificate.pem()).unwrap();
         std::fs::write(dir.path().join("authority.key.pem"), key.serialize_pem()).unwrap();
 
@@ -128,8 +128,8 @@ fn an_identifier_that_is_empty_or_cut_or_too_large_has_no_numbers() {
 #[test]
 fn an_authority_is_extended_with_a_key_that_no_member_may_have() {
     let dir = tempfile::tempdir().unwrap();
-    let root = Authority::init(dir.path(), "home").unwrap();
-    let mut params = params_for("spiffe://home/node/attic");
+    let root = Authority::init(dir.path(), "house").unwrap();
+    let mut params = params_for("spiffe://house/node/attic");
     sign_others(&mut params, 0);
     for algorithm in [
         &PKCS_RSA_SHA256,
@@ -151,14 +151,14 @@ fn an_authority_is_extended_with_a_key_that_no_member_may_have() {
 
 #[test]
 fn a_member_is_refused_only_for_a_key_usage_that_can_be_read() {
-    let (root, key) = (Authority::ephemeral("home").unwrap(), KeyPair::generate().unwrap());
+    let (root, key) = (Authority::ephemeral("house").unwrap(), KeyPair::generate().unwrap());
     for (what, usage, signs) in [
         ("no bit string", vec![0x05, 0], false),
         ("cut", vec![0x03, 2, 7], false),
         ("unused bits that are set", vec![0x03, 2, 7, 0x86], false),
         ("keyCertSign and a further byte", vec![0x03, 2, 2, 0x04, 0], true),
     ] {
-        let mut params = params_for("spiffe://home/client/ada");
+        let mut params = params_for("spiffe://house/client/ada");
         params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 15], usage));
         let certificate = params.signed_by(&key, root.issuer()).unwrap();
         let (_, theirs) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
