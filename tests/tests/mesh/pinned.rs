@@ -93,7 +93,7 @@ async fn one_endpoint_serves_everything() {
             assert_eq!(pinned.tour().await.unwrap().collect().await.unwrap(), std::slice::from_ref(&first));
         }
     }
-    let names = join_all((0..8).map(|_| {
+    let names = join_all((0..40).map(|_| {
         let pinned = nodes[2].client::<DiaryClient>().pinned();
         async move { pinned.enter(0, vec![]).await.unwrap() }
     }));
