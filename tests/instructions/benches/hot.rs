@@ -14,15 +14,26 @@ use qmesh::{
     Sampling, ServiceClient, Telemetry,
     instructions::{Queue, decode_frames, encode_frames, pick},
 };
-use qmesh_instructions::{Counted, PeerContract, PeerServer, Sum, World};
+use qmesh_instructions::{Counted, Loopback, PeerContract, PeerServer, Sum, World};
 use tower::layer::util::Identity;
 
 const TIMES: u64 = 1000;
+/// How often a path over QUIC runs: often enough for many batches.
+const TIMES_OVER_QUIC: u64 = 64_000;
 
 /// Fails if a path takes more than 5 % above the count of its budget.
 fn within(instructions: u64) -> LibraryBenchmarkConfig {
+    at_most(instructions * TIMES * 105 / 100)
+}
+
+/// Fails if a path over QUIC takes more than 10 % above the count of its budget. Its timers run in real
+/// time, so a busy machine adds instructions.
+fn over_quic_within(instructions: u64) -> LibraryBenchmarkConfig {
+    at_most(instructions * TIMES_OVER_QUIC * 110 / 100)
+}
+
+fn at_most(limit: u64) -> LibraryBenchmarkConfig {
     let mut config = LibraryBenchmarkConfig::default();
-    let limit = instructions * TIMES * 105 / 100;
     config.tool(Callgrind::default().hard_limits([(EventKind::Ir, limit)]));
     config
 }
@@ -152,6 +163,27 @@ fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
+#[library_benchmark(config = over_quic_within(11_000))]
+#[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
+fn call_over_quic(nodes: Loopback) -> Loopback {
+    nodes.call(black_box(TIMES_OVER_QUIC));
+    nodes
+}
+
+#[library_benchmark(config = over_quic_within(3_600))]
+#[bench::flat_out(Loopback::warmed_by(Loopback::send))]
+fn send_over_quic(nodes: Loopback) -> Loopback {
+    nodes.send(black_box(TIMES_OVER_QUIC));
+    nodes
+}
+
+#[library_benchmark(config = over_quic_within(3_600))]
+#[bench::flat_out(Loopback::warmed_by(Loopback::receive))]
+fn item_over_quic(nodes: Loopback) -> Loopback {
+    nodes.receive(black_box(TIMES_OVER_QUIC));
+    nodes
+}
+
 library_benchmark_group!(
     name = pieces,
     benchmarks = [frame_encode, frame_decode, admission, directory_lookup, endpoint_pick]
@@ -169,4 +201,5 @@ library_benchmark_group!(
         send_between_nodes
     ]
 );
-main!(library_benchmark_groups = [pieces, calls]);
+library_benchmark_group!(name = over_quic, benchmarks = [call_over_quic, send_over_quic, item_over_quic]);
+main!(library_benchmark_groups = [pieces, calls, over_quic]);

@@ -1,10 +1,14 @@
 //! The service and the mesh that the benchmarks use. The mesh runs in memory and in virtual time.
 
+mod loopback;
+
 use qmesh::{
     Config, ServiceClient,
     testing::{Mesh, MeshBuilder},
 };
 use tokio::runtime::{Builder, Runtime};
+
+pub use loopback::Loopback;
 
 /// The service that the benchmarks call.
 #[qmesh::service(name = "instructions.Peer")]

@@ -1,0 +1,127 @@
+//! Two nodes that talk over QUIC on 127.0.0.1, both on one thread and in real time. Many operations are
+//! under way at once, so that the counts show what batches save.
+
+use std::net::Ipv4Addr;
+
+use bytes::Bytes;
+use qmesh::{Address, Authority, Config, Identity, Node, NodeBuilder, Receiver, SeedSource, ServiceClient};
+use serde_bytes::ByteArray;
+use tokio::{
+    runtime::{Builder, Runtime},
+    task::JoinSet,
+};
+
+/// How many callers call at once.
+const CALLERS: u64 = 64;
+/// How many operations of each kind run before the count, so that windows and buffers have their sizes.
+const WARM_UP: u64 = 10_000;
+
+/// The service, with the messages of the benchmarks beside peers.
+#[qmesh::service(name = "instructions.Busy")]
+trait Busy {
+    #[idempotent]
+    async fn echo(&self, payload: Bytes) -> Bytes;
+    #[oneway]
+    async fn tell(&mut self, message: ByteArray<64>);
+    /// How many messages `tell` has got since the last time.
+    async fn told(&mut self) -> u64;
+    /// Items of 100 bytes.
+    async fn items(&self, count: u64) -> Receiver<Bytes>;
+}
+
+#[derive(Debug, Default)]
+struct Messages(u64);
+
+impl Busy for Messages {
+    async fn echo(&self, payload: Bytes) -> Bytes {
+        payload
+    }
+
+    async fn tell(&mut self, _: ByteArray<64>) {
+        self.0 += 1;
+    }
+
+    async fn told(&mut self) -> u64 {
+        std::mem::take(&mut self.0)
+    }
+
+    async fn items(&self, count: u64) -> Receiver<Bytes> {
+        Receiver::of((0..count).map(|_| Bytes::copy_from_slice(&[7; 100])))
+    }
+}
+
+/// A node that serves, and a node that calls it.
+#[derive(Debug)]
+pub struct Loopback {
+    client: BusyClient,
+    _nodes: [Node; 2],
+    runtime: Runtime,
+}
+
+impl Loopback {
+    /// Starts both nodes, and warms them up with `path`.
+    #[must_use]
+    pub fn warmed_by(path: fn(&Self, u64)) -> Self {
+        let runtime = Builder::new_current_thread().enable_all().build().expect("the system has sockets");
+        let nodes = runtime.block_on(async {
+            let identity = Identity::issued_by(&Authority::ephemeral("counted").expect("it needs nothing"));
+            let server = node("server", &identity).serve(BusyServer::new(Messages::default));
+            let server = server.start().await.expect("a node starts on any port");
+            let caller = node("caller", &identity).seeds(SeedSource::Addresses(server.addresses()));
+            [caller.start().await.expect("a node starts on any port"), server]
+        });
+        let loopback = Self { client: nodes[0].client(), _nodes: nodes, runtime };
+        path(&loopback, WARM_UP);
+        loopback
+    }
+
+    /// Makes this many calls of 64 bytes, by 64 callers.
+    pub fn call(&self, count: u64) {
+        self.runtime.block_on(async {
+            let mut callers = JoinSet::new();
+            for _ in 0..CALLERS {
+                let (client, payload) = (self.client.clone(), Bytes::from(vec![7; 64]));
+                callers.spawn(async move {
+                    for _ in 0..count / CALLERS {
+                        client.echo(payload.clone()).await.expect("the service answers");
+                    }
+                });
+            }
+            callers.join_all().await;
+        });
+    }
+
+    /// Makes this many one-way sends of 64 bytes, and waits until the service has handled them.
+    pub fn send(&self, count: u64) {
+        self.runtime.block_on(async {
+            let client = self.client.pinned();
+            for _ in 0..count {
+                client.tell(ByteArray::new([7; 64])).await.expect("the service has room");
+            }
+            assert_eq!(client.told().await, Ok(count));
+        });
+    }
+
+    /// Receives this many items of a stream.
+    pub fn receive(&self, count: u64) {
+        self.runtime.block_on(async {
+            let mut items = self.client.items(count).await.expect("the service answers");
+            let mut received = 0;
+            while let Some(_item) = items.recv().await.expect("the stream is complete") {
+                received += 1;
+            }
+            assert_eq!(received, count);
+        });
+    }
+}
+
+/// A node with packets of Ethernet's size. It is patient, since valgrind makes it fifty times slower, and
+/// for the same reason it keeps no traces: their number depends on the time.
+fn node(name: &str, identity: &Identity) -> NodeBuilder {
+    let mut config = Config::wan();
+    config.quic.channel_window = Config::lan().quic.channel_window;
+    config.kept_traces_per_second = 0;
+    config.call_timeout = std::time::Duration::from_secs(600);
+    let any_port = Address::quic((Ipv4Addr::LOCALHOST, 0).into());
+    Node::builder(name).config(config).identity(identity.clone()).listen(any_port)
+}
