@@ -217,7 +217,7 @@ fn settings() -> Vec<Setting> {
     ]));
     settings.extend(fields!("QuicConfig::", config => config.quic, [
         idle_timeout, keep_alive, handshake_timeout, channels_max, channel_window, session_window, send_window, mtu_max,
-        udp_buffer, incoming_max, incoming_buffer,
+        unacknowledged_packets, udp_buffer, incoming_max, incoming_buffer,
     ]));
     settings.extend(fields!("StreamConfig::", config => StreamConfig::from(&config.quic), [
         idle_timeout, keep_alive, handshake_timeout, channels_max, channel_window, session_window, send_window,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
 use super::allowance;
 use crate::ConfigError;
@@ -15,6 +15,9 @@ const MTU_MAX: u16 = 6500;
 /// How many bytes an incoming peer may send until we have accepted its certificate. From then on,
 /// `session_window` is the limit.
 const UNPROVEN_BYTES_MAX: u32 = 64 << 10;
+/// How long the peer may hold back an acknowledgement while fewer than `unacknowledged_packets` wait for
+/// one. The end of a stream waits for its acknowledgement, and so does a drain.
+const ACKNOWLEDGEMENT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The settings of a [`QuicEndpoint`](super::QuicEndpoint). Start from a preset and change what you
 /// need:
@@ -63,6 +66,11 @@ pub struct QuicConfig {
     /// frame). Packets begin at 1200 bytes, and grow to what the path carries and both nodes allow.
     /// Cost: receive buffers for 2048 packets per endpoint (3 MiB for 1452 bytes, 13 MiB for 6400).
     pub mtu_max: u16,
+    /// How many packets the peer may receive without an acknowledgement: 1 to 10. It acknowledges the
+    /// next one at once. Default 4; with 1, the usual value of QUIC, busy callers make twice as many
+    /// system calls. Cost of a large value: a new session, which may send ten packets at first, can
+    /// wait 5 ms once.
+    pub unacknowledged_packets: u8,
     /// The size of the UDP socket's buffer in each direction, in bytes. Default 4 MiB. The system
     /// may give less (Linux: `net.core.rmem_max` and `wmem_max`). Then a warning is logged, and
     /// bursts may lose packets.
@@ -97,6 +105,7 @@ impl QuicConfig {
             session_window: 64 << 20,
             send_window: 8 << 20,
             mtu_max: 6400,
+            unacknowledged_packets: 4,
             udp_buffer: 4 << 20,
             segmentation_offload: true,
             incoming_max: 1024,
@@ -141,6 +150,8 @@ impl QuicConfig {
         ConfigError::check(self.session_window < 1 << 30, "session_window", "must be less than 1 GiB")?;
         ConfigError::check(self.send_window > 0, "send_window", "must be at least 1")?;
         ConfigError::check((MTU_MIN..=MTU_MAX).contains(&self.mtu_max), "mtu_max", "must be 1200 to 6500")?;
+        let is_acknowledged = (1..=10).contains(&self.unacknowledged_packets);
+        ConfigError::check(is_acknowledged, "unacknowledged_packets", "must be 1 to 10")?;
         ConfigError::check(self.udp_buffer > 0, "udp_buffer", "must be at least 1")?;
         ConfigError::check(self.incoming_max > 0, "incoming_max", "must be at least 1")
     }
@@ -159,6 +170,11 @@ impl QuicConfig {
     fn transport(&self, confirmations: u32, window: u32) -> Arc<TransportConfig> {
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(self.mtu_max);
+        // An extension of QUIC that both sides name in their handshake. A peer without it is not asked.
+        let mut acknowledgements = AckFrequencyConfig::default();
+        acknowledgements
+            .ack_eliciting_threshold(self.unacknowledged_packets.into())
+            .max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY_MAX));
         let mut transport = TransportConfig::default();
         transport
             .max_concurrent_bidi_streams(allowance::initial_limit(self.channels_max).into())
@@ -169,6 +185,7 @@ impl QuicConfig {
             .receive_window(VarInt::from_u32(window))
             .send_window(self.send_window)
             .mtu_discovery_config(Some(mtu))
+            .ack_frequency_config(Some(acknowledgements))
             .enable_segmentation_offload(self.segmentation_offload)
             // Nothing here sends datagrams, so a peer need not buffer any.
             .datagram_receive_buffer_size(None);
@@ -208,6 +225,8 @@ mod tests {
         check(|c| c.session_window = 1, "session_window");
         check(|c| c.session_window = u32::MAX, "session_window");
         check(|c| c.mtu_max = 9000, "mtu_max");
+        check(|c| c.unacknowledged_packets = 0, "unacknowledged_packets");
+        check(|c| c.unacknowledged_packets = 11, "unacknowledged_packets");
         check(|c| c.incoming_max = 0, "incoming_max");
     }
 }
