@@ -8,6 +8,7 @@ mod json;
 mod nothing;
 mod octet;
 mod octets;
+mod shared;
 #[cfg(test)]
 mod tests;
 
@@ -56,6 +57,9 @@ pub(crate) enum Role {
     Value,
 }
 
+/// Larger items of streams are encoded and decoded on the blocking pool. Copying such an item takes about
+/// as long as a hundred calls.
+pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
 /// A buffer that each thread keeps for encoding.
 const SCRATCH_KEPT: usize = 16 * 1024;
 

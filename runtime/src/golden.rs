@@ -3,7 +3,7 @@
 
 use std::{future::poll_fn, sync::Arc, time::Duration};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use prost::Message;
 use qmesh_discovery::Protocol as GossipProtocol;
 use qmesh_transport::{Credentials, NodeId};
@@ -297,9 +297,10 @@ async fn filled<T>(receiver: Receiver<T>) -> Vec<u8>
 where
     T: Serialize + serde::de::DeserializeOwned + Send + 'static,
 {
-    let (mut items, mut buffer) = (items::outgoing(receiver, Codec::MessagePack, 1024), BytesMut::new());
-    while poll_fn(|cx| items.poll_fill(cx, &mut buffer)).await {}
-    buffer.into()
+    let mut items = items::outgoing(receiver, Codec::MessagePack, 1024);
+    let frames = poll_fn(|cx| items.poll_frames(cx)).await;
+    assert!(frames.is_last, "all items are ready");
+    frames.into_bytes().into()
 }
 
 /// The reasons by their numbers, from 1 on.

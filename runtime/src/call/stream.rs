@@ -153,12 +153,6 @@ impl<T: Send + 'static> Sender<T> {
         self.items.get_ref().is_none_or(mpsc::Sender::is_closed)
     }
 
-    /// Whether the buffer has room for an item. Reliable only if there is no other sender.
-    #[inline]
-    pub(crate) fn has_room(&self) -> bool {
-        self.items.get_ref().is_some_and(|items| items.capacity() > 0)
-    }
-
     /// Resolves when all items have been received, or the receiver is gone.
     pub(crate) async fn emptied(&self) {
         if let Some(items) = self.items.get_ref() {
@@ -186,7 +180,7 @@ impl<T: Send + 'static> Receiver<T> {
         Self::of_source(items)
     }
 
-    fn of_source(items: BoxStream<'static, Result<T, Failure>>) -> Self {
+    pub(crate) fn of_source(items: BoxStream<'static, Result<T, Failure>>) -> Self {
         Self { source: Source::Stream(items), over: None, on_end: OnEnd::default() }
     }
 
@@ -215,6 +209,7 @@ impl<T: Send + 'static> Receiver<T> {
     ///
     /// # Errors
     /// As [`recv`](Self::recv).
+    #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, Failure>> {
         if let Some(over) = &self.over {
             return Poll::Ready(over.clone().map(|()| None));

@@ -24,7 +24,7 @@ pub(crate) struct StreamCaller {
     pub(crate) frames: Frames,
     pub(crate) writer: ChannelWriter,
     pub(crate) outgoing: Option<Box<dyn Outgoing>>,
-    pub(crate) incoming: Option<Box<dyn Incoming>>,
+    pub(crate) incoming: Option<Incoming>,
     pub(crate) answer: oneshot::Sender<AttemptResult>,
 }
 

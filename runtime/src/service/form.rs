@@ -32,7 +32,7 @@ pub struct StreamForm<T: 'static>(&'static StreamTable<T>);
 
 /// Both ends of a stream whose items arrive as bytes: where the bytes go, and where the values come
 /// out.
-type StreamEnds<T> = (Box<dyn Incoming>, Receiver<T>);
+type StreamEnds<T> = (Incoming, Receiver<T>);
 
 struct StreamTable<T> {
     outgoing: fn(Receiver<T>, Codec, usize) -> Box<dyn Outgoing>,

@@ -48,7 +48,7 @@ pub struct Ports {
     /// None once [`reply`](Self::reply) has taken it.
     answer: Option<oneshot::Sender<SettledStream>>,
     /// Where the items of the caller's stream go, if the method takes one.
-    pub(crate) incoming: Option<Box<dyn Incoming>>,
+    pub(crate) incoming: Option<Incoming>,
 }
 
 impl LayeredAnswer for RawStreamReply {

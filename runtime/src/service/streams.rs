@@ -77,7 +77,7 @@ pub struct FallibleStreaming<T, E>(PhantomData<fn() -> (T, E)>);
 pub struct OutgoingItems(pub(crate) Box<dyn Outgoing>);
 
 /// Decodes the items of a stream that this node receives.
-pub struct IncomingItems(pub(crate) Box<dyn Incoming>);
+pub struct IncomingItems(pub(crate) Incoming);
 
 /// What the caller sends after the arguments: nothing, or a stream.
 pub trait Upload: Send + 'static {

@@ -29,7 +29,7 @@ pub(crate) struct StreamsByName<'a> {
 /// A call that the service has taken.
 pub(crate) struct LocalStreams {
     /// Where the items of the caller's stream go, if the method takes one.
-    pub(crate) incoming: Option<Box<dyn Incoming>>,
+    pub(crate) incoming: Option<Incoming>,
     /// The answer, and the stream that follows it. Dropping it cancels the call.
     pub(crate) answer: BoxFuture<'static, SettledStream>,
     /// Ends the streams when the policies forbid the call.

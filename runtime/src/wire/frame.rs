@@ -118,22 +118,18 @@ impl FrameError {
 /// Appends a frame. `write` appends the payload.
 #[inline]
 pub(crate) fn put(buffer: &mut BytesMut, kind: u8, write: impl FnOnce(&mut BytesMut)) {
-    let length_at = buffer.len() + 1;
-    buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
     let start = buffer.len();
+    buffer.extend_from_slice(&[0; HEADER_BYTES]);
     write(buffer);
-    let length = u32::try_from(buffer.len() - start).expect("payloads are bounded far below 4 GiB");
-    buffer[length_at..start].copy_from_slice(&length.to_be_bytes());
+    let header = header(kind, buffer.len() - start - HEADER_BYTES);
+    buffer[start..start + HEADER_BYTES].copy_from_slice(&header);
 }
 
-/// Makes a frame of `bytes`: the first [`HEADER_BYTES`] bytes are overwritten with the header, the
-/// rest is the payload.
-pub(crate) fn with_header(kind: u8, mut bytes: Vec<u8>) -> BytesMut {
-    let length = u32::try_from(bytes.len() - HEADER_BYTES).expect("payloads are bounded far below 4 GiB");
-    bytes[0] = kind;
-    bytes[1..HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
-    // Not copied, since there is no other reference to the bytes.
-    BytesMut::from(Bytes::from(bytes))
+/// The bytes in front of a payload of this length.
+#[inline]
+pub(crate) fn header(kind: u8, length: usize) -> [u8; HEADER_BYTES] {
+    let [a, b, c, d] = u32::try_from(length).expect("payloads are bounded far below 4 GiB").to_be_bytes();
+    [kind, a, b, c, d]
 }
 
 #[inline]
@@ -214,7 +210,7 @@ pub(crate) struct Frames {
 }
 
 /// Complete frames, in the order in which they arrived.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Chunk {
     pub(crate) bytes: Bytes,
     /// Where the next frame begins.
@@ -276,10 +272,10 @@ impl Frames {
         {
             self.permit = Some(share.acquire(bytes).await?);
         }
-        if length > READ_BYTES && self.buffer.len() >= READ_BYTES {
-            // Reserved in one step, since a buffer that grows in steps is copied several times. Not
-            // reserved before 64 KiB have arrived, since a peer may announce a length and send
-            // nothing.
+        if length > READ_BYTES && (self.permit.is_some() || self.buffer.len() >= READ_BYTES) {
+            // Reserved in one step, since a buffer that grows in steps is copied several times. A peer
+            // may announce a length and send nothing: so the frame has to count against the session's
+            // share, or 64 KiB of it have to be here.
             self.buffer.reserve((HEADER_BYTES + length).saturating_sub(self.buffer.len()));
         }
         Ok(if self.buffer.len() < LARGE_BYTES {
@@ -378,8 +374,21 @@ impl Chunk {
     }
 
     /// The kind of the next frame.
+    #[inline]
     pub(crate) fn kind(&self) -> Option<u8> {
         self.bytes.get(self.at).copied()
+    }
+
+    /// Takes the next frames, as far as they are of this kind. After the last frame, the chunk lets go of its
+    /// bytes.
+    pub(crate) fn take_run(&mut self, kind: u8) -> Bytes {
+        let start = self.at;
+        while self.kind() == Some(kind) && self.next().is_some() {}
+        let run = self.bytes.slice(start..self.at);
+        if self.kind().is_none() {
+            (self.bytes, self.at) = (Bytes::new(), 0);
+        }
+        run
     }
 
     /// Takes the next frame: its kind, and the range of its payload in `bytes`.

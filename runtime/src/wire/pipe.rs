@@ -3,8 +3,6 @@
 
 use std::{future::poll_fn, pin::pin};
 
-use bytes::BytesMut;
-
 use crate::{
     call::Failure,
     wire::{
@@ -17,25 +15,21 @@ use crate::{
 /// end when `cut` resolves.
 pub(crate) async fn pass(
     mut from: Box<dyn Outgoing>,
-    mut to: Box<dyn Incoming>,
+    mut to: Incoming,
     cut: impl Future<Output = Failure>,
 ) {
-    let (mut buffer, mut cut) = (BytesMut::new(), pin!(cut));
+    let mut cut = pin!(cut);
     loop {
-        let is_open = tokio::select! {
+        let frames = tokio::select! {
             biased;
             why = &mut cut => {
                 from.give_up(why.clone());
                 return to.fail(why);
             }
-            _more = poll_fn(|cx| from.poll_fill(cx, &mut buffer)) => true,
-            () = to.closed() => false,
+            frames = poll_fn(|cx| from.poll_frames(cx)) => frames,
+            gone = to.closed() => return from.give_up(gone.unreadable.unwrap_or_else(items::stopped_reading)),
         };
-        if !is_open {
-            return from.give_up(items::stopped_reading());
-        }
-        let mut chunk = Chunk::of(buffer.split().freeze());
-        match items::take_items(&mut chunk, &mut *to).await {
+        match items::take_items(&mut Chunk::of(frames.into_bytes()), &mut to).await {
             // The last frame ends the stream, so there is more.
             None => {}
             Some(IncomingEnd::Ended(Ok(()))) => return to.finish(),

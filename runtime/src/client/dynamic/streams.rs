@@ -68,7 +68,7 @@ pub(crate) struct ComingAnswer<T> {
 /// The ends of the streams at which items are bytes, and what the caller keeps.
 struct Ends<T> {
     outgoing: Option<Box<dyn Outgoing>>,
-    incoming: Option<Box<dyn Incoming>>,
+    incoming: Option<Incoming>,
     to: oneshot::Sender<AttemptResult>,
     answer: ComingAnswer<T>,
 }

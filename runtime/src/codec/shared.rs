@@ -1,0 +1,84 @@
+//! Large values of type `Bytes`, which travel without a copy: the sender hands their memory to the
+//! transport, and the receiver gets the memory into which they were read.
+//!
+//! serde can only copy bytes. So this works where `Bytes` is the whole value, and not within other types.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use rmp::Marker;
+
+use crate::codec::Codec;
+
+/// Smaller values are copied. A value of this size is read into a buffer of its own; a smaller one would
+/// keep the whole buffer of its channel alive for as long as the program keeps the value.
+const SHARED_BYTES_MIN: usize = 64 * 1024;
+
+/// What MessagePack has in front of bytes of that size: a marker, and the length.
+type Head = [u8; 5];
+
+impl Codec {
+    /// The value's memory, if its encoding is [`head_of_shared`](Self::head_of_shared) and then that memory.
+    #[inline]
+    pub(crate) fn shareable<T: 'static>(self, value: &T) -> Option<&Bytes> {
+        let bytes = (value as &dyn Any).downcast_ref::<Bytes>()?;
+        (bytes.len() >= SHARED_BYTES_MIN && self.form().is_some()).then_some(bytes)
+    }
+
+    /// The bytes in front of a [shareable](Self::shareable) value. No limit allows a value of 4 GiB.
+    pub(crate) fn head_of_shared(content: &[u8]) -> Head {
+        let [a, b, c, d] = u32::try_from(content.len()).unwrap_or(u32::MAX).to_be_bytes();
+        [Marker::Bin32.to_u8(), a, b, c, d]
+    }
+
+    /// The value that `encoded` holds, as a part of `memory`, in which `encoded` lies. `None` if the value
+    /// has to be decoded.
+    #[inline]
+    pub(crate) fn share<T: 'static>(self, memory: &Bytes, encoded: &[u8]) -> Option<T> {
+        let mut value = None::<T>;
+        let bytes = (&mut value as &mut dyn Any).downcast_mut::<Option<Bytes>>()?;
+        let (head, content) = encoded.split_first_chunk()?;
+        if content.len() >= SHARED_BYTES_MIN && self.form().is_some() && *head == Self::head_of_shared(content) {
+            *bytes = Some(memory.slice_ref(content));
+        }
+        value
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_value_has_the_bytes_of_an_encoded_one_and_their_memory() {
+        for codec in [Codec::MessagePack, Codec::Exact] {
+            for length in [SHARED_BYTES_MIN, SHARED_BYTES_MIN + 1, 1 << 20] {
+                let value = Bytes::from(vec![7; length]);
+                let content = codec.shareable(&value).unwrap();
+                let encoded = Bytes::from([&Codec::head_of_shared(content)[..], content].concat());
+                assert_eq!(encoded, codec.encode(&value).unwrap());
+                let shared: Bytes = codec.share(&encoded, &encoded).unwrap();
+                assert_eq!((shared.as_ptr(), &shared), (encoded[5..].as_ptr(), &value));
+            }
+        }
+    }
+
+    #[test]
+    fn everything_else_is_left_to_serde() {
+        let (small, large) = (Bytes::from(vec![7; SHARED_BYTES_MIN - 1]), Bytes::from(vec![7; 1 << 17]));
+        assert_eq!(Codec::Exact.shareable(&small), None);
+        assert_eq!(Codec::Json.shareable(&large), None);
+        assert_eq!(Codec::Exact.shareable(&large.to_vec()), None);
+        let share = |encoded: Vec<u8>| {
+            let encoded = Bytes::from(encoded);
+            Codec::Exact.share::<Bytes>(&encoded, &encoded)
+        };
+        let encoded = Codec::Exact.encode(&large).unwrap();
+        assert_eq!(share(Codec::Exact.encode(&small).unwrap()), None);
+        assert_eq!(share(Codec::Exact.encode(&"x".repeat(1 << 17)).unwrap()), None, "a text");
+        assert_eq!(share(encoded[..encoded.len() - 1].to_vec()), None, "cut");
+        assert_eq!(share([&encoded[..], &[0]].concat()), None, "a byte follows");
+        let encoded = Bytes::from(encoded);
+        assert_eq!(Codec::Exact.share::<Vec<u8>>(&encoded, &encoded), None);
+    }
+}

@@ -1,0 +1,220 @@
+//! Turns the items of a stream into frames.
+//!
+//! Items are encoded straight into the bytes of the next write. Very large ones are encoded on a thread
+//! of tokio's blocking pool, so that other calls need not wait for them. A large item of type `Bytes` is
+//! not copied at all.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use prost::Message;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    call::{Failure, Reason, stream::Receiver},
+    codec::{Codec, OFFLOAD_BYTES, Role},
+    task::{self, Apart},
+    wire::{
+        failure_code,
+        frame::{self, HEADER_BYTES, kind},
+    },
+};
+
+/// Once a write has this many bytes, no further item is added to it.
+const WRITE_BYTES: usize = 64 * 1024;
+
+/// A stream that this node sends on a channel.
+pub(crate) trait Outgoing: Send {
+    /// The frames of all items that are ready.
+    fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames>;
+    /// Ends the stream because the peer reads no further items.
+    fn give_up(self: Box<Self>, why: Failure);
+}
+
+/// The frames of one write.
+#[derive(Debug, Default)]
+pub(crate) struct ItemFrames {
+    /// The bytes, in order. The second piece is the content of a large item that was not copied.
+    pub(crate) pieces: [Bytes; 2],
+    /// Whether the last frame ends the stream.
+    pub(crate) is_last: bool,
+}
+
+/// Encodes the items of `receiver`. Each may have `limit` bytes at most.
+pub(crate) fn outgoing<T: Serialize + DeserializeOwned + Send + 'static>(
+    receiver: Receiver<T>,
+    codec: Codec,
+    limit: usize,
+) -> Box<dyn Outgoing> {
+    let encoder = ItemEncoder { codec, limit };
+    Box::new(OutgoingStream { receiver, encoder, item_bytes: 0, write_bytes: 0, offloaded: None })
+}
+
+struct OutgoingStream<T> {
+    receiver: Receiver<T>,
+    encoder: ItemEncoder,
+    /// How many bytes the last item added to its write. That decides where the next item is encoded,
+    /// whose size is not known before.
+    item_bytes: usize,
+    /// The size of the last write. The next one is probably similar.
+    write_bytes: usize,
+    /// The frame of an item that is being encoded on the blocking pool.
+    offloaded: Option<Apart<Result<Vec<u8>, Failure>>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ItemEncoder {
+    codec: Codec,
+    /// The most bytes of an item.
+    limit: usize,
+}
+
+// === impl OutgoingStream ===
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStream<T> {
+    fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames> {
+        let mut bytes = Vec::new();
+        while self.offloaded.is_none() {
+            let item = match self.receiver.poll_recv(cx) {
+                Poll::Ready(Ok(Some(item))) => item,
+                Poll::Ready(end) => return Poll::Ready(ItemFrames::last(bytes, end.err().as_ref())),
+                Poll::Pending if bytes.is_empty() => return Poll::Pending,
+                Poll::Pending => return Poll::Ready(self.complete(bytes, Bytes::new())),
+            };
+            match self.put(item, &mut bytes) {
+                Ok(None) if bytes.len() < WRITE_BYTES => {}
+                Ok(content) => return Poll::Ready(self.complete(bytes, content.unwrap_or_default())),
+                Err(failure) => return Poll::Ready(ItemFrames::last(bytes, Some(&failure))),
+            }
+        }
+        // The encoding began after a large item, which was the last one of its write.
+        assert!(bytes.is_empty(), "the items before the offloaded one would be lost");
+        self.poll_offloaded(cx)
+    }
+
+    fn give_up(self: Box<Self>, why: Failure) {
+        self.receiver.give_up(why);
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
+    /// Appends the frame of an item, or begins to encode it on the blocking pool. Returns the rest of the
+    /// frame if that is not copied.
+    #[inline]
+    fn put(&mut self, item: T, bytes: &mut Vec<u8>) -> Result<Option<Bytes>, Failure> {
+        let (encoder, before) = (self.encoder, bytes.len());
+        if let Some(content) = encoder.codec.shareable(&item) {
+            self.item_bytes = 0;
+            return encoder.put_head(content, bytes).map(|()| Some(content.clone()));
+        }
+        if self.item_bytes > OFFLOAD_BYTES {
+            let mut frame = Vec::with_capacity(self.item_bytes);
+            self.offloaded = Some(task::apart(move || encoder.put(&item, &mut frame).map(|()| frame)));
+            return Ok(None);
+        }
+        if before == 0 {
+            bytes.reserve(self.write_bytes.min(WRITE_BYTES) + self.item_bytes);
+        }
+        encoder.put(&item, bytes)?;
+        self.item_bytes = bytes.len() - before;
+        Ok(None)
+    }
+
+    fn poll_offloaded(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames> {
+        let encoding = self.offloaded.as_mut().expect("an item is being encoded");
+        let encoded = ready!(Pin::new(encoding).poll(cx));
+        self.offloaded = None;
+        Poll::Ready(match encoded.unwrap_or_else(|| Err(runtime_ended())) {
+            Ok(frame) => {
+                self.item_bytes = frame.len();
+                self.complete(frame, Bytes::new())
+            }
+            Err(failure) => ItemFrames::last(Vec::new(), Some(&failure)),
+        })
+    }
+
+    /// A write after which further items may follow.
+    fn complete(&mut self, mut bytes: Vec<u8>, content: Bytes) -> ItemFrames {
+        // One large item says nothing about how many small ones follow.
+        self.write_bytes = bytes.len().saturating_sub(self.item_bytes);
+        // The transport holds the whole allocation until the peer has the bytes.
+        if bytes.capacity() / 4 > bytes.len() {
+            bytes.shrink_to_fit();
+        }
+        ItemFrames { pieces: [bytes.into(), content], is_last: false }
+    }
+}
+
+// === impl ItemEncoder ===
+
+impl ItemEncoder {
+    /// Appends the frame of an item. After an error, nothing is appended.
+    #[inline]
+    fn put<T: Serialize + DeserializeOwned>(self, item: &T, bytes: &mut Vec<u8>) -> Result<(), Failure> {
+        let start = bytes.len();
+        bytes.extend_from_slice(&[0; HEADER_BYTES]);
+        match self.codec.encode_into(item, Role::Value, bytes) {
+            Ok(()) => self.end_frame(bytes, start, 0),
+            Err(error) => {
+                bytes.truncate(start);
+                let detail = format!("an item of a stream cannot be encoded: {error}");
+                Err(Failure::unknown(Reason::BadReply, detail))
+            }
+        }
+    }
+
+    /// Appends the frame of an item of type `Bytes` up to its `content`.
+    fn put_head(self, content: &Bytes, bytes: &mut Vec<u8>) -> Result<(), Failure> {
+        let start = bytes.len();
+        bytes.extend_from_slice(&[0; HEADER_BYTES]);
+        bytes.extend_from_slice(&Codec::head_of_shared(content));
+        self.end_frame(bytes, start, content.len())
+    }
+
+    /// Fills in the header of the frame at `start`, of which `missing` bytes are not in `bytes`. Removes a
+    /// frame that is too large.
+    #[inline]
+    fn end_frame(self, bytes: &mut Vec<u8>, start: usize, missing: usize) -> Result<(), Failure> {
+        let length = bytes.len() - start - HEADER_BYTES + missing;
+        if length > self.limit {
+            bytes.truncate(start);
+            return Err(too_large(length, self.limit));
+        }
+        bytes[start..start + HEADER_BYTES].copy_from_slice(&frame::header(kind::ITEM, length));
+        Ok(())
+    }
+}
+
+// === impl ItemFrames ===
+
+impl ItemFrames {
+    /// These frames, and one that ends the stream: early, if there is a failure.
+    pub(super) fn last(mut bytes: Vec<u8>, cut: Option<&Failure>) -> Self {
+        let (kind, payload) = match cut {
+            Some(failure) => (kind::CUT, failure_code::to_wire(failure).encode_to_vec()),
+            None => (kind::END, Vec::new()),
+        };
+        bytes.extend_from_slice(&frame::header(kind, payload.len()));
+        bytes.extend_from_slice(&payload);
+        Self { pieces: [bytes.into(), Bytes::new()], is_last: true }
+    }
+
+    /// The bytes in one piece.
+    pub(crate) fn into_bytes(self) -> Bytes {
+        let [first, second] = self.pieces;
+        if second.is_empty() { first } else { [first, second].concat().into() }
+    }
+}
+
+#[cold]
+fn too_large(bytes: usize, limit: usize) -> Failure {
+    let detail = format!("an item of a stream is {bytes} bytes; the limit is {limit}");
+    Failure::unknown(Reason::TooLarge, detail)
+}
+
+fn runtime_ended() -> Failure {
+    Failure::unknown(Reason::Cancelled, "the tokio runtime of this node has ended")
+}

@@ -1,0 +1,96 @@
+//! Writes the frames of a stream to its channel, and tells the peer if the stream is cut.
+
+use std::{future::poll_fn, time::Duration};
+
+use qmesh_transport::{ChannelWriter, WriteError};
+use tokio::time::timeout;
+
+use super::encoding::{ItemFrames, Outgoing};
+use crate::{
+    call::{Failure, Reason},
+    wire::channel_end,
+};
+
+/// How long the reason for a cut stream may take to reach the peer. It is less than a draining node
+/// allows.
+const CUT_MAX: Duration = Duration::from_millis(400);
+
+/// Why a stream was not sent completely.
+enum Unsent {
+    Cut(Failure),
+    Stopped(WriteError),
+}
+
+/// Sends a stream until it is complete, until `cut` resolves with a reason to end it early, or
+/// until the peer reads no further items.
+pub(crate) async fn send(
+    mut items: Box<dyn Outgoing>,
+    writer: &mut ChannelWriter,
+    cut: impl Future<Output = Failure>,
+) -> Result<(), WriteError> {
+    let mut frames = ItemFrames::default();
+    tokio::pin!(cut);
+    let unsent = loop {
+        frames = tokio::select! {
+            biased;
+            why = &mut cut => break Unsent::Cut(why),
+            frames = poll_fn(|cx| items.poll_frames(cx)) => frames,
+            why = writer.stopped() => break Unsent::Stopped(why),
+        };
+        tokio::select! {
+            biased;
+            written = write(&mut frames, writer) => match written {
+                Ok(()) if frames.is_last => return Ok(()),
+                Ok(()) => {}
+                Err(why) => break Unsent::Stopped(why),
+            },
+            why = &mut cut => break Unsent::Cut(why),
+        }
+    };
+    match unsent {
+        Unsent::Cut(why) => {
+            items.give_up(why.clone());
+            send_cut(writer, frames, &why).await
+        }
+        Unsent::Stopped(why) => {
+            items.give_up(match &why {
+                WriteError::Stopped(code) => channel_end::from_reset(*code).unwrap_or_else(stopped_reading),
+                WriteError::Ended => stopped_reading(),
+                other => channel_end::connection_lost(other),
+            });
+            Err(why)
+        }
+    }
+}
+
+/// Writes frames. If this is cancelled, `frames` holds the bytes that are not written yet.
+async fn write(frames: &mut ItemFrames, writer: &mut ChannelWriter) -> Result<(), WriteError> {
+    for piece in &mut frames.pieces {
+        writer.write(piece).await?;
+        // An empty piece would keep its allocation while the stream waits for its next item.
+        drop(std::mem::take(piece));
+    }
+    Ok(())
+}
+
+/// Why a stream cannot be sent to its end.
+pub(in crate::wire) fn stopped_reading() -> Failure {
+    Failure::unknown(Reason::Cancelled, "the other side stopped reading the stream")
+}
+
+/// Ends a stream early: writes the `rest` of its last frames, and the reason, unless those frames end the
+/// stream. Resets the channel if the peer does not read them in time.
+async fn send_cut(writer: &mut ChannelWriter, mut rest: ItemFrames, why: &Failure) -> Result<(), WriteError> {
+    let writing = async {
+        write(&mut rest, writer).await?;
+        if rest.is_last {
+            return Ok(());
+        }
+        write(&mut ItemFrames::last(Vec::new(), Some(why)), writer).await
+    };
+    if let Ok(written) = timeout(CUT_MAX, writing).await {
+        return written;
+    }
+    writer.reset(channel_end::reset_code(why));
+    Err(WriteError::Ended)
+}
