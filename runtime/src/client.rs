@@ -27,6 +27,7 @@ mod options;
 pub(crate) mod outgoing_calls;
 pub(crate) mod outgoing_stream_call;
 mod patience;
+mod pending_calls;
 mod pinning;
 mod remote;
 mod retry;
@@ -80,17 +81,18 @@ use crate::{
 /// its deadline.
 pub struct Client<C: Contract> {
     core: Arc<ClientCore>,
-    pinning: Option<Arc<Pinning>>,
     layers: Option<Arc<Layers>>,
     contract: std::marker::PhantomData<fn() -> C>,
 }
 
-/// What all clones of a client share.
+/// What all clones of a client share. Each call takes one reference to it.
+#[derive(Clone)]
 struct ClientCore {
     node: Arc<NodeInner>,
     route: Arc<Route>,
+    pinning: Option<Arc<Pinning>>,
     /// The node that runs for this client alone ([`ServiceClient::local`]).
-    own_node: Option<Node>,
+    _own_node: Option<Node>,
 }
 
 /// The client that `#[qmesh::service]` writes for a contract, for example `ChatClient`.
@@ -308,8 +310,7 @@ impl<C: Contract> Client<C> {
     fn with_node(node: Arc<NodeInner>, service: &str, own_node: Option<Node>) -> Self {
         let route = routes::route_of(&node, service, C::METHODS);
         Self {
-            core: Arc::new(ClientCore { node, route, own_node }),
-            pinning: None,
+            core: Arc::new(ClientCore { node, route, pinning: None, _own_node: own_node }),
             layers: None,
             contract: std::marker::PhantomData,
         }
@@ -326,17 +327,16 @@ impl<C: Contract> Client<C> {
     }
 
     fn pinned(&self) -> Self {
-        Self { pinning: Some(Arc::default()), ..self.clone() }
+        let core = ClientCore { pinning: Some(Arc::default()), ..ClientCore::clone(&self.core) };
+        Self { core: Arc::new(core), ..self.clone() }
     }
 
     /// A client whose calls may go to some of the endpoints only. If this client is pinned, the new
     /// one is pinned anew.
     fn selecting(&self, selection: Selection) -> Self {
-        let ClientCore { node, route, own_node } = &*self.core;
-        let (node, own_node) = (Arc::clone(node), own_node.clone());
-        let core = ClientCore { node, route: Arc::new(route.part(selection)), own_node };
-        let pinning = self.pinning.as_ref().map(|_| Arc::default());
-        Self { core: Arc::new(core), pinning, ..self.clone() }
+        let route = Arc::new(self.route().part(selection));
+        let pinning = self.pinning().map(|_| Arc::default());
+        Self { core: Arc::new(ClientCore { route, pinning, ..ClientCore::clone(&self.core) }), ..self.clone() }
     }
 
     fn layered(&self, layer: impl CallLayer) -> Self {
@@ -352,8 +352,8 @@ impl<C: Contract> Client<C> {
         Self { layers: None, ..self.clone() }
     }
 
-    const fn pinning(&self) -> Option<&Arc<Pinning>> {
-        self.pinning.as_ref()
+    fn pinning(&self) -> Option<&Arc<Pinning>> {
+        self.core.pinning.as_ref()
     }
 
     pub(crate) fn node(&self) -> &Arc<NodeInner> {
@@ -398,6 +398,7 @@ impl<C: Contract> Client<C> {
 
     /// A call of the method with this number. `make` builds the typed call for an endpoint on this
     /// node.
+    #[inline]
     pub fn call<A, R: Returns>(
         &self,
         method: usize,
@@ -420,6 +421,7 @@ impl<C: Contract> Client<C> {
     }
 
     /// A one-way send of the method with this number.
+    #[inline]
     pub fn send<A>(&self, method: usize, arguments: A, make: fn(A) -> C::Call) -> OneWay<C, A> {
         OneWay::new(self.clone(), method, arguments, make)
     }
@@ -428,10 +430,10 @@ impl<C: Contract> Client<C> {
 // === impl Client ===
 
 impl<C: Contract> Clone for Client<C> {
+    #[inline]
     fn clone(&self) -> Self {
         Self {
             core: Arc::clone(&self.core),
-            pinning: self.pinning.clone(),
             layers: self.layers.clone(),
             contract: std::marker::PhantomData,
         }

@@ -11,17 +11,16 @@ mod octets;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 
+pub(crate) use encoder::Encoder;
 pub use json::Json;
 
 use std::{any::type_name, cell::RefCell, fmt::Display};
 
 use serde::{Serialize, de, de::DeserializeOwned, ser};
 
-use crate::{
-    call::{Failure, Reason},
-    codec::encoder::Encoder,
-};
+use crate::call::{Failure, Reason};
 
 /// The encoding of the values on one channel. Caller and service agree on it when the channel is
 /// opened.
@@ -60,8 +59,8 @@ pub(crate) enum Role {
 /// Larger items of streams are encoded and decoded on the blocking pool. Copying such an item takes about
 /// as long as a hundred calls.
 pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
-/// A buffer that each thread keeps for encoding.
-const SCRATCH_KEPT: usize = 16 * 1024;
+/// How many bytes of its buffer for encoding each thread keeps.
+const SCRATCH_KEPT: usize = 64 * 1024;
 
 /// Arguments that the service cannot read, so the call was not executed.
 #[derive(Debug, thiserror::Error)]
@@ -98,9 +97,9 @@ impl Codec {
     /// # Errors
     /// The value's `Serialize` failed, or the codec cannot represent the value.
     pub fn encode<T: Serialize + ?Sized>(self, value: &T) -> Result<Vec<u8>, EncodeError> {
-        let mut bytes = Vec::with_capacity(128);
-        self.write(value, Role::Value, &mut bytes)?;
-        Ok(bytes)
+        let mut encoder = Encoder::with_capacity(128);
+        self.write(value, Role::Value, &mut encoder)?;
+        Ok(encoder.into_bytes())
     }
 
     /// Encodes the arguments of a call in a form that the service can read.
@@ -108,9 +107,9 @@ impl Codec {
         self,
         arguments: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        let mut bytes = Vec::with_capacity(128);
-        self.encode_into(arguments, Role::Arguments, &mut bytes)?;
-        Ok(bytes)
+        let mut encoder = Encoder::with_capacity(128);
+        self.encode_into(arguments, Role::Arguments, &mut encoder)?;
+        Ok(encoder.into_bytes())
     }
 
     /// Encodes an answer or an error in a form that the caller can read.
@@ -118,12 +117,13 @@ impl Codec {
         self,
         value: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        let mut bytes = Vec::with_capacity(128);
-        self.encode_into(value, Role::Value, &mut bytes)?;
-        Ok(bytes)
+        let mut encoder = Encoder::with_capacity(128);
+        self.encode_into(value, Role::Value, &mut encoder)?;
+        Ok(encoder.into_bytes())
     }
 
     /// Encodes a value and passes the bytes to `use_it`, without an allocation.
+    #[inline]
     pub(crate) fn encode_in_scratch<T: Serialize + DeserializeOwned, R>(
         self,
         value: &T,
@@ -131,55 +131,48 @@ impl Codec {
         use_it: impl FnOnce(&[u8]) -> R,
     ) -> Result<R, EncodeError> {
         thread_local! {
-            static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+            static SCRATCH: RefCell<Encoder> = RefCell::new(Encoder::with_capacity(0));
         }
         SCRATCH.with(|scratch| {
             // The buffer is in use if the value's `Serialize` itself sends something.
-            let mut own = Vec::new();
-            let mut shared = scratch.try_borrow_mut();
-            let bytes = shared.as_deref_mut().unwrap_or(&mut own);
-            // A `Serialize` that panicked may have left bytes in the buffer.
-            bytes.clear();
-            let used = self.encode_into(value, role, bytes).map(|()| use_it(bytes));
-            bytes.clear();
-            bytes.shrink_to(SCRATCH_KEPT);
+            let (mut shared, mut own) = (scratch.try_borrow_mut(), None);
+            let encoder = shared.as_deref_mut().unwrap_or_else(|_| own.insert(Encoder::with_capacity(0)));
+            encoder.bytes().clear();
+            let used = self.encode_into(value, role, encoder).map(|()| use_it(encoder.bytes()));
+            if encoder.bytes().capacity() > SCRATCH_KEPT {
+                *encoder.bytes() = Vec::new();
+            }
             used
         })
     }
 
     /// Appends one value in a form that the receiver can read.
+    #[inline]
     pub(crate) fn encode_into<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
         role: Role,
-        bytes: &mut Vec<u8>,
+        encoder: &mut Encoder,
     ) -> Result<(), EncodeError> {
-        let start = bytes.len();
-        match self.write(value, role, bytes)? {
+        let start = encoder.bytes().len();
+        match self.write(value, role, encoder)? {
             None => Ok(()),
-            Some(within) => self.check_wide::<T>(&bytes[start..], within),
+            Some(within) => self.check_wide::<T>(&encoder.bytes()[start..], within),
         }
     }
 
     /// Appends one value. Returns the type that contained a 128-bit integer, if any.
+    #[inline]
     fn write<T: Serialize + ?Sized>(
         self,
         value: &T,
         role: Role,
-        bytes: &mut Vec<u8>,
+        encoder: &mut Encoder,
     ) -> Result<Option<&'static str>, EncodeError> {
-        let Some(form) = self.form() else {
-            let mut json = serde_json::Serializer::new(bytes);
-            return match value.serialize(serde_stacker::Serializer::new(&mut json)) {
-                Ok(()) => Ok(None),
-                Err(error) => Err(ser::Error::custom(error)),
-            };
-        };
-        let mut encoder = Encoder::new(std::mem::take(bytes), form, role == Role::Arguments);
-        let written = value.serialize(&mut encoder);
-        let output = encoder.finish();
-        *bytes = output.bytes;
-        written.map(|()| output.wide)
+        match self.form() {
+            Some(form) => encoder.append(value, form, role == Role::Arguments),
+            None => encode_json(value, encoder.bytes()).map(|()| None),
+        }
     }
 
     /// serde cannot read 128-bit integers from the buffers that it makes for `flatten`, `untagged`
@@ -201,6 +194,7 @@ impl Codec {
     ///
     /// # Errors
     /// The bytes are not valid for the codec, or do not fit `T`.
+    #[inline]
     pub fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
         match self.form() {
             Some(form) => decoder::decode(bytes, form),
@@ -212,6 +206,7 @@ impl Codec {
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
+    #[inline]
     pub fn arguments<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
         self.decode(bytes)
     }
@@ -226,6 +221,13 @@ impl Codec {
     }
 }
 
+#[inline(never)]
+fn encode_json<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
+    let mut json = serde_json::Serializer::new(bytes);
+    value.serialize(serde_stacker::Serializer::new(&mut json)).map_err(ser::Error::custom)
+}
+
+#[inline(never)]
 fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error> {
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let value = T::deserialize(serde_stacker::Deserializer::new(&mut json))?;

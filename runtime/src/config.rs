@@ -118,6 +118,7 @@ const SHARDS_MAX: usize = 64;
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The deadline of a call that begins now.
+#[inline]
 pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     now + timeout.min(TIMEOUT_MAX)
 }

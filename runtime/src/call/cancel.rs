@@ -16,6 +16,7 @@ impl Cancel {
         self.told.notify_waiters();
     }
 
+    #[inline]
     pub(crate) fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Acquire)
     }

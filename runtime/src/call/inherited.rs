@@ -154,31 +154,48 @@ pub(crate) struct Terms {
     granted: u32,
 }
 
+impl Current {
+    #[inline]
+    const fn new(deadline: Option<Instant>, Allowance { hops, retries }: Allowance) -> Self {
+        let (traced, ended) = (Traced::Undecided, HandlerEnd::Dropped);
+        Self { handler: None, deadline, hops, retries, spent: 0, traced, told: false, ended }
+    }
+}
+
 impl Inherited {
     pub(crate) const fn new(deadline: Option<Instant>, allowance: Allowance) -> Self {
-        let Allowance { hops, retries } = allowance;
-        let (traced, ended) = (Traced::Undecided, HandlerEnd::Dropped);
-        let handler = None;
-        let current = Current { handler, deadline, hops, retries, spent: 0, traced, told: false, ended };
-        Self { current, observer: None }
+        Self { current: Current::new(deadline, allowance), observer: None }
     }
 
-    /// As [`new`](Self::new), with the handler.
+    /// Becomes what the handler of the next call inherits. Nothing of the last call stays.
     #[inline]
-    pub(crate) const fn of(mut self, handler: Handler) -> Self {
-        self.current.handler = Some(handler);
-        self
+    pub(crate) fn renew(&mut self, handler: Option<Handler>, deadline: Option<Instant>, allowance: Allowance) {
+        self.end();
+        self.current = Current { handler, ..Current::new(deadline, allowance) };
     }
 
     /// Adds what is known of the trace, and the observer, if any.
-    pub(crate) fn observed(mut self, traced: Traced, observer: Option<Box<dyn Observer>>) -> Self {
+    pub(crate) fn observe(&mut self, traced: Traced, observer: Option<Box<dyn Observer>>) {
         (self.current.traced, self.current.told) = (traced, observer.is_some());
         self.observer = observer;
-        self
+    }
+
+    #[inline]
+    pub(crate) const fn has_observer(&self) -> bool {
+        self.observer.is_some()
+    }
+
+    /// Tells the observer, if there is one, that the handler has ended.
+    #[inline]
+    pub(crate) fn end(&mut self) {
+        if let Some(observer) = self.observer.take() {
+            observer.ended(self.current.ended);
+        }
     }
 
     /// Runs one poll of the handler. The handler has ended if the result is ready, or if the poll
     /// panicked.
+    #[inline]
     pub(crate) fn poll<E>(&mut self, poll: impl FnOnce() -> Poll<Result<(), E>>) -> Poll<Result<(), E>> {
         let polled = self.enter(poll);
         if let Some(observer) = &mut self.observer {
@@ -195,11 +212,13 @@ impl Inherited {
     }
 
     /// Runs one poll of the handler.
+    #[inline]
     pub(crate) fn enter<T>(&mut self, poll: impl FnOnce() -> T) -> T {
         /// Restores the thread-local also if the poll panics.
         struct Leave<'a>(&'a mut Current, Option<Current>);
 
         impl Drop for Leave<'_> {
+            #[inline]
             fn drop(&mut self) {
                 if let Some(left) = CURRENT.replace(self.1) {
                     *self.0 = left;
@@ -209,14 +228,35 @@ impl Inherited {
 
         let before = CURRENT.replace(Some(self.current));
         let _leave = Leave(&mut self.current, before);
-        let Some(observer) = &self.observer else { return poll() };
-        let (mut poll, mut polled) = (Some(poll), None);
-        observer.poll_within(&mut || polled = poll.take().map(|poll| poll()));
-        polled.expect("an observer runs the poll that it is given")
+        match &self.observer {
+            None => poll(),
+            Some(observer) => poll_observed(&**observer, poll),
+        }
+    }
+}
+
+#[inline(never)]
+fn poll_observed<T>(observer: &dyn Observer, poll: impl FnOnce() -> T) -> T {
+    let (mut poll, mut polled) = (Some(poll), None);
+    observer.poll_within(&mut || polled = poll.take().map(|poll| poll()));
+    polled.expect("an observer runs the poll that it is given")
+}
+
+/// Gives the handler that is being polled its whole `allowance` again. For the next one-way send of a
+/// run, which must not inherit what the send before it has spent.
+#[inline]
+pub(crate) fn begin_again(allowance: Allowance) {
+    let is_fresh = |current: Current| current.spent == 0 && current.handler.is_none_or(|it| it.number == 0);
+    if !CURRENT.get().is_none_or(is_fresh) {
+        with_current(|current| {
+            (current.retries, current.spent) = (allowance.retries, 0);
+            current.handler = current.handler.map(|handler| Handler { number: 0, ..handler });
+        });
     }
 }
 
 /// How many retries the handler that is being polled has used, including all calls below it.
+#[inline]
 pub(crate) fn spent() -> u32 {
     CURRENT.get().map_or(0, |current| current.spent)
 }
@@ -294,6 +334,7 @@ impl Terms {
     /// # Errors
     /// Within a handler: its time has passed, or calls are nested too deeply. The call is *not
     /// sent*.
+    #[inline]
     pub(crate) fn begin(
         config: &Config,
         timeout: Option<Duration>,
@@ -326,6 +367,7 @@ impl Terms {
     }
 
     /// Grants half of the remaining retries to the next attempt.
+    #[inline]
     pub(crate) fn grant(&mut self) -> Allowance {
         self.granted = self.left() / 2;
         self.take(self.granted);
@@ -333,6 +375,7 @@ impl Terms {
     }
 
     /// Ends the attempt under way. Its reply, if any, says how many retries were used.
+    #[inline]
     pub(crate) fn settle(&mut self, spent: Option<u32>) {
         let granted = std::mem::take(&mut self.granted);
         let back = spent.map_or(0, |spent| granted.saturating_sub(spent));
@@ -364,12 +407,14 @@ impl Terms {
         self.left()
     }
 
+    #[inline]
     fn left(&self) -> u32 {
         let inherited =
             if self.is_nested { CURRENT.get().map_or(0, |current| current.retries) } else { u32::MAX };
         self.retries.min(inherited)
     }
 
+    #[inline]
     fn take(&mut self, count: u32) {
         self.retries -= count;
         if self.is_nested {
@@ -392,6 +437,7 @@ fn end_of_calls(deadline: Instant, now: Instant) -> Instant {
 ///
 /// # Errors
 /// The handler that makes the call is nested too deeply. The call is *not sent*.
+#[inline]
 pub(crate) fn hops(config: &Config) -> Result<u32, Failure> {
     CURRENT.get().map_or(Ok(config.call_hops), |current| hop(&current))
 }
@@ -413,10 +459,9 @@ fn with_current(change: impl FnOnce(&mut Current)) {
 // === impl Inherited ===
 
 impl Drop for Inherited {
+    #[inline]
     fn drop(&mut self) {
-        if let Some(observer) = self.observer.take() {
-            observer.ended(self.current.ended);
-        }
+        self.end();
     }
 }
 

@@ -31,7 +31,7 @@ use crate::{
         pinning::{PinnedTurn, Pinning},
         setters::setters,
     },
-    codec::{BadArguments, Codec},
+    codec::{BadArguments, Codec, Role},
     node::NodeInner,
     service::{Conditions, Contract, Endpoint, Envelope, LocalEndpoint, RawReply, Reply, Settled},
     task,
@@ -65,7 +65,8 @@ enum State<A, R: Returns> {
     Sent {
         call: InFlight,
         remote: Arc<Remote>,
-        arguments: EncodedArguments,
+        /// Encoded again if the call is retried.
+        arguments: A,
         terms: CallTerms,
     },
     /// A call on this node, or one that waits, is retried or goes through layers.
@@ -81,6 +82,7 @@ struct OpenEndpoint<'a> {
 }
 
 impl<C: Contract, A, R: Returns> Call<C, A, R> {
+    #[inline]
     pub(crate) fn new(
         client: Client<C>,
         method: usize,
@@ -138,39 +140,58 @@ where
         let open = table
             .pick(&[])
             .and_then(|target| Some(OpenEndpoint { remote: &target.remote, channel: target.channel()? }));
-        let codec = client.route().spec.codec;
-        let first_codec = open.map_or(codec, |open| open.channel.codec());
-        let encoded = EncodedArguments::new(codec, &arguments)
-            .and_then(|encoded| encoded.also_in(first_codec, &arguments));
-        match (encoded, open) {
-            (Ok(encoded), Some(open)) => self.send_to(open, encoded, terms, now),
-            (Ok(encoded), None) => State::attempting(client.new_attempts(terms), encoded, self.forms),
-            (Err(failure), _) => State::failed(failure),
+        match open {
+            Some(open) => self.send_to(open, arguments, terms, now),
+            None => self.attempting(client.new_attempts(terms), &arguments),
         }
     }
 
     /// Sends the first attempt to another node.
+    #[inline]
     fn send_to(
         &self,
         OpenEndpoint { remote, channel }: OpenEndpoint<'_>,
-        mut arguments: EncodedArguments,
+        arguments: A,
         mut terms: CallTerms,
         now: Instant,
     ) -> State<A, R> {
         let client = &self.invocation.client;
         let choice = Choice::remote(client.node(), client.route(), remote);
         let choice = choice.pinned(client.pinning().is_some());
-        let encoded = match arguments.in_codec(channel.codec()) {
-            Ok(encoded) => encoded,
-            Err(failure) => return State::failed(failure),
-        };
-        match terms.send_attempt(choice, channel, encoded, now) {
-            Ok(call) => State::Sent { call, remote: Arc::clone(remote), arguments, terms },
-            Err(failure) => self.retry(remote, failure, arguments, terms),
+        let send = |encoded: &[u8]| terms.send_attempt(choice, channel, encoded, now);
+        match channel.codec().encode_in_scratch(&arguments, Role::Arguments, send) {
+            Ok(Ok(call)) => State::Sent { call, remote: Arc::clone(remote), arguments, terms },
+            Ok(Err(failure)) => self.retry(remote, failure, &arguments, terms),
+            Err(error) => State::failed(error.into()),
         }
     }
 
+    /// The first attempt has failed: goes on with the next one, if the call may be retried.
+    #[cold]
+    fn retry(&self, remote: &Remote, failure: Failure, arguments: &A, terms: CallTerms) -> State<A, R> {
+        if self.invocation.client.pinning().is_some() {
+            return State::failed(failure.at(remote.name()));
+        }
+        let mut attempts = self.invocation.client.new_attempts(terms);
+        match attempts.retry_after(remote, failure) {
+            Ok(()) => self.attempting(attempts, arguments),
+            Err(failure) => State::failed(failure),
+        }
+    }
+
+    /// Goes on with attempts that may have to wait for an endpoint.
+    #[cold]
+    fn attempting(&self, mut attempts: CallAttempts, arguments: &A) -> State<A, R> {
+        let (forms, encoded) = (self.forms, EncodedArguments::new(attempts.route.spec.codec, arguments));
+        State::Boxed(Box::pin(async move {
+            let mut arguments = encoded.map_err(|failure| failure.after(attempts.last_failure.as_ref()))?;
+            let raw = attempts.call(&mut arguments).await?;
+            decode::<R>(forms, arguments.answer_codec(), &raw)
+        }))
+    }
+
     /// Starts the call at the endpoint to which the client is pinned, after the calls before it.
+    #[inline(never)]
     fn start_pinned(
         &self,
         pinning: &Arc<Pinning>,
@@ -182,10 +203,7 @@ where
         if let Some(endpoint) = pinning.try_endpoint()
             && let ReachedEndpoint::Remote { remote, channel } = &*endpoint
         {
-            return match EncodedArguments::new(channel.codec(), &arguments) {
-                Ok(arguments) => self.send_to(OpenEndpoint { remote, channel }, arguments, terms, now),
-                Err(failure) => State::failed(failure),
-            };
+            return self.send_to(OpenEndpoint { remote, channel }, arguments, terms, now);
         }
         let (pinning, mut attempts) = (Arc::clone(pinning), self.invocation.client.new_attempts(terms));
         State::Boxed(Box::pin(async move {
@@ -232,6 +250,7 @@ where
 
     /// Hands the call to the endpoint on this node: the arguments move, no codec runs. If the
     /// endpoint's queue is full, the call goes to another node.
+    #[inline(never)]
     fn start_local(
         &self,
         local: Arc<LocalEndpoint<C>>,
@@ -348,16 +367,14 @@ where
                         this.start(arguments)
                     };
                 }
-                State::Sent { call, .. } => {
-                    let answer = ready!(Pin::new(call).poll(cx));
-                    let State::Sent { remote, arguments, mut terms, .. } =
-                        std::mem::replace(&mut this.state, State::Done)
-                    else {
-                        continue;
+                State::Sent { call, terms, .. } => {
+                    let answer = ready!(Pin::new(&mut *call).poll(cx));
+                    let failure = match terms.end_attempt(answer) {
+                        Ok(raw) => break decode::<R>(this.forms, call.codec(), &raw),
+                        Err(failure) => failure,
                     };
-                    match terms.end_attempt(answer) {
-                        Ok(raw) => break decode::<R>(this.forms, arguments.answer_codec(), &raw),
-                        Err(failure) => this.state = this.retry(&remote, failure, arguments, terms),
+                    if let State::Sent { remote, arguments, terms, .. } = std::mem::replace(&mut this.state, State::Done) {
+                        this.state = this.retry(&remote, failure, &arguments, terms);
                     }
                 }
                 State::Boxed(answer) => break ready!(answer.as_mut().poll(cx)),
@@ -368,6 +385,7 @@ where
         Poll::Ready(answer)
     }
 
+    #[inline(never)]
     fn through_layers(&self, arguments: A) -> State<A, R> {
         let (make, forms) = (self.make, self.forms);
         State::Boxed(self.invocation.through_layers(move |invocation| {
@@ -377,39 +395,12 @@ where
     }
 }
 
-impl<C: Contract, A, R: Returns> Call<C, A, R> {
-    /// The first attempt has failed: goes on with the next one, if the call may be retried.
-    #[cold]
-    fn retry(
-        &self,
-        remote: &Remote,
-        failure: Failure,
-        arguments: EncodedArguments,
-        terms: CallTerms,
-    ) -> State<A, R> {
-        if self.invocation.client.pinning().is_some() {
-            return State::failed(failure.at(remote.name()));
-        }
-        let mut attempts = self.invocation.client.new_attempts(terms);
-        match attempts.retry_after(remote, failure) {
-            Ok(()) => State::attempting(attempts, arguments, self.forms),
-            Err(failure) => State::failed(failure),
-        }
-    }
-}
-
 // === impl State ===
 
 impl<A, R: Returns> State<A, R> {
+    #[cold]
     fn failed(failure: Failure) -> Self {
         Self::Boxed(Box::pin(future::ready(Err(failure))))
-    }
-
-    fn attempting(mut attempts: CallAttempts, mut arguments: EncodedArguments, forms: Forms<R>) -> Self {
-        Self::Boxed(Box::pin(async move {
-            let raw = attempts.call(&mut arguments).await?;
-            decode::<R>(forms, arguments.answer_codec(), &raw)
-        }))
     }
 }
 

@@ -26,18 +26,6 @@ impl EncodedArguments {
         Ok(Self { codec, bytes, older: None, last_tried: codec, rewrite: rewrite::<A> })
     }
 
-    /// Encodes the arguments in a second codec too, while the typed arguments are at hand.
-    pub(crate) fn also_in<A: Serialize + DeserializeOwned>(
-        mut self,
-        codec: Codec,
-        arguments: &A,
-    ) -> Result<Self, Failure> {
-        if codec != self.codec {
-            self.older = Some((codec, codec.encode_arguments(arguments)?));
-        }
-        Ok(self)
-    }
-
     /// The codec in which the answer is encoded.
     pub(crate) const fn answer_codec(&self) -> Codec {
         self.last_tried

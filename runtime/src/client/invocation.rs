@@ -32,6 +32,7 @@ pub(crate) struct Invocation<C: Contract> {
 }
 
 impl<C: Contract> Invocation<C> {
+    #[inline]
     pub(crate) fn new(client: Client<C>, method: usize) -> Self {
         let options = CallOptions::of(&client.route().selection);
         Self { client, method, options, started_at: None, recorded: None, is_below_layers: false }
@@ -106,6 +107,12 @@ impl<C: Contract> Invocation<C> {
         &mut self,
         answer: Result<Result<T, E>, Failure>,
     ) -> Result<Result<T, E>, Failure> {
+        if answer.is_ok() && self.recorded.is_none() { answer } else { self.end_noted(answer) }
+    }
+
+    /// As [`end`](Self::end), for an invocation that has failed or is recorded.
+    #[cold]
+    fn end_noted<T, E>(&mut self, answer: Result<Result<T, E>, Failure>) -> Result<Result<T, E>, Failure> {
         let recorded = self.recorded.take();
         if let Err(failure) = &answer
             && !self.is_below_layers

@@ -54,6 +54,7 @@ enum SendState<A> {
 }
 
 impl<C: Contract, A> OneWay<C, A> {
+    #[inline]
     pub(crate) fn new(client: Client<C>, method: usize, arguments: A, make: fn(A) -> C::Call) -> Self {
         Self { invocation: Invocation::new(client, method), make, state: SendState::New(arguments) }
     }
@@ -134,6 +135,7 @@ where
         }
     }
 
+    #[inline]
     fn end(&mut self, sent: Result<(), Failure>) -> Result<(), Failure> {
         self.invocation.end(sent.map(Ok::<_, Never>)).map(drop)
     }
@@ -324,16 +326,13 @@ where
 {
     type Output = Result<(), Failure>;
 
+    #[inline]
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         this.record();
-        if this.invocation.client.has_layers()
-            && let SendState::New(_) = this.state
-            && let SendState::New(arguments) = std::mem::replace(&mut this.state, SendState::Done)
+        if let SendState::New(arguments) = &this.state
+            && !this.invocation.client.has_layers()
         {
-            this.state = SendState::Boxed(this.through_layers(arguments, |below| below));
-        }
-        if let SendState::New(arguments) = &this.state {
             match this.send_now(arguments) {
                 Ok(SendNow::Full | SendNow::NotReady | SendNow::Failed(_)) => {}
                 sent => {
@@ -342,21 +341,38 @@ where
                 }
             }
         }
-        if let SendState::New(_) = this.state
-            && let SendState::New(arguments) = std::mem::replace(&mut this.state, SendState::Done)
+        this.poll_longer_way(cx)
+    }
+}
+
+impl<C: Contract, A> OneWay<C, A>
+where
+    A: Serialize + DeserializeOwned + Send + Unpin + 'static,
+{
+    /// Goes on with a send that passes layers, stays on this node, or has to wait.
+    #[inline(never)]
+    fn poll_longer_way(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        if self.invocation.client.has_layers()
+            && let SendState::New(_) = self.state
+            && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)
         {
-            match this.start(arguments) {
-                Ok(None) => return Poll::Ready(this.end(Ok(()))),
-                Ok(Some(sending)) => this.state = SendState::Boxed(sending),
-                Err(failure) => return Poll::Ready(this.end(Err(failure))),
+            self.state = SendState::Boxed(self.through_layers(arguments, |below| below));
+        }
+        if let SendState::New(_) = self.state
+            && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)
+        {
+            match self.start(arguments) {
+                Ok(None) => return Poll::Ready(self.end(Ok(()))),
+                Ok(Some(sending)) => self.state = SendState::Boxed(sending),
+                Err(failure) => return Poll::Ready(self.end(Err(failure))),
             }
         }
-        let SendState::Boxed(sending) = &mut this.state else {
+        let SendState::Boxed(sending) = &mut self.state else {
             panic!("a send was polled after it had resolved")
         };
         let sent = ready!(sending.as_mut().poll(cx));
-        this.state = SendState::Done;
-        Poll::Ready(this.end(sent))
+        self.state = SendState::Done;
+        Poll::Ready(self.end(sent))
     }
 }
 

@@ -37,9 +37,11 @@ impl Refusals {
     /// Why the service refuses sends of this method from this node, if it does.
     #[inline]
     pub(super) fn of_method(&self, method: usize) -> Option<String> {
-        if !self.any.load(Relaxed) {
-            return None;
-        }
+        if self.any.load(Relaxed) { self.look_up(method) } else { None }
+    }
+
+    #[cold]
+    fn look_up(&self, method: usize) -> Option<String> {
         self.reasons.lock().get(method).filter(|reason| !reason.is_empty()).cloned()
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         frame::{FrameError, Frames, LargeFrames, RawFrame, kind},
         framed,
         head::Head,
-        messages::{Open, Opened},
+        messages::{Open, Opened, OpenedMethod},
     },
 };
 
@@ -76,29 +76,35 @@ pub(crate) async fn open(
 /// Checks that the service takes calls of a method.
 #[inline]
 pub(crate) fn check(opened: &Opened, method: usize) -> Result<(), Failure> {
-    let Some(answer) = opened.methods.get(method) else {
-        return Err(Failure::not_sent(Reason::Protocol, "the service did not answer for this method"));
-    };
-    if answer.refused.is_empty() {
-        return Ok(());
+    match opened.methods.get(method) {
+        Some(answer) if answer.refused.is_empty() => Ok(()),
+        answer => Err(refused(answer)),
     }
+}
+
+#[cold]
+fn refused(answer: Option<&OpenedMethod>) -> Failure {
+    let Some(answer) = answer else {
+        return Failure::not_sent(Reason::Protocol, "the service did not answer for this method");
+    };
     let reason = if answer.unknown { Reason::UnknownMethod } else { Reason::Incompatible };
-    Err(Failure::not_executed(reason, answer.refused.clone()))
+    Failure::not_executed(reason, answer.refused.clone())
 }
 
 /// Checks the sizes of arguments and metadata. Returns how large a message may be.
 #[inline]
 pub(crate) fn check_size(opened: &Opened, head: &Head, arguments: usize) -> Result<usize, Failure> {
-    let too_large = |what, length, limit| {
-        let detail = format!("the {what} are {length} bytes; the limit is {limit}");
-        Err(Failure::not_sent(Reason::TooLarge, detail))
-    };
     if arguments as u64 > opened.message_bytes_max {
-        return too_large("arguments", arguments, opened.message_bytes_max);
+        return Err(too_large("arguments", arguments, opened.message_bytes_max));
     }
     let metadata = head.labels.bytes();
     if metadata as u64 > opened.metadata_bytes_max {
-        return too_large("metadata", metadata, opened.metadata_bytes_max);
+        return Err(too_large("metadata", metadata, opened.metadata_bytes_max));
     }
     Ok(usize::try_from(opened.message_bytes_max).unwrap_or(usize::MAX))
+}
+
+#[cold]
+fn too_large(what: &str, length: usize, limit: u64) -> Failure {
+    Failure::not_sent(Reason::TooLarge, format!("the {what} are {length} bytes; the limit is {limit}"))
 }

@@ -82,6 +82,7 @@ impl CallOptions {
     ///
     /// # Errors
     /// The call cannot be made: *not sent*.
+    #[inline]
     pub(crate) fn call_terms(
         &self,
         method: usize,
@@ -165,20 +166,29 @@ impl CallTerms {
     }
 
     /// Begins the next attempt: its head, with its share of the retries, in its own span.
+    #[inline]
     pub(crate) fn begin_attempt(&mut self, choice: Choice<'_>) -> Head {
-        self.set_destination(choice.node_name());
+        if let Some(called) = &self.watched {
+            called.goes_to(choice.node_name());
+        }
         let allowance = self.limits.grant();
         let head = self.head(allowance);
-        let Trace::Of(trace) = &self.trace else { return head.traced(self.trace.clone()) };
-        let attempt = Attempt::begin(trace, self.limits.retries_left(), |span| choice.describe(span));
-        let Some(TracedAttempt { trace, attempt }) = attempt else {
-            return head.traced(self.trace.clone());
-        };
+        let own_span = if matches!(self.trace, Trace::Of(_)) { self.begin_span(choice) } else { None };
+        head.traced(own_span.unwrap_or_else(|| self.trace.clone()))
+    }
+
+    /// Begins the span of an attempt, if the call is recorded. Returns the trace below that span.
+    #[cold]
+    fn begin_span(&mut self, choice: Choice<'_>) -> Option<Trace> {
+        let Trace::Of(trace) = &self.trace else { return None };
+        let TracedAttempt { trace, attempt } =
+            Attempt::begin(trace, self.limits.retries_left(), |span| choice.describe(span))?;
         self.attempt = Some(Box::new(attempt));
-        head.traced(trace)
+        Some(trace)
     }
 
     /// Begins the next attempt, and sends it on this channel.
+    #[inline]
     pub(crate) fn send_attempt(
         &mut self,
         choice: Choice<'_>,
@@ -192,6 +202,7 @@ impl CallTerms {
     }
 
     /// Ends the attempt under way with its result.
+    #[inline]
     pub(crate) fn end_attempt(&mut self, answer: AttemptResult) -> Result<RawReply, Failure> {
         self.record_attempt_end(answer.retries_spent, answer.result.as_ref().map(status_of));
         answer.result

@@ -5,6 +5,7 @@
 //! the loop checks all deadlines every [`TICK`] while calls are unanswered.
 
 use std::{
+    ops::Range,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -13,17 +14,16 @@ use std::{
             Ordering::{AcqRel, Acquire, Relaxed, Release},
         },
     },
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use qmesh_transport::ChannelWriter;
-use slab::Slab;
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::Notify,
     task::yield_now,
     time::{Instant, sleep},
 };
@@ -35,11 +35,13 @@ use crate::{
         one_way_credit::OneWayCredit,
         one_way_refusals::{NEWS_BYTES_MAX, Refusals},
         open,
+        pending_calls::{PendingCalls, ResultSlot},
     },
     codec::Codec,
     service::RawReply,
     supervisor::Work,
     telemetry::counters::OneWayTally,
+    time::duration::millis,
     wire::{
         HIGH_WATER, channel_end,
         frame::{self, Chunk, FrameError, Frames, RawFrame, kind, status},
@@ -50,6 +52,8 @@ use crate::{
         outbox::Outbox,
     },
 };
+
+pub(crate) use crate::client::pending_calls::AttemptResult;
 
 /// How much later than its deadline a call may fail.
 const TICK: Duration = Duration::from_millis(5);
@@ -85,36 +89,12 @@ pub(crate) struct ChannelCaller {
     lost: AtomicBool,
 }
 
-#[derive(Debug, Default)]
-struct PendingCalls {
-    calls: Slab<PendingCall>,
-    /// Whether the loop checks the deadlines.
-    is_watched: bool,
-    /// Why the channel has ended, if it has.
-    ended: Option<String>,
-}
-
-#[derive(Debug)]
-enum PendingCall {
-    Waiting {
-        to: oneshot::Sender<AttemptResult>,
-        deadline: Instant,
-        /// Where the call begins in the outbox's stream of bytes.
-        offset: u64,
-    },
-    /// The caller has given up. The id is in use until the reply has come.
-    Abandoned,
-}
-
 /// A call that was sent and waits for its reply. Dropping it cancels the call on the other node.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     caller: Arc<ChannelCaller>,
-    id: usize,
-    /// Distinguishes this call from a later one with the same id.
-    offset: u64,
-    reply: oneshot::Receiver<AttemptResult>,
-    is_answered: bool,
+    /// Where the result will be. `None` once it is taken.
+    slot: Option<ResultSlot>,
 }
 
 /// A call to be sent.
@@ -124,14 +104,6 @@ pub(crate) struct Outbound<'a> {
     pub(crate) head: &'a Head,
     pub(crate) arguments: &'a [u8],
     pub(crate) deadline: Instant,
-}
-
-/// The result of an attempt.
-#[derive(Debug)]
-pub(crate) struct AttemptResult {
-    pub(crate) result: Result<RawReply, Failure>,
-    /// How many retries the service and all calls below it spent. None if no reply said so.
-    pub(crate) retries_spent: Option<u32>,
 }
 
 /// The result of a one-way send that does not wait.
@@ -188,6 +160,7 @@ impl ChannelCaller {
     }
 
     /// Whether new calls may begin here.
+    #[inline]
     pub(crate) fn is_live(&self) -> bool {
         !self.ended.load(Acquire) && !self.retired.load(Relaxed)
     }
@@ -223,19 +196,16 @@ impl ChannelCaller {
     pub(crate) fn start(self: &Arc<Self>, call: Outbound<'_>, now: Instant) -> Result<InFlight, Failure> {
         let Outbound { method, head, arguments, deadline } = call;
         self.check(method, head, arguments.len())?;
-        let remaining = deadline.saturating_duration_since(now).as_millis().clamp(1, u64::MAX.into());
-        let remaining = u64::try_from(remaining).unwrap_or(u64::MAX);
-        let (to, reply) = oneshot::channel();
+        let remaining = millis(deadline.saturating_duration_since(now)).max(1);
         let mut pending = self.pending.lock();
         if let Some(why) = &pending.ended {
             return Err(Failure::not_sent(Reason::ConnectionLost, why.clone()));
         }
-        if pending.calls.len() as u64 >= self.opened.calls_max {
+        if pending.len() as u64 >= self.opened.calls_max {
             let detail = format!("{} calls are unanswered on this channel, its limit", self.opened.calls_max);
             return Err(Failure::not_sent(Reason::Overloaded, detail));
         }
-        let entry = pending.calls.vacant_entry();
-        let id = entry.key();
+        let id = pending.next_id();
         let mut has_room = true;
         let pushed = self.outbox.push_below(QUEUED_MAX, &mut has_room, |buffer| {
             frame::put(buffer, kind::CALL, |buffer| {
@@ -246,22 +216,23 @@ impl ChannelCaller {
             });
         });
         let Ok(offset) = pushed else {
-            return Err(Failure::not_sent(Reason::ConnectionLost, "the channel has ended"));
+            return Err(channel_has_ended());
         };
         if !has_room {
             return Err(Failure::not_sent(Reason::Overloaded, "the peer reads too slowly"));
         }
-        entry.insert(PendingCall::Waiting { to, deadline, offset });
+        let slot = pending.insert(deadline, offset);
         let is_watched = std::mem::replace(&mut pending.is_watched, true);
         drop(pending);
         if !is_watched {
             self.deadline_wakeup.notify_one();
         }
         self.load.in_flight.fetch_add(1, Relaxed);
-        Ok(InFlight { caller: Arc::clone(self), id, offset, reply, is_answered: false })
+        Ok(InFlight { caller: Arc::clone(self), slot: Some(slot) })
     }
 
     /// Sends one way, if the service's window and the outbox have room now.
+    #[inline]
     pub(crate) fn try_send(&self, method: usize, head: &Head, arguments: &[u8]) -> TrySend {
         if let Err(failure) = self.check(method, head, arguments.len()) {
             return TrySend::Failed(failure);
@@ -276,10 +247,13 @@ impl ChannelCaller {
             }
             self.credit.sent.store(before + 1, Relaxed);
             sent = true;
-            frame::put(buffer, kind::ONE_WAY, |buffer| {
-                head.put(buffer, method, self.opened.metadata_bytes_max);
+            if let Some(method) = head.in_one_byte(method) {
+                let [kind, a, b, c, d] = frame::header(kind::ONE_WAY, 1 + arguments.len());
+                buffer.extend_from_slice(&[kind, a, b, c, d, method]);
                 buffer.extend_from_slice(arguments);
-            });
+            } else {
+                self.put_one_way(buffer, method, head, arguments);
+            }
         });
         match pushed {
             // The send has left all the same, so that the service counts the refusal.
@@ -288,8 +262,16 @@ impl ChannelCaller {
                 None => TrySend::Sent,
             },
             Ok(_) => TrySend::Full,
-            Err(_) => TrySend::Failed(Failure::not_sent(Reason::ConnectionLost, "the channel has ended")),
+            Err(_) => TrySend::Failed(channel_has_ended()),
         }
+    }
+
+    #[inline(never)]
+    fn put_one_way(&self, buffer: &mut BytesMut, method: usize, head: &Head, arguments: &[u8]) {
+        frame::put(buffer, kind::ONE_WAY, |buffer| {
+            head.put(buffer, method, self.opened.metadata_bytes_max);
+            buffer.extend_from_slice(arguments);
+        });
     }
 
     /// Waits until a one-way send may have room, or until the channel has ended.
@@ -340,19 +322,13 @@ impl ChannelCaller {
         }
         let mut pending = self.pending.lock();
         pending.ended.get_or_insert_with(|| why.detail().to_owned());
-        let calls = std::mem::take(&mut pending.calls);
+        let callers = pending.fail_all(|offset| {
+            if offset >= written { Failure::not_sent(Reason::ConnectionLost, why.detail()) } else { why.clone() }
+        });
         drop(pending);
         self.progress.notify_waiters();
         self.deadline_wakeup.notify_one();
-        for (_, call) in calls {
-            let PendingCall::Waiting { to, offset, .. } = call else { continue };
-            let failure = if offset >= written {
-                Failure::not_sent(Reason::ConnectionLost, why.detail())
-            } else {
-                why.clone()
-            };
-            drop(to.send(AttemptResult::none(failure)));
-        }
+        callers.into_iter().for_each(Waker::wake);
     }
 
     /// Runs the channel until it ends. Returns why, as the failure of calls that may have run.
@@ -389,41 +365,66 @@ impl ChannelCaller {
     }
 
     async fn read_all(&self, frames: &mut Frames) -> Result<(), FrameError> {
+        let mut callers = Vec::new();
         while let Some(mut chunk) = frames.next().await? {
-            let mut handed_over = 0;
-            while let Some(RawFrame { kind, payload }) = chunk.next() {
-                if handed_over == REPLIES_PER_TURN {
-                    handed_over = 0;
-                    self.is_between_turns.store(true, Relaxed);
-                    yield_now().await;
-                    self.is_between_turns.store(false, Relaxed);
-                }
-                handed_over += 1;
-                self.receive(kind, &chunk, payload)?;
+            self.receive_turn(&mut chunk, &mut callers)?;
+            while chunk.kind().is_some() {
+                self.is_between_turns.store(true, Relaxed);
+                yield_now().await;
+                self.is_between_turns.store(false, Relaxed);
+                self.receive_turn(&mut chunk, &mut callers)?;
             }
         }
         Ok(())
     }
 
-    /// Takes a frame from the service.
-    pub(crate) fn receive(
-        &self,
-        kind: u8,
-        chunk: &Chunk,
-        payload: std::ops::Range<usize>,
-    ) -> Result<(), FrameError> {
-        let end = payload.end;
-        let mut bytes = &chunk.bytes[payload];
-        match kind {
-            kind::REPLY => {
-                let id = frame::take_varint(&mut bytes, kind)?;
-                let mut status = frame::take_u8(&mut bytes, kind)?;
-                let age = frame::take_u8(&mut bytes, kind)?;
-                self.load.replied(age);
-                let retries_spent = take_spent(&mut status, &mut bytes)?;
-                let body = chunk.bytes.slice(end - bytes.len()..end);
-                self.reply(id, status, body, retries_spent)
+    /// Takes the next frames from the service under one lock, and then wakes the callers that have their
+    /// replies. `callers` is an empty buffer for them.
+    fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<(), FrameError> {
+        let mut pending = self.pending.lock();
+        let mut received = Ok(());
+        for _ in 0..REPLIES_PER_TURN {
+            let Some(RawFrame { kind, payload }) = chunk.next() else { break };
+            received = match kind {
+                kind::REPLY => self.receive_reply(&mut pending, chunk, payload).map(|caller| callers.extend(caller)),
+                _ => self.receive_news(kind, &chunk.bytes[payload]),
+            };
+            if received.is_err() {
+                break;
             }
+        }
+        let is_idle = pending.is_empty();
+        drop(pending);
+        callers.drain(..).for_each(Waker::wake);
+        if is_idle && self.retired.load(Relaxed) {
+            self.progress.notify_waiters();
+        }
+        received
+    }
+
+    /// Gives a reply to its call. Returns the caller that waits for it.
+    ///
+    /// # Errors
+    /// The service breaks the protocol: no call has this id, or the reply cannot be read.
+    #[inline]
+    fn receive_reply(
+        &self,
+        pending: &mut PendingCalls,
+        chunk: &Chunk,
+        payload: Range<usize>,
+    ) -> Result<Option<Waker>, FrameError> {
+        let (end, mut bytes) = (payload.end, &chunk.bytes[payload]);
+        let id = frame::take_varint(&mut bytes, kind::REPLY)?;
+        let mut status = frame::take_u8(&mut bytes, kind::REPLY)?;
+        self.load.replied(frame::take_u8(&mut bytes, kind::REPLY)?);
+        let retries_spent = Some(take_spent(&mut status, &mut bytes)?);
+        let result = RawReply::read(status, chunk.bytes.slice(end - bytes.len()..end))?;
+        pending.answer(id, AttemptResult { result, retries_spent })
+    }
+
+    /// Takes a frame that says what became of one-way sends, or which ones the service refuses.
+    fn receive_news(&self, kind: u8, mut bytes: &[u8]) -> Result<(), FrameError> {
+        match kind {
             kind::ACKNOWLEDGE => {
                 let mut outcomes = [0; 3];
                 for count in &mut outcomes {
@@ -441,42 +442,18 @@ impl ChannelCaller {
         }
     }
 
-    /// Hands a reply to the caller that waits for it.
-    ///
-    /// # Errors
-    /// The service breaks the protocol: no call has this id, or the reply cannot be read.
-    fn reply(&self, id: u64, status: u8, body: Bytes, retries_spent: u32) -> Result<(), FrameError> {
-        let call = usize::try_from(id).ok().and_then(|id| {
-            let mut pending = self.pending.lock();
-            let call = pending.calls.try_remove(id);
-            if pending.calls.is_empty() && self.retired.load(Relaxed) {
-                self.progress.notify_waiters();
-            }
-            call
-        });
-        match call {
-            None => Err(FrameError::Malformed(kind::REPLY)),
-            Some(PendingCall::Abandoned) => Ok(()),
-            Some(PendingCall::Waiting { to, .. }) => {
-                let result = RawReply::read(status, body)?;
-                // Fails if the caller gives up at this moment.
-                drop(to.send(AttemptResult { result, retries_spent: Some(retries_spent) }));
-                Ok(())
-            }
-        }
-    }
-
     /// Ends calls after their deadline. Returns when a retired channel is idle.
     async fn watch_deadlines(&self) {
         loop {
             let has_calls = {
                 let mut pending = self.pending.lock();
-                pending.is_watched = !pending.calls.is_empty();
+                pending.is_watched = !pending.is_empty();
                 pending.is_watched
             };
             if has_calls {
                 sleep(TICK).await;
-                self.expire(Instant::now());
+                let late = self.pending.lock().expire(Instant::now(), |id| self.cancel(id));
+                late.into_iter().for_each(Waker::wake);
             } else if !self.retired.load(Relaxed) {
                 self.deadline_wakeup.notified().await;
             } else if self.is_busy() {
@@ -492,25 +469,11 @@ impl ChannelCaller {
             }
         }
     }
+}
 
-    /// Ends the calls whose deadline has passed.
-    fn expire(&self, now: Instant) {
-        let mut expired = Vec::new();
-        {
-            let mut pending = self.pending.lock();
-            for (id, call) in &mut pending.calls {
-                if matches!(call, PendingCall::Waiting { deadline, .. } if *deadline <= now) {
-                    self.cancel(id);
-                    expired.push(std::mem::replace(call, PendingCall::Abandoned));
-                }
-            }
-        }
-        for call in expired {
-            if let PendingCall::Waiting { to, .. } = call {
-                drop(to.send(AttemptResult::none(Failure::unanswered_in_time())));
-            }
-        }
-    }
+#[cold]
+fn channel_has_ended() -> Failure {
+    Failure::not_sent(Reason::ConnectionLost, "the channel has ended")
 }
 
 /// Takes the flag off the status of a reply, and returns how many retries were spent.
@@ -523,12 +486,6 @@ pub(crate) fn take_spent(with_flag: &mut u8, payload: &mut &[u8]) -> Result<u32,
     Ok(u32::try_from(spent).unwrap_or(u32::MAX))
 }
 
-impl PendingCall {
-    const fn begins_at(&self, start: u64) -> bool {
-        matches!(self, Self::Waiting { offset, .. } if *offset == start)
-    }
-}
-
 // === impl ChannelCaller ===
 
 impl CallingEnd for ChannelCaller {
@@ -538,7 +495,7 @@ impl CallingEnd for ChannelCaller {
     }
 
     fn is_busy(&self) -> bool {
-        self.is_sending() || (!self.ended.load(Relaxed) && !self.pending.lock().calls.is_empty())
+        self.is_sending() || (!self.ended.load(Relaxed) && !self.pending.lock().is_empty())
     }
 
     fn is_sending(&self) -> bool {
@@ -550,179 +507,35 @@ impl CallingEnd for ChannelCaller {
     }
 }
 
-// === impl AttemptResult ===
+// === impl InFlight ===
 
-impl AttemptResult {
-    /// The channel ended, and its loop gave no reason.
-    pub(crate) fn channel_ended() -> Self {
-        Self::none(Failure::unknown(Reason::ConnectionLost, "the channel ended without a reason"))
-    }
-
-    /// No reply came.
-    const fn none(failure: Failure) -> Self {
-        Self { result: Err(failure), retries_spent: None }
+impl InFlight {
+    /// The codec of the answer.
+    #[inline]
+    pub(crate) fn codec(&self) -> Codec {
+        self.caller.codec
     }
 }
-
-// === impl InFlight ===
 
 impl Future for InFlight {
     type Output = AttemptResult;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = std::task::ready!(Pin::new(&mut self.reply).poll(cx));
-        self.is_answered = true;
-        Poll::Ready(answer.unwrap_or_else(|_| AttemptResult::channel_ended()))
+        let Self { caller, slot } = &mut *self;
+        caller.pending.lock().poll_result(slot, cx)
     }
 }
 
 impl Drop for InFlight {
+    #[inline]
     fn drop(&mut self) {
         self.caller.load.in_flight.fetch_sub(1, Relaxed);
-        if self.is_answered {
-            return;
-        }
-        let mut pending = self.caller.pending.lock();
-        let own = pending.calls.get_mut(self.id).filter(|call| call.begins_at(self.offset));
-        if let Some(call) = own {
-            self.caller.cancel(self.id);
-            *call = PendingCall::Abandoned;
+        if let Some(slot) = self.slot.take() {
+            self.caller.pending.lock().abandon(slot, |id| self.caller.cancel(id));
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::BytesMut;
-
-    use super::*;
-    use crate::{call::Outcome, wire::messages::OpenedMethod};
-
-    impl ChannelCaller {
-        /// Takes the frames that were queued.
-        pub(crate) async fn written(&self) -> Bytes {
-            self.outbox.take().await.expect("something was queued")
-        }
-
-        /// Takes in frames of the service.
-        pub(crate) fn told(&self, mut chunk: Chunk) -> Result<(), FrameError> {
-            while let Some(RawFrame { kind, payload }) = chunk.next() {
-                self.receive(kind, &chunk, payload)?;
-            }
-            Ok(())
-        }
-    }
-
-    fn caller() -> Arc<ChannelCaller> {
-        let methods = vec![OpenedMethod::default(); 2];
-        let opened =
-            Opened { methods, one_way_window: 2, calls_max: 2, message_bytes_max: 8, metadata_bytes_max: 8 };
-        Arc::new(ChannelCaller::new(opened, Codec::Exact, Arc::default(), Arc::default()))
-    }
-
-    const USUAL: &Head = &Head::USUAL;
-
-    fn begin(caller: &Arc<ChannelCaller>, arguments: &[u8]) -> Result<InFlight, Failure> {
-        let now = Instant::now();
-        let deadline = now + Duration::from_secs(1);
-        caller.start(Outbound { method: 0, head: USUAL, arguments, deadline }, now)
-    }
-
-    fn start(caller: &Arc<ChannelCaller>) -> Result<InFlight, Failure> {
-        begin(caller, b"args")
-    }
-
-    fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
-        caller.reply(id, status::VALUE, Bytes::from_static(b"answer"), 0)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn replies_find_their_calls_in_any_order() {
-        let caller = caller();
-        let (first, second) = (start(&caller).unwrap(), start(&caller).unwrap());
-        answer(&caller, 1).unwrap();
-        answer(&caller, 0).unwrap();
-        assert_eq!(second.await.result.unwrap().body, "answer");
-        assert_eq!(first.await.result.unwrap().body, "answer");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_reply_to_a_call_that_nobody_made_breaks_the_protocol() {
-        let caller = caller();
-        assert_eq!(answer(&caller, 0), Err(FrameError::Malformed(kind::REPLY)));
-        let call = start(&caller).unwrap();
-        answer(&caller, 0).unwrap();
-        assert_eq!(answer(&caller, 0), Err(FrameError::Malformed(kind::REPLY)), "answered twice");
-        call.await.result.unwrap();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_id_is_not_used_anew_before_its_reply_has_come() {
-        let caller = caller();
-        drop(start(&caller).unwrap());
-        let second = start(&caller).unwrap();
-        assert_eq!(second.id, 1, "0 is abandoned, not free");
-        answer(&caller, 0).unwrap();
-        assert_eq!(start(&caller).unwrap().id, 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn calls_past_a_bound_are_not_sent() {
-        let caller = caller();
-        let _held = (start(&caller).unwrap(), start(&caller).unwrap());
-        let full = start(&caller).unwrap_err();
-        assert_eq!((full.outcome(), full.reason()), (Outcome::NotSent, Reason::Overloaded));
-        let large = begin(&caller, b"too large").unwrap_err();
-        assert_eq!((large.outcome(), large.reason()), (Outcome::NotSent, Reason::TooLarge));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_end_tells_what_was_sent_from_what_was_not() {
-        let caller = caller();
-        let sent = start(&caller).unwrap();
-        caller.outbox.take().await.unwrap();
-        let queued = start(&caller).unwrap();
-        caller.end(&channel_end::connection_lost("the peer fell silent"));
-        assert_eq!(sent.await.result.unwrap_err().outcome(), Outcome::Unknown);
-        assert_eq!(queued.await.result.unwrap_err().outcome(), Outcome::NotSent);
-        assert_eq!(start(&caller).unwrap_err().outcome(), Outcome::NotSent);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_way_sends_wait_for_the_acknowledgement() {
-        let caller = caller();
-        assert!(matches!(caller.try_send(1, USUAL, b"one"), TrySend::Sent));
-        assert!(matches!(caller.try_send(1, USUAL, b"two"), TrySend::Sent));
-        assert!(matches!(caller.try_send(1, USUAL, b"three"), TrySend::Full));
-        assert_eq!(caller.credit.acknowledge([1, 0, 0]), Some(()));
-        assert!(matches!(caller.try_send(1, USUAL, b"three"), TrySend::Sent));
-        assert_eq!(caller.credit.acknowledge([1, 2, 1]), None, "more than was sent");
-        assert_eq!(caller.credit.acknowledge([0, 0, 0]), None, "less than before");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_retired_channel_is_idle_once_its_calls_and_sends_are_answered() {
-        let caller = caller();
-        let _call = start(&caller).unwrap();
-        assert!(matches!(caller.try_send(1, USUAL, b"one"), TrySend::Sent));
-        caller.retire();
-        let mut idle = pin!(caller.wait_until_idle());
-        assert_eq!(idle.as_mut().now_or_never(), None, "neither has an answer");
-        answer(&caller, 0).unwrap();
-        assert_eq!(idle.as_mut().now_or_never(), None, "the send has none");
-        let mut bytes = BytesMut::new();
-        frame::put(&mut bytes, kind::ACKNOWLEDGE, |buffer| buffer.extend_from_slice(&[1, 0, 0]));
-        caller.told(Chunk::of(bytes.freeze())).unwrap();
-        assert_eq!(idle.now_or_never(), Some(()));
-    }
-
-    #[test]
-    fn a_frame_of_another_kind_is_unexpected() {
-        let mut bytes = BytesMut::new();
-        frame::put(&mut bytes, kind::GOSSIP, |_| {});
-        let caller = caller();
-        let mut chunk = Chunk::of(bytes.freeze());
-        let RawFrame { kind, payload } = chunk.next().unwrap();
-        assert_eq!(caller.receive(kind, &chunk, payload), Err(FrameError::Unexpected(kind::GOSSIP)));
-    }
-}
+mod tests;

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::{
-    sync::{MappedMutexGuard, Mutex, MutexGuard, OwnedMutexGuard},
+    sync::OwnedMutexGuard,
     time::{error::Elapsed, timeout_at},
 };
 
@@ -20,13 +21,29 @@ use crate::{
 /// What all clones of a pinned client share.
 #[derive(Debug, Default)]
 pub(crate) struct Pinning {
+    /// A call that can begin at once holds this lock until it has begun.
+    state: Mutex<PinState>,
+    /// Calls that cannot begin at once wait here, in order. Each holds this lock until it has begun.
+    queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug, Default)]
+struct PinState {
     /// The endpoint, once the first call has picked it. On another node, one channel keeps the
-    /// order of the calls. Each call locks this until it has begun; the others wait in order.
-    endpoint: Arc<Mutex<Option<ReachedEndpoint>>>,
+    /// order of the calls.
+    endpoint: Option<ReachedEndpoint>,
+    /// How many calls are in the queue. No call may pass them.
+    queued: usize,
 }
 
 /// The right to begin a call. Dropping it lets the next call begin.
-pub(crate) type TurnPermit = OwnedMutexGuard<Option<ReachedEndpoint>>;
+pub(crate) struct TurnPermit {
+    _first_in_queue: OwnedMutexGuard<()>,
+    _queued: QueuedCall,
+}
+
+/// Counts a call in [`PinState::queued`] until it is dropped.
+struct QueuedCall(Arc<Pinning>);
 
 /// A call's turn at the pinned endpoint. The next call waits until `turn` is dropped.
 pub(crate) struct PinnedTurn {
@@ -37,9 +54,10 @@ pub(crate) struct PinnedTurn {
 impl Pinning {
     /// The endpoint, if it takes calls and no other call is about to begin. The next call begins
     /// after the guard is dropped.
+    #[inline]
     pub(crate) fn try_endpoint(&self) -> Option<MappedMutexGuard<'_, ReachedEndpoint>> {
-        let turn = self.endpoint.try_lock().ok()?;
-        MutexGuard::try_map(turn, |endpoint| endpoint.as_mut().filter(|endpoint| endpoint.is_open())).ok()
+        let state = self.state.try_lock().filter(|state| state.queued == 0)?;
+        MutexGuard::try_map(state, |state| state.endpoint.as_mut().filter(|endpoint| endpoint.is_open())).ok()
     }
 
     /// Waits until the calls before this one have begun, and until the endpoint takes calls.
@@ -49,13 +67,16 @@ impl Pinning {
     ///
     /// # Cancel safety
     /// Cancel safe: the next call has its turn.
-    pub(crate) async fn wait_for_turn(&self, attempts: &mut CallAttempts) -> Result<PinnedTurn, Failure> {
+    pub(crate) async fn wait_for_turn(self: &Arc<Self>, attempts: &mut CallAttempts) -> Result<PinnedTurn, Failure> {
         if attempts.node.has_ended() {
             return Err(attempts.node.stopped_failure());
         }
-        let turn = timeout_at(attempts.deadline(), Arc::clone(&self.endpoint).lock_owned()).await;
-        let mut turn = turn.map_err(turn_timed_out)?;
-        let endpoint = match turn.clone() {
+        self.state.lock().queued += 1;
+        let queued = QueuedCall(Arc::clone(self));
+        let first = timeout_at(attempts.deadline(), Arc::clone(&self.queue).lock_owned()).await;
+        let turn = TurnPermit { _first_in_queue: first.map_err(turn_timed_out)?, _queued: queued };
+        let known = self.state.lock().endpoint.clone();
+        let endpoint = match known {
             None => attempts.reach_endpoint().await?,
             Some(ReachedEndpoint::Local(local)) if local.is_closed() => {
                 return Err(endpoint_lost(Reason::Unavailable, attempts.node.name()));
@@ -66,7 +87,7 @@ impl Pinning {
             }
             Some(endpoint) => endpoint,
         };
-        *turn = Some(endpoint.clone());
+        self.state.lock().endpoint = Some(endpoint.clone());
         Ok(PinnedTurn { turn, endpoint })
     }
 }
@@ -100,7 +121,14 @@ fn endpoint_lost(reason: Reason, endpoint: &str) -> Failure {
     Failure::not_sent(reason, detail).at(endpoint)
 }
 
+impl Drop for QueuedCall {
+    fn drop(&mut self) {
+        self.0.state.lock().queued -= 1;
+    }
+}
+
 impl ReachedEndpoint {
+    #[inline]
     fn is_open(&self) -> bool {
         match self {
             Self::Local(local) => !local.is_closed(),

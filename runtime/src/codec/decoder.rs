@@ -17,9 +17,14 @@ use crate::codec::{
     extension::{I128, OCTETS, SOMES, U128},
     nothing::Nothing,
     octets::visit_octets,
+    unreadable::DecodeFailed,
 };
 
-type Read<T> = Result<T, BadArguments>;
+type Read<T> = Result<T, DecodeFailed>;
+
+/// The markers of arrays of 0 and of 15 elements.
+const FIXARRAY: u8 = 0x90;
+const FIXARRAY_LAST: u8 = 0x9f;
 
 /// Reads one value.
 #[derive(Debug)]
@@ -44,13 +49,19 @@ enum Stack {
 }
 
 /// Reads the value at the start of the bytes.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -> Read<T> {
+#[inline]
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -> Result<T, BadArguments> {
     let mut decoder = Decoder::new(bytes, form, Stack::Usual);
     let value = decoder.whole();
-    if decoder.stack != Stack::Scarce {
-        return value;
+    if decoder.stack == Stack::Scarce {
+        return decode_on_large_stack(bytes, form);
     }
-    depth::with_much_room(|| Decoder::new(bytes, form, Stack::Large).whole())
+    value.map_err(DecodeFailed::explained)
+}
+
+#[cold]
+fn decode_on_large_stack<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -> Result<T, BadArguments> {
+    depth::with_much_room(|| Decoder::new(bytes, form, Stack::Large).whole()).map_err(DecodeFailed::explained)
 }
 
 /// The next token: a value, or the start of a container.
@@ -77,17 +88,19 @@ enum Token<'de> {
 }
 
 impl<'de> Decoder<'de> {
+    #[inline]
     fn new(bytes: &'de [u8], form: MessagePackForm, stack: Stack) -> Self {
         let somes_left = bytes.len() + usize::from(WRAPPERS_MAX);
         Self { rest: bytes, form, depth: Depth::default(), somes_left, stack }
     }
 
     /// Reads the value and checks that nothing follows.
+    #[inline]
     fn whole<T: Deserialize<'de>>(&mut self) -> Read<T> {
         let value = T::deserialize(&mut *self)?;
         match self.rest.len() {
             0 => Ok(value),
-            left => Err(BadArguments(format!("{left} bytes follow the value").into())),
+            left => Err(followed_by(left)),
         }
     }
 
@@ -123,7 +136,7 @@ impl<'de> Decoder<'de> {
     #[inline]
     fn text(&mut self, length: usize) -> Read<Token<'de>> {
         let text = std::str::from_utf8(self.bytes(length)?);
-        text.map(Token::Text).map_err(|error| BadArguments(format!("a text is not UTF-8: {error}").into()))
+        text.map(Token::Text).map_err(|error| DecodeFailed::custom(format!("a text is not UTF-8: {error}")))
     }
 
     /// Checks that at least this many bytes are left, so that a claimed length allocates nothing.
@@ -173,7 +186,7 @@ impl<'de> Decoder<'de> {
             Marker::Str32 | Marker::Bin32 | Marker::Array32 | Marker::Map32 | Marker::Ext32 => {
                 self.length_32()?
             }
-            _ => return Err(BadArguments("this is no MessagePack".into())),
+            _ => return Err(DecodeFailed::custom("this is no MessagePack")),
         };
         Ok(match marker {
             Marker::Str8 | Marker::Str16 | Marker::Str32 => self.text(length)?,
@@ -203,7 +216,7 @@ impl<'de> Decoder<'de> {
     fn somes(&mut self, somes: u16) -> Read<Token<'de>> {
         let left = self.somes_left.checked_sub(somes.into());
         let (Some(left), 1..=WRAPPERS_MAX) = (left, somes) else {
-            return Err(BadArguments(TOO_DEEP.into()));
+            return Err(DecodeFailed::custom(TOO_DEEP));
         };
         self.somes_left = left;
         if somes > BUFFERED_MAX {
@@ -218,14 +231,14 @@ impl<'de> Decoder<'de> {
             return Ok(());
         }
         self.stack = Stack::Scarce;
-        Err(BadArguments(TOO_DEEP.into()))
+        Err(DecodeFailed::custom(TOO_DEEP))
     }
 
     /// Reads a value one level down.
     #[inline]
     fn inside<T>(&mut self, level: Level, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<T> {
         if !self.depth.enter(level) {
-            return Err(BadArguments(TOO_DEEP.into()));
+            return Err(DecodeFailed::custom(TOO_DEEP));
         }
         let value = if self.depth.is_time_to_look() { depth::with_room(|| read(self)) } else { read(self) };
         self.depth.leave(level);
@@ -244,9 +257,7 @@ impl<'de> Decoder<'de> {
             let value = read(&mut elements)?;
             match elements.left {
                 0 => Ok(value),
-                left => {
-                    Err(BadArguments::invalid_length(count, &format!("{} elements", count - left).as_str()))
-                }
+                left => Err(too_many(count, left)),
             }
         })
     }
@@ -262,6 +273,43 @@ impl<'de> Decoder<'de> {
             Token::Octets(octets) => visit_octets(octets, visitor),
             Token::Somes(somes) => Nothing { somes }.deserialize_any(visitor),
             token => scalar(token, visitor),
+        }
+    }
+
+    /// Takes the next value if it is fewer than 256 bytes. That is quicker than a [`Token`].
+    #[inline]
+    fn short_bytes(&mut self) -> Option<&'de [u8]> {
+        let [marker, length, rest @ ..] = self.rest else { return None };
+        if *marker != Marker::Bin8.to_u8() {
+            return None;
+        }
+        let (bytes, rest) = rest.split_at_checked((*length).into())?;
+        self.rest = rest;
+        Some(bytes)
+    }
+
+    #[inline(never)]
+    fn any_bytes<V: Visitor<'de>>(&mut self, visitor: V) -> Read<V::Value> {
+        match self.token()? {
+            Token::Octets(octets) => visitor.visit_borrowed_bytes(octets),
+            token => self.any(token, visitor),
+        }
+    }
+
+    /// Takes the start of an array of fewer than 16 elements, as the arguments of a call are.
+    #[inline]
+    fn short_array(&mut self) -> Option<usize> {
+        let [marker @ FIXARRAY..=FIXARRAY_LAST, rest @ ..] = self.rest else { return None };
+        let count = usize::from(marker - FIXARRAY);
+        (count <= rest.len()).then(|| self.rest = rest).map(|()| count)
+    }
+
+    #[inline(never)]
+    fn any_struct<V: Visitor<'de>>(&mut self, visitor: V) -> Read<V::Value> {
+        match self.token()? {
+            Token::Map(count) => self.elements(count, |elements| visitor.visit_map(elements)),
+            Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
+            token => Err(unexpected(token, &visitor)),
         }
     }
 
@@ -286,17 +334,27 @@ struct RemainingElements<'a, 'de> {
 struct Variant<'a, 'de>(&'a mut Decoder<'de>);
 
 #[cold]
-fn cut() -> BadArguments {
-    BadArguments("the bytes end within the value".into())
+fn cut() -> DecodeFailed {
+    DecodeFailed::custom("the bytes end within the value")
 }
 
 #[cold]
-fn unknown(kind: i8, length: usize) -> BadArguments {
-    BadArguments(format!("there is no extension type {kind} of {length} bytes").into())
+fn followed_by(bytes: usize) -> DecodeFailed {
+    DecodeFailed::custom(format!("{bytes} bytes follow the value"))
 }
 
 #[cold]
-fn unexpected(token: Token<'_>, visitor: &dyn de::Expected) -> BadArguments {
+fn too_many(count: usize, left: usize) -> DecodeFailed {
+    DecodeFailed::invalid_length(count, &format!("{} elements", count - left).as_str())
+}
+
+#[cold]
+fn unknown(kind: i8, length: usize) -> DecodeFailed {
+    DecodeFailed::custom(format!("there is no extension type {kind} of {length} bytes"))
+}
+
+#[cold]
+fn unexpected(token: Token<'_>, visitor: &dyn de::Expected) -> DecodeFailed {
     let text;
     let found = match token {
         Token::Nil => Unexpected::Unit,
@@ -319,7 +377,7 @@ fn unexpected(token: Token<'_>, visitor: &dyn de::Expected) -> BadArguments {
         Token::Map(_) => Unexpected::Map,
         Token::Somes(_) => Unexpected::Option,
     };
-    BadArguments::invalid_type(found, visitor)
+    DecodeFailed::invalid_type(found, visitor)
 }
 
 /// A variant without content.
@@ -353,7 +411,7 @@ macro_rules! scalars {
 // === impl Deserializer ===
 
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
 
     #[inline]
     fn is_human_readable(&self) -> bool {
@@ -389,13 +447,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
+    #[inline]
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
-        match self.token()? {
-            Token::Octets(octets) => visitor.visit_borrowed_bytes(octets),
-            token => self.any(token, visitor),
+        match self.short_bytes() {
+            Some(bytes) => visitor.visit_borrowed_bytes(bytes),
+            None => self.any_bytes(visitor),
         }
     }
 
+    #[inline]
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
         self.deserialize_bytes(visitor)
     }
@@ -456,16 +516,16 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     /// The arguments of a call are an array, because both sides have agreed on their names.
+    #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
     ) -> Read<V::Value> {
-        match self.token()? {
-            Token::Map(count) => self.elements(count, |elements| visitor.visit_map(elements)),
-            Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
-            token => Err(unexpected(token, &visitor)),
+        match self.short_array() {
+            Some(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
+            None => self.any_struct(visitor),
         }
     }
 
@@ -495,7 +555,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 // === impl Elements ===
 
 impl<'de> SeqAccess<'de> for RemainingElements<'_, 'de> {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
 
     #[inline]
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Read<Option<T::Value>> {
@@ -511,7 +571,7 @@ impl<'de> SeqAccess<'de> for RemainingElements<'_, 'de> {
 }
 
 impl<'de> MapAccess<'de> for RemainingElements<'_, 'de> {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
 
     #[inline]
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Read<Option<K::Value>> {
@@ -532,7 +592,7 @@ impl<'de> MapAccess<'de> for RemainingElements<'_, 'de> {
 // === impl Variant ===
 
 impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
     type Variant = Self;
 
     fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Read<(V::Value, Self)> {
@@ -541,7 +601,7 @@ impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
 }
 
 impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
 
     /// A type that knows a newer variant only as `#[serde(other)]` ignores the variant's content.
     fn unit_variant(self) -> Read<()> {

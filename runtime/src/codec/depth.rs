@@ -30,8 +30,8 @@ pub(super) const TOO_DEEP: &str =
 /// The current depth of the value that is read or written.
 #[derive(Debug, Default)]
 pub(super) struct Depth {
-    containers: u16,
-    wrappers: u16,
+    containers: u32,
+    wrappers: u32,
 }
 
 /// One level.
@@ -50,11 +50,11 @@ impl Depth {
         match level {
             Level::Container => {
                 self.containers += 1;
-                self.containers <= CONTAINERS_MAX
+                self.containers <= CONTAINERS_MAX as u32
             }
             Level::Wrapper => {
                 self.wrappers += 1;
-                self.wrappers <= WRAPPERS_MAX
+                self.wrappers <= WRAPPERS_MAX as u32
             }
         }
     }
@@ -71,22 +71,24 @@ impl Depth {
     /// Whether this is too deep for serde's buffers on a normal stack.
     #[inline]
     pub(super) const fn is_deep(&self) -> bool {
-        self.containers > BUFFERED_MAX
+        self.containers > BUFFERED_MAX as u32
     }
 
     /// Whether the stack has to be checked at this level.
     #[inline]
     pub(super) const fn is_time_to_look(&self) -> bool {
-        (self.containers + self.wrappers) % LOOK_EVERY == LOOK_EVERY - 1
+        (self.containers + self.wrappers) % LOOK_EVERY as u32 == LOOK_EVERY as u32 - 1
     }
 }
 
 /// Runs `work` with enough stack.
+#[inline(never)]
 pub(super) fn with_room<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STACK_LEFT_MIN, STACK, work)
 }
 
 /// Runs `work` that may need much more stack than usual.
+#[cold]
 pub(super) fn with_much_room<T>(work: impl FnOnce() -> T) -> T {
     stacker::grow(LARGE_STACK, work)
 }

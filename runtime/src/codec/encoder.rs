@@ -2,7 +2,10 @@
 
 use std::any::type_name;
 
-use rmp::encode::{self, ByteBuf};
+use rmp::{
+    Marker,
+    encode::{self, ByteBuf},
+};
 use serde::{
     Serialize, Serializer,
     ser::{
@@ -25,9 +28,9 @@ const NIL: u8 = 0xc0;
 /// The marker of an extension with two bytes.
 const FIXEXT_2: u8 = 0xd5;
 
-/// Writes one value.
+/// Bytes to which values are appended. The encoder owns them, so that they need not move for each value.
 #[derive(Debug)]
-pub(super) struct Encoder {
+pub(crate) struct Encoder {
     out: ByteBuf,
     form: MessagePackForm,
     /// Whether the next value is the arguments of a call, which are written without their names.
@@ -37,20 +40,32 @@ pub(super) struct Encoder {
     wide: Option<&'static str>,
 }
 
-/// The bytes of a value, and the type that contained a 128-bit integer, if any.
-pub(super) struct EncoderOutput {
-    pub(super) bytes: Vec<u8>,
-    pub(super) wide: Option<&'static str>,
-}
-
 impl Encoder {
-    /// Appends to `out`.
-    pub(super) fn new(out: Vec<u8>, form: MessagePackForm, is_arguments: bool) -> Self {
-        Self { out: ByteBuf::from_vec(out), form, is_arguments, depth: Depth::default(), wide: None }
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        let (out, form) = (ByteBuf::with_capacity(bytes), MessagePackForm::Plain);
+        Self { out, form, is_arguments: false, depth: Depth::default(), wide: None }
     }
 
-    pub(super) fn finish(self) -> EncoderOutput {
-        EncoderOutput { bytes: self.out.into_vec(), wide: self.wide }
+    /// The bytes so far.
+    #[inline]
+    pub(crate) fn bytes(&mut self) -> &mut Vec<u8> {
+        self.out.as_mut_vec()
+    }
+
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.out.into_vec()
+    }
+
+    /// Appends one value. Returns the type that contained a 128-bit integer, if any.
+    #[inline]
+    pub(super) fn append<T: Serialize + ?Sized>(
+        &mut self,
+        value: &T,
+        form: MessagePackForm,
+        is_arguments: bool,
+    ) -> Result<Option<&'static str>, EncodeError> {
+        (self.form, self.is_arguments, self.depth, self.wide) = (form, is_arguments, Depth::default(), None);
+        value.serialize(&mut *self).map(|()| self.wide)
     }
 
     #[inline]
@@ -86,6 +101,10 @@ impl Encoder {
 
     #[inline]
     fn array(&mut self, elements: usize) -> Written {
+        if let Ok(few @ ..16) = u8::try_from(elements) {
+            self.out.as_mut_vec().push(Marker::FixArray(few).to_u8());
+            return Ok(());
+        }
         let elements = length(elements)?;
         let Ok(_) = encode::write_array_len(&mut self.out, elements);
         Ok(())
@@ -95,6 +114,12 @@ impl Encoder {
     fn map(&mut self, entries: usize) -> Written {
         let entries = length(entries)?;
         let Ok(_) = encode::write_map_len(&mut self.out, entries);
+        Ok(())
+    }
+
+    /// Writes the start of 256 bytes or more.
+    fn long_bytes(&mut self, bytes: usize) -> Written {
+        let Ok(_) = encode::write_bin_len(&mut self.out, length(bytes)?);
         Ok(())
     }
 
@@ -165,7 +190,7 @@ fn miscounted(said: usize, count: usize) -> EncodeError {
 
 /// The elements of a sequence that may turn out to be one of `u8`.
 #[derive(Debug)]
-pub(super) struct Sequence<'a> {
+pub(crate) struct Sequence<'a> {
     to: &'a mut Encoder,
     /// Where the sequence begins, and its length, if known in advance.
     start: usize,
@@ -185,14 +210,14 @@ enum ElementKind {
 
 /// The values of a struct or tuple in order.
 #[derive(Debug)]
-pub(super) struct Fields<'a> {
+pub(crate) struct Fields<'a> {
     to: &'a mut Encoder,
     is_arguments: bool,
 }
 
 /// The entries of a map.
 #[derive(Debug)]
-pub(super) struct Entries<'a> {
+pub(crate) struct Entries<'a> {
     to: &'a mut Encoder,
     /// Where the map begins, and its length, if known in advance.
     start: usize,
@@ -415,9 +440,13 @@ impl<'a> Serializer for &'a mut Encoder {
         self.text(value)
     }
 
+    #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Written {
-        let length = length(value.len())?;
-        let Ok(_) = encode::write_bin_len(&mut self.out, length);
+        if let Ok(short) = u8::try_from(value.len()) {
+            self.out.as_mut_vec().extend_from_slice(&[Marker::Bin8.to_u8(), short]);
+        } else {
+            self.long_bytes(value.len())?;
+        }
         self.out.as_mut_vec().extend_from_slice(value);
         Ok(())
     }

@@ -3,8 +3,8 @@
 use serde::{Deserializer, de::Visitor, forward_to_deserialize_any};
 
 use crate::codec::{
-    BadArguments,
     depth::{self, LOOK_EVERY},
+    unreadable::DecodeFailed,
 };
 
 /// `None` or `()` within this number of `Some`s.
@@ -15,7 +15,7 @@ pub(super) struct Nothing {
 
 impl Nothing {
     /// Reads the content of the outermost `Some`. Returns the visitor if there is no `Some`.
-    fn open<'de, V: Visitor<'de>>(self, visitor: V) -> Result<Result<V::Value, BadArguments>, V> {
+    fn open<'de, V: Visitor<'de>>(self, visitor: V) -> Result<Result<V::Value, DecodeFailed>, V> {
         let Some(somes) = self.somes.checked_sub(1) else { return Err(visitor) };
         let read = || visitor.visit_some(Self { somes });
         Ok(if somes % LOOK_EVERY == LOOK_EVERY - 1 { depth::with_room(read) } else { read() })
@@ -25,14 +25,14 @@ impl Nothing {
 // === impl Deserializer ===
 
 impl<'de> Deserializer<'de> for Nothing {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
 
     /// serde's own buffers for `untagged`, `tag` and `flatten` keep the `Some`s, too.
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArguments> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeFailed> {
         self.open(visitor).unwrap_or_else(V::visit_unit)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArguments> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeFailed> {
         self.open(visitor).unwrap_or_else(V::visit_none)
     }
 
@@ -40,7 +40,7 @@ impl<'de> Deserializer<'de> for Nothing {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, BadArguments> {
+    ) -> Result<V::Value, DecodeFailed> {
         visitor.visit_newtype_struct(self)
     }
 

@@ -3,15 +3,15 @@
 use serde::{
     Deserializer,
     de::{
-        IntoDeserializer, Visitor,
+        Error as _, IntoDeserializer, Visitor,
         value::{SeqDeserializer, U32Deserializer},
     },
     forward_to_deserialize_any,
 };
 
-use crate::codec::{BadArguments, depth::TOO_DEEP};
+use crate::codec::{depth::TOO_DEEP, unreadable::DecodeFailed};
 
-type Read<T> = Result<T, BadArguments>;
+type Read<T> = Result<T, DecodeFailed>;
 
 /// The maximum number of options and newtypes around a `u8`. It stops a type that asks for them
 /// without end.
@@ -26,7 +26,7 @@ struct Octet {
 
 pub(super) fn visit_octets<'de, V: Visitor<'de>>(octets: &'de [u8], visitor: V) -> Read<V::Value> {
     let octet = |&value: &u8| Octet { value, wrappers_left: WRAPPERS_MAX };
-    let mut octets = SeqDeserializer::<_, BadArguments>::new(octets.iter().map(octet));
+    let mut octets = SeqDeserializer::<_, DecodeFailed>::new(octets.iter().map(octet));
     let value = visitor.visit_seq(&mut octets)?;
     octets.end()?;
     Ok(value)
@@ -35,14 +35,14 @@ pub(super) fn visit_octets<'de, V: Visitor<'de>>(octets: &'de [u8], visitor: V) 
 impl Octet {
     fn inside(self) -> Read<Self> {
         let wrappers_left = self.wrappers_left.checked_sub(1);
-        let wrappers_left = wrappers_left.ok_or_else(|| BadArguments(TOO_DEEP.into()))?;
+        let wrappers_left = wrappers_left.ok_or_else(|| DecodeFailed::custom(TOO_DEEP))?;
         Ok(Self { wrappers_left, ..self })
     }
 }
 
 // === impl Deserializer ===
 
-impl IntoDeserializer<'_, BadArguments> for Octet {
+impl IntoDeserializer<'_, DecodeFailed> for Octet {
     type Deserializer = Self;
 
     #[inline]
@@ -52,7 +52,7 @@ impl IntoDeserializer<'_, BadArguments> for Octet {
 }
 
 impl<'de> Deserializer<'de> for Octet {
-    type Error = BadArguments;
+    type Error = DecodeFailed;
 
     #[inline]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {

@@ -64,6 +64,7 @@ impl NodeInner {
     }
 
     /// Whether the node has ended, so that waiting for it is useless.
+    #[inline]
     pub(crate) fn has_ended(&self) -> bool {
         self.end.has_ended.load(Relaxed)
     }

@@ -8,7 +8,9 @@ mod guards;
 mod keyed;
 mod mailbox;
 mod message;
+mod panic;
 mod runner;
+mod shared_turn;
 mod taken_batch;
 
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
@@ -29,7 +31,7 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-pub(super) use runner::panicked;
+pub(super) use panic::panicked;
 
 pub(crate) use mailbox::{Mailbox, Recipient};
 pub(crate) use message::ServiceMessage;

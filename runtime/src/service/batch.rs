@@ -33,11 +33,13 @@ pub(crate) struct Batch<C: Contract> {
 }
 
 impl<C: Contract> Envelope<C> {
+    #[inline]
     pub(crate) fn new(call: C::Call, method: usize, conditions: Conditions) -> Self {
         // A contract has 256 methods at most.
         Self { call, method: u16::try_from(method).unwrap_or(u16::MAX), conditions }
     }
 
+    #[inline]
     pub(crate) fn is_exclusive(&self) -> bool {
         self.method().is_none_or(|method| method.exclusive)
     }
@@ -48,10 +50,12 @@ impl<C: Contract> Envelope<C> {
         self.conditions.head.labels.key().is_some_and(|key| !key.is_held())
     }
 
+    #[inline]
     pub(crate) fn is_one_way(&self) -> bool {
         self.method().is_some_and(|method| method.one_way)
     }
 
+    #[inline]
     pub(crate) fn method_name(&self) -> &'static str {
         self.method().map_or("", |method| method.name)
     }
@@ -64,21 +68,24 @@ impl<C: Contract> Envelope<C> {
 
     /// The failure with which the call is answered if it should not begin any more, since nobody waits for
     /// it. Only a call with a deadline needs to know what time it is `now`.
+    #[inline]
     pub(super) fn reason_to_skip(&self, now: impl FnOnce() -> Instant) -> Option<Failure> {
         if self.conditions.is_cancelled() {
-            return Some(Failure::not_executed(
-                Reason::Cancelled,
-                "the caller cancelled the call while it was queued",
-            ));
+            return Some(skipped(Reason::Cancelled, "the caller cancelled the call while it was queued"));
         }
-        self.conditions.deadline.is_some_and(|deadline| deadline <= now()).then(|| {
-            Failure::not_executed(Reason::DeadlineExceeded, "the deadline passed while the call was queued")
-        })
+        let is_late = self.conditions.deadline.is_some_and(|deadline| deadline <= now());
+        is_late.then(|| skipped(Reason::DeadlineExceeded, "the deadline passed while the call was queued"))
     }
 
-    fn method(&self) -> Option<&'static Method> {
+    #[inline]
+    pub(super) fn method(&self) -> Option<&'static Method> {
         C::METHODS.get(self.method_number())
     }
+}
+
+#[cold]
+fn skipped(reason: Reason, detail: &str) -> Failure {
+    Failure::not_executed(reason, detail)
 }
 
 impl<C: Contract> Batch<C> {
@@ -91,27 +98,42 @@ impl<C: Contract> Batch<C> {
         Self::new(scope, VecDeque::from([envelope]), queued_at)
     }
 
-    /// Starts the handler of a call of this batch for telemetry, and returns what the handler's own
-    /// calls inherit.
+    /// Starts the handler of a call of this batch for telemetry, and sets what the handler's own calls
+    /// inherit.
     #[inline]
-    pub(crate) fn begin(&self, envelope: &Envelope<C>) -> Inherited {
-        let mut inherited = envelope.conditions.inherited();
-        if let Some(method) = envelope.method() {
-            let core = &self.scope.core;
+    pub(crate) fn begin(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
+        let core = &self.scope.core;
+        let handler = envelope.method().map(|method| {
             let (service, at) = (core.service_address(), core.address());
-            inherited = inherited.of(Handler { contract: || C::NAME, method, service, at, number: 0 });
+            Handler { contract: || C::NAME, method, service, at, number: 0 }
+        });
+        inherited.renew(handler, envelope.conditions.deadline, envelope.conditions.head.allowance);
+        if self.may_be_observed() || !envelope.conditions.head.trace.is_undecided() {
+            self.begin_observed(envelope, inherited);
         }
-        let telemetry = &self.scope.core.telemetry.sink;
-        match self.observed(envelope, telemetry.is_on() || LogSpan::is_wanted()) {
-            None => inherited,
-            Some(call) => {
-                let HandlerTrace { traced, observer } = Handling::begin(call);
-                inherited.observed(traced, observer)
-            }
+    }
+
+    /// Whether telemetry may want to know a call that belongs to no trace.
+    #[inline]
+    pub(super) fn may_be_observed(&self) -> bool {
+        self.asks_for_all() || self.scope.core.telemetry.sink.watched().is_some()
+    }
+
+    #[inline]
+    fn asks_for_all(&self) -> bool {
+        self.scope.core.telemetry.sink.is_on() || LogSpan::is_wanted()
+    }
+
+    #[inline(never)]
+    fn begin_observed(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
+        if let Some(call) = self.observed(envelope, self.asks_for_all()) {
+            let HandlerTrace { traced, observer } = Handling::begin(call);
+            inherited.observe(traced, observer);
         }
     }
 
     /// Answers a call of this batch with a failure: the call will not run.
+    #[cold]
     pub(crate) fn refuse_one(&self, envelope: Envelope<C>, failure: Failure) {
         if let Some(call) = self.observed(&envelope, self.scope.core.telemetry.sink.hears_of_failures()) {
             call.refused(&failure);

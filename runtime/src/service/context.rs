@@ -20,7 +20,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     call::{
         Caller, Cancel, Failure, LogSpan, Metadata, Method, Reason,
-        inherited::Inherited,
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
@@ -162,6 +161,7 @@ impl Context {
     /// Whether the caller has cancelled the call. A `&self` handler is dropped then. A `&mut self`
     /// handler continues, and can check this to stop early.
     #[must_use]
+    #[inline]
     pub fn is_cancelled(&self) -> bool {
         self.conditions.is_cancelled()
     }
@@ -288,7 +288,13 @@ impl Context {
         &self.scope.core.host
     }
 
+    #[inline]
+    pub(super) const fn head(&self) -> &Head {
+        &self.conditions.head
+    }
+
     /// Reuses the context for the next call of the same channel.
+    #[inline]
     pub(crate) fn renew(&mut self, conditions: Conditions) {
         self.conditions = conditions;
     }
@@ -305,6 +311,7 @@ impl Conditions {
         Self { deadline: None, cancel: None, head }
     }
 
+    #[inline]
     pub(crate) fn is_cancelled(&self) -> bool {
         self.cancel.as_ref().is_some_and(|cancel| cancel.is_cancelled())
     }
@@ -315,11 +322,6 @@ impl Conditions {
             Some(cancel) => cancel.cancelled().await,
             None => std::future::pending().await,
         }
-    }
-
-    /// What the handler's own calls inherit.
-    pub(crate) const fn inherited(&self) -> Inherited {
-        Inherited::new(self.deadline, self.head.allowance)
     }
 }
 
@@ -372,6 +374,7 @@ impl CallScope {
     }
 
     /// The answers that the caller has not read yet. None if the call did not come by a channel.
+    #[inline]
     pub(crate) fn unread(&self) -> Option<&Unread> {
         self.replies.as_ref().map(|replies| &*replies.unread)
     }

@@ -7,8 +7,8 @@ use qmesh_transport::ChannelWriter;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure, inherited::Allowance},
-    codec::Codec,
+    call::{Caller, Failure, Labels, inherited::Allowance},
+    codec::{BadArguments, Codec},
     config::{Limits, deadline_after},
     service::{
         BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint, OneWays, Replies,
@@ -62,6 +62,8 @@ struct CallReceiver<C: Contract> {
     layered: Option<LayeredCalls<C>>,
     batch: VecDeque<Envelope<C>>,
     batch_max: usize,
+    /// How many calls the next batch probably has, so that its buffer is allocated once.
+    batch_expected: usize,
     /// How many one-way sends are in the batch.
     one_way: u64,
     /// How many calls were refused here since the last batch.
@@ -119,6 +121,7 @@ pub(crate) async fn run<C: Contract>(
         agreed,
         batch: VecDeque::new(),
         batch_max,
+        batch_expected: 0,
         one_way: 0,
         refused: 0,
         credit,
@@ -178,11 +181,8 @@ impl<C: Contract> CallReceiver<C> {
         let mut next = first?;
         while let Some(mut chunk) = next {
             let now = Instant::now();
-            while let Some(RawFrame { kind, payload }) = chunk.next() {
-                self.receive(kind, &chunk.bytes[payload], now)?;
-                if self.gathered() >= self.batch_max {
-                    self.hand_over(now).await;
-                }
+            while self.gather(&mut chunk, now)? {
+                self.hand_over(now).await;
             }
             let large_frames_permit = chunk.into_permit();
             self.hand_over(now).await;
@@ -194,6 +194,49 @@ impl<C: Contract> CallReceiver<C> {
         Ok(())
     }
 
+    /// Receives frames until the batch is full or the chunk is empty. Returns whether the batch is full.
+    fn gather(&mut self, chunk: &mut Chunk, now: Instant) -> Result<bool, FrameError> {
+        loop {
+            if chunk.kind() == Some(kind::ONE_WAY) && self.layered.is_none() {
+                self.gather_usual_sends(chunk);
+            }
+            if self.gathered() >= self.batch_max {
+                return Ok(true);
+            }
+            let Some(RawFrame { kind, payload }) = chunk.next() else { return Ok(false) };
+            self.receive(kind, &chunk.bytes[payload], now)?;
+        }
+    }
+
+    /// Adds the next frames to the batch, as far as they are one-way sends with the usual head and credit,
+    /// which are allowed and can be read. [`receive`](Self::receive) takes all other frames.
+    #[inline(never)]
+    fn gather_usual_sends(&mut self, chunk: &mut Chunk) {
+        self.reserve();
+        let room = self.batch_max.saturating_sub(self.gathered()) as u64;
+        let (codec, rights) = (self.agreed.codec, &**self.agreed.rights);
+        let allowance = Allowance::USUAL.at_most(self.agreed.allowance);
+        let mut added = 0;
+        while added < room.min(self.credit)
+            && let Some(RawFrame { kind: kind::ONE_WAY, payload: [first, arguments @ ..] }) = chunk.peek()
+            && let Some(theirs) = Head::method_in_one_byte(*first)
+            && let Some(AgreedMethod { number, is_allowed: true }) = rights.method(theirs)
+            && let Ok(call) = C::decode_one_way(number, codec, arguments)
+        {
+            // Where the buffer need not grow, the envelope is built in its place.
+            let envelope = || Envelope::new(call, number, Conditions::one_way(Head::new(allowance, Labels::NONE)));
+            if self.batch.len() == self.batch.capacity() {
+                push_growing(&mut self.batch, envelope());
+            } else {
+                self.batch.push_back(envelope());
+            }
+            chunk.next();
+            added += 1;
+        }
+        self.credit -= added;
+        self.one_way += added;
+    }
+
     fn receive(&mut self, kind: u8, mut payload: &[u8], now: Instant) -> Result<(), FrameError> {
         match kind {
             kind::CALL => {
@@ -203,7 +246,9 @@ impl<C: Contract> CallReceiver<C> {
                 let remaining = frame::take_varint(&mut payload, kind)?;
                 let deadline = deadline_after(now, Duration::from_millis(remaining));
                 let cancel = self.replies.calls.enter(call, self.agreed.limits.calls_per_channel);
-                let cancel = Some(cancel.ok_or(FrameError::Malformed(kind))?);
+                if cancel.is_none() {
+                    return Err(FrameError::Malformed(kind));
+                }
                 let conditions = Conditions { deadline: Some(deadline), cancel, head };
                 if method.is_allowed {
                     self.add_call(call, method.number, conditions, payload);
@@ -239,17 +284,19 @@ impl<C: Contract> CallReceiver<C> {
     }
 
     /// How many calls were received since the last batch, the refused ones included.
+    #[inline]
     fn gathered(&self) -> usize {
         self.batch.len() + self.layered.as_ref().map_or(0, LayeredCalls::len) + self.refused
     }
 
+    #[inline]
     fn add_call(&mut self, call: u32, method: usize, conditions: Conditions, arguments: &[u8]) {
         let codec = self.agreed.codec;
         let (error, trace) = match &mut self.layered {
             None => {
                 let responder = || Responder::call(Arc::clone(&self.replies), call);
                 match C::decode(method, codec, arguments, responder) {
-                    Ok(typed) => return self.batch.push_back(Envelope::new(typed, method, conditions)),
+                    Ok(typed) => return self.add(typed, method, conditions),
                     Err(error) => (error, conditions.head.trace),
                 }
             }
@@ -264,45 +311,53 @@ impl<C: Contract> CallReceiver<C> {
         self.refuse_call(call, method, &trace, &unreadable::<C>(method, &error));
     }
 
+    #[cold]
     fn refuse_call(&mut self, call: u32, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
         self.scope.observe_refusal(method, C::METHODS, trace, failure);
         self.replies.send_failure(call, failure, 0);
     }
 
+    #[inline]
     fn add_one_way(&mut self, method: usize, head: Head, arguments: &[u8]) {
         match C::decode_one_way(method, self.agreed.codec, arguments) {
             Ok(typed) => {
                 self.one_way += 1;
-                let envelope = Envelope::new(typed, method, Conditions::one_way(head));
                 match &mut self.layered {
-                    None => self.batch.push_back(envelope),
-                    Some(layered) => layered.add_one_way(envelope),
+                    None => self.add(typed, method, Conditions::one_way(head)),
+                    Some(layered) => layered.add_one_way(Envelope::new(typed, method, Conditions::one_way(head))),
                 }
             }
-            Err(error) => {
-                let (service, caller) = (&*self.scope.core.name, self.scope.caller.name());
-                tracing::debug!(target: "qmesh::service", service, caller, %error, "refused a one-way send");
-                self.refuse_one_way(method, &head.trace, &unreadable::<C>(method, &error));
-            }
+            Err(error) => self.refuse_unreadable(method, &head.trace, &error),
         }
+    }
+
+    #[cold]
+    fn refuse_unreadable(&mut self, method: usize, trace: &Trace, error: &BadArguments) {
+        let (service, caller) = (&*self.scope.core.name, self.scope.caller.name());
+        tracing::debug!(target: "qmesh::service", service, caller, %error, "refused a one-way send");
+        self.refuse_one_way(method, trace, &unreadable::<C>(method, error));
     }
 
     /// Takes the credit for a one-way send.
     ///
     /// # Errors
     /// The caller has no credit left, and so breaks the protocol.
+    #[inline]
     fn spend_credit(&mut self) -> Result<(), FrameError> {
         if self.credit == 0 {
             let window = self.agreed.limits.one_way_window;
             let unacknowledged = self.replies.one_way.unacknowledged() + self.one_way;
             self.credit = window.saturating_sub(unacknowledged);
         }
-        self.credit =
-            self.credit.checked_sub(1).ok_or(FrameError::Uncredited(self.agreed.limits.one_way_window))?;
+        let Some(left) = self.credit.checked_sub(1) else {
+            return Err(FrameError::Uncredited(self.agreed.limits.one_way_window));
+        };
+        self.credit = left;
         Ok(())
     }
 
+    #[cold]
     fn refuse_one_way(&mut self, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
         self.scope.observe_refusal(method, C::METHODS, trace, failure);
@@ -322,28 +377,49 @@ impl<C: Contract> CallReceiver<C> {
         }
     }
 
-    /// Queues the whole batch if the service has enough free slots, otherwise one call after the
-    /// other.
+    /// Queues the whole batch if the service has enough free slots. Otherwise its first call waits for a
+    /// slot, and the rest is tried again.
     async fn admit(&mut self, now: Instant) {
         let inbox = &self.endpoint.inbox;
         self.replies.one_way.enter(std::mem::take(&mut self.one_way));
         if let Some(layered) = &mut self.layered {
             return layered.hand_over(now).await;
         }
-        if self.batch.is_empty() {
-            return;
-        }
-        if inbox.admit_at_once(self.batch.len()) {
-            inbox.push(&self.scope, &mut self.batch, now);
-            return;
-        }
-        for envelope in self.batch.drain(..) {
-            match admit(inbox, &envelope.conditions, now).await {
-                Ok(()) => inbox.push_one(&self.scope, envelope, Instant::now()),
-                Err(failure) => Batch::of_one(Arc::clone(&self.scope), envelope, now).refuse(&failure),
+        self.batch_expected = self.batch.len().max(self.batch_expected / 2);
+        let mut queued_at = now;
+        while !self.batch.is_empty() {
+            if inbox.admit_at_once(self.batch.len()) {
+                return inbox.push(&self.scope, &mut self.batch, queued_at);
+            }
+            let admitted = admit(inbox, &self.batch[0].conditions, now).await;
+            let Some(first) = self.batch.pop_front() else { return };
+            queued_at = Instant::now();
+            match admitted {
+                Ok(()) => inbox.push_one(&self.scope, first, queued_at),
+                Err(failure) => Batch::of_one(Arc::clone(&self.scope), first, now).refuse(&failure),
             }
         }
     }
+
+    /// Adds a call to the batch.
+    #[inline]
+    fn add(&mut self, call: C::Call, method: usize, conditions: Conditions) {
+        self.reserve();
+        self.batch.push_back(Envelope::new(call, method, conditions));
+    }
+
+    #[inline]
+    fn reserve(&mut self) {
+        if self.batch.capacity() == 0 {
+            self.batch.reserve_exact(self.batch_expected);
+        }
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn push_growing<T>(queue: &mut VecDeque<T>, value: T) {
+    queue.push_back(value);
 }
 
 /// Takes a slot for a call or a one-way send that arrived at `since`.
@@ -363,10 +439,12 @@ impl Agreed {
     ///
     /// # Errors
     /// They are malformed, or the method was not agreed on when the channel was opened.
+    #[inline]
     pub(crate) fn take_call(&self, payload: &mut &[u8], kind: u8) -> Result<AgreedCall, FrameError> {
         let MethodHead { method: theirs, mut head } = Head::take(payload, kind, &self.limits)?;
         let ours = usize::try_from(theirs).ok().and_then(|theirs| self.rights.method(theirs));
+        let Some(method) = ours else { return Err(FrameError::Malformed(kind)) };
         head.allowance = head.allowance.at_most(self.allowance);
-        Ok(AgreedCall { method: ours.ok_or(FrameError::Malformed(kind))?, head })
+        Ok(AgreedCall { method, head })
     }
 }

@@ -85,6 +85,7 @@ impl RawReply {
     ///
     /// # Errors
     /// The reply breaks the protocol.
+    #[inline]
     pub(crate) fn read(status: u8, body: Bytes) -> Result<Result<Self, Failure>, FrameError> {
         match status {
             status::VALUE | status::SERVICE_ERROR => Ok(Ok(Self { status, body })),

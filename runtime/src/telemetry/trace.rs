@@ -108,12 +108,18 @@ impl Trace {
     }
 
     /// The trace of the handler that is being polled.
+    #[inline]
     pub(crate) fn inherited() -> Self {
         match inherited::traced() {
             Traced::Undecided => Self::Undecided,
             Traced::Unsampled => Self::Unsampled,
-            Traced::Context => Self::of(SpanParent::of(Context::current()), None),
+            Traced::Context => Self::of_current_context(),
         }
+    }
+
+    #[cold]
+    fn of_current_context() -> Self {
+        Self::of(SpanParent::of(Context::current()), None)
     }
 
     /// The trace id as text, if there is one.

@@ -40,7 +40,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
 use qmesh_transport::{ChannelReader, ReadError, ResetCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -136,29 +136,43 @@ pub(crate) fn header(kind: u8, length: usize) -> [u8; HEADER_BYTES] {
 pub(crate) fn put_varint(buffer: &mut BytesMut, value: u64) {
     let [low, high, ..] = value.to_le_bytes();
     match value {
-        0..0x80 => buffer.put_u8(low),
+        0..0x80 => buffer.extend_from_slice(&[low]),
         // Such as the milliseconds of a usual deadline. `encode_varint` appends byte by byte.
-        0x80..0x4000 => buffer.put_slice(&[low | 0x80, (high << 1) | (low >> 7)]),
-        _ => encode_varint(value, buffer),
+        0x80..0x4000 => buffer.extend_from_slice(&[low | 0x80, (high << 1) | (low >> 7)]),
+        _ => put_long_varint(buffer, value),
     }
+}
+
+#[inline(never)]
+fn put_long_varint(buffer: &mut BytesMut, value: u64) {
+    encode_varint(value, buffer);
 }
 
 /// Takes a varint off the front of `payload`.
 #[inline]
 pub(crate) fn take_varint(payload: &mut &[u8], kind: u8) -> Result<u64, FrameError> {
-    match payload.first() {
-        Some(&byte) if byte < 0x80 => {
-            payload.advance(1);
-            Ok(byte.into())
+    match **payload {
+        [low @ ..0x80, ref rest @ ..] => {
+            *payload = rest;
+            Ok(low.into())
         }
-        _ => decode_varint(payload).map_err(|_malformed| FrameError::Malformed(kind)),
+        [low, high @ ..0x80, ref rest @ ..] => {
+            *payload = rest;
+            Ok(u64::from(low & 0x7f) | u64::from(high) << 7)
+        }
+        _ => take_long_varint(payload, kind),
     }
+}
+
+#[inline(never)]
+fn take_long_varint(payload: &mut &[u8], kind: u8) -> Result<u64, FrameError> {
+    decode_varint(payload).map_err(|_malformed| FrameError::Malformed(kind))
 }
 
 /// Takes a byte off the front of `payload`.
 #[inline]
 pub(crate) fn take_u8(payload: &mut &[u8], kind: u8) -> Result<u8, FrameError> {
-    let (&byte, rest) = payload.split_first().ok_or(FrameError::Malformed(kind))?;
+    let Some((&byte, rest)) = payload.split_first() else { return Err(FrameError::Malformed(kind)) };
     *payload = rest;
     Ok(byte)
 }
@@ -379,6 +393,13 @@ impl Chunk {
         self.bytes.get(self.at).copied()
     }
 
+    /// The next frame, without taking it.
+    #[inline]
+    pub(crate) fn peek(&self) -> Option<RawFrame<&[u8]>> {
+        let (&[kind, length @ ..], rest) = self.bytes.get(self.at..)?.split_first_chunk::<HEADER_BYTES>()?;
+        Some(RawFrame { kind, payload: rest.get(..u32::from_be_bytes(length) as usize)? })
+    }
+
     /// Takes the next frames, as far as they are of this kind. After the last frame, the chunk lets go of its
     /// bytes.
     pub(crate) fn take_run(&mut self, kind: u8) -> Bytes {
@@ -394,11 +415,9 @@ impl Chunk {
     /// Takes the next frame: its kind, and the range of its payload in `bytes`.
     #[inline]
     pub(crate) fn next(&mut self) -> Option<RawFrame<Range<usize>>> {
-        let header = self.bytes.get(self.at..self.at + HEADER_BYTES)?;
-        let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
-        let kind = header[0];
+        let RawFrame { kind, payload } = self.peek()?;
         let start = self.at + HEADER_BYTES;
-        self.at = start + length;
+        self.at = start + payload.len();
         Some(RawFrame { kind, payload: start..self.at })
     }
 }

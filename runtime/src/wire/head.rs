@@ -53,8 +53,34 @@ impl Head {
     }
 
     /// This head with another trace.
+    #[inline]
     pub(crate) fn traced(self, trace: Trace) -> Self {
         Self { trace, ..self }
+    }
+
+    /// What [`put`](Self::put) appends, if that is one byte: for the usual head, and one of the first 64
+    /// methods.
+    #[inline]
+    pub(crate) fn in_one_byte(&self, method: usize) -> Option<u8> {
+        let is_usual = self.labels.is_empty() && self.allowance == Allowance::USUAL && self.trace.is_undecided();
+        u8::try_from(method).ok().filter(|method| is_usual && *method < 64).map(|method| method << 1)
+    }
+
+    /// The method's number, if this byte is all that [`take`](Self::take) would take: then the head is the
+    /// usual one.
+    #[inline]
+    pub(crate) fn method_in_one_byte(byte: u8) -> Option<usize> {
+        (byte & 0x81 == 0).then_some(usize::from(byte >> 1))
+    }
+
+    /// Whether both heads hold nothing of their own, and give their handlers the same.
+    #[inline]
+    pub(crate) fn is_plain_like(&self, other: &Self) -> bool {
+        let traces = (&self.trace, &other.trace);
+        matches!(traces, (Trace::Undecided, Trace::Undecided) | (Trace::Unsampled, Trace::Unsampled))
+            && self.allowance == other.allowance
+            && self.labels.is_empty()
+            && other.labels.is_empty()
     }
 
     /// Appends the method's number and the head, for a peer that accepts `metadata_bytes_max` bytes

@@ -119,7 +119,7 @@ impl Outbox {
                 if !state.buffer.is_empty() {
                     let batch = state.buffer.split().freeze();
                     state.taken += batch.len() as u64;
-                    state.last_batch = batch.len().min(self.high_water);
+                    state.last_batch = batch.len().min(2 * self.high_water);
                     if batch.len() > KEPT_BYTES {
                         // Frees the memory after a burst. Otherwise the channel would keep it until
                         // it sends more.

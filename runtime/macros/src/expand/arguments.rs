@@ -31,7 +31,9 @@ impl Expansion<'_> {
             }
         });
         generate! {
+            // Aligned, so that the arguments move in whole words, whatever their types.
             #[doc(hidden)]
+            #[repr(align(8))]
             #derived
             #visibility struct #ident {
                 #(#names: #types,)*
@@ -124,6 +126,7 @@ impl Expansion<'_> {
         generate! {
             #[automatically_derived]
             impl #private::serde::Serialize for #ident {
+                #[inline]
                 fn serialize<__S: #private::serde::Serializer>(
                     &self,
                     serializer: __S,

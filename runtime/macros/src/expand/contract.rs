@@ -71,6 +71,7 @@ impl Expansion<'_> {
         };
         let (answering, one_way, streaming) = (arms(false, false), arms(false, true), arms(true, false));
         generate! {
+            #[inline]
             fn decode(
                 method: usize,
                 codec: #private::Codec,
@@ -83,6 +84,7 @@ impl Expansion<'_> {
                 }
             }
 
+            #[inline]
             fn decode_one_way(
                 method: usize,
                 codec: #private::Codec,

@@ -1,30 +1,29 @@
-//! What a running handler holds, and gives back however it ends: the state of the service, a slot
-//! of the inbox, and the count of one-way sends.
+//! What a running handler holds, and gives back however it ends: the state of the service, and
+//! the count of one-way sends.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::service::{CallScope, Contract, Inbox, Mailbox, OneWays};
+use crate::service::{CallScope, Contract, Mailbox, OneWays, actor::taken_batch::TakenBatch};
 
 /// What the handlers of a service share until it stops or restarts.
-#[derive(Debug)]
-pub(super) struct ServiceLife {
+pub(super) struct ServiceLife<C: Contract> {
     /// Notified when a `&self` handler has ended.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
     pub(super) actor: Mailbox,
+    /// Where a turn of `&self` handlers leaves its batch for the actor, within the turn's first poll.
+    pub(super) returned: Mutex<Option<TakenBatch<C>>>,
 }
 
 /// The access of a running `&self` handler to the state of the service.
-pub(super) struct HandlerHold<H> {
+pub(super) struct HandlerHold<C: Contract, H> {
     /// None only while the hold is dropped.
     pub(super) service: Option<Arc<H>>,
-    pub(super) life: Arc<ServiceLife>,
+    pub(super) life: Arc<ServiceLife<C>>,
 }
-
-/// The slot of a call whose handler runs in a task of its own.
-pub(super) struct OccupiedSlot<C: Contract>(pub(super) Arc<Inbox<C>>);
 
 /// One-way sends whose handlers have begun. Those that are not handled when this is dropped are
 /// reported as *unknown*.
@@ -34,17 +33,11 @@ pub(super) struct BegunOneWays<'a> {
     pub(super) handled: u64,
 }
 
-impl<H> Drop for HandlerHold<H> {
+impl<C: Contract, H> Drop for HandlerHold<C, H> {
     fn drop(&mut self) {
         // Before the notification: whoever waits for it wants to be the only one with the state.
         self.service = None;
         self.life.handler_ended.notify_one();
-    }
-}
-
-impl<C: Contract> Drop for OccupiedSlot<C> {
-    fn drop(&mut self) {
-        self.0.release(1);
     }
 }
 

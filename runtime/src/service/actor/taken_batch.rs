@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::service::{Batch, Contract, Inbox};
+use crate::{
+    call::{Failure, Method, inherited::Inherited},
+    service::{Batch, Context, Contract, Envelope, Inbox},
+    wire::unread::Unread,
+};
 
 /// A batch in the actor's hand. When it is dropped, also by a panic, the calls that have not begun
 /// go back to the queue.
@@ -17,15 +21,78 @@ pub(super) struct TakenBatch<C: Contract> {
     taken_at: Option<Instant>,
 }
 
+/// The slot of a call whose handler runs in a task of its own.
+pub(super) struct OccupiedSlot<C: Contract>(Arc<Inbox<C>>);
+
 impl<C: Contract> TakenBatch<C> {
     pub(super) const fn new(inbox: Arc<Inbox<C>>, batch: Batch<C>, now: Instant) -> Self {
         Self { inbox, batch, slots_to_release: 0, taken_at: Some(now) }
     }
 
-    /// Begins the next call. Returns the time if it is known: the first call begins when the batch is
-    /// taken.
-    pub(super) const fn begin_next(&mut self) -> Option<Instant> {
-        self.taken_at.take()
+    /// The method of the next call that should begin, if that method takes `&mut self` as `is_exclusive` says, and if the
+    /// call has its key. Calls before it that nobody waits for any more are refused.
+    #[inline]
+    pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
+        loop {
+            let next = self.batch.calls.front()?;
+            let method = next.method()?;
+            if method.exclusive != is_exclusive || next.waits_for_key() || self.batch.scope.core.is_discarded() {
+                return None;
+            }
+            self.slots_to_release += 1;
+            // The first call begins when the batch is taken, and needs no look at the clock.
+            let known_time = self.taken_at.take();
+            let skip = if method.one_way { None } else { self.reason_to_skip(next, known_time) };
+            match skip {
+                None => return Some(method),
+                Some(failure) => self.refuse_next(failure),
+            }
+        }
+    }
+
+    /// Takes the call that [`next_method`](Self::next_method) has found. `context` and `inherited` become
+    /// those of that call: they are changed where they are, since they are large.
+    #[inline]
+    pub(super) fn begin_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> C::Call {
+        let next = self.batch.calls.front().expect("there is a next call");
+        self.batch.begin(next, inherited);
+        let Envelope { call, conditions, .. } = self.batch.calls.pop_front().expect("there is a next call");
+        context.renew(conditions);
+        call
+    }
+
+    /// Takes the next call if it is a one-way send of this method that can run in the `context` of the
+    /// send before it.
+    #[inline]
+    pub(super) fn begin_like(&mut self, method: usize, context: &Context) -> Option<C::Call> {
+        let next = self.batch.calls.front()?;
+        let is_alike = next.method_number() == method && next.conditions.head.is_plain_like(context.head());
+        if !is_alike || self.batch.scope.core.is_discarded() {
+            return None;
+        }
+        self.slots_to_release += 1;
+        self.batch.calls.pop_front().map(|next| next.call)
+    }
+
+    #[cold]
+    fn refuse_next(&mut self, failure: Failure) {
+        if let Some(next) = self.batch.calls.pop_front() {
+            self.batch.refuse_one(next, failure);
+        }
+    }
+
+    /// The failure with which a queued call is answered that should not begin; `None` if it should.
+    #[inline]
+    fn reason_to_skip(&self, call: &Envelope<C>, known_time: Option<Instant>) -> Option<Failure> {
+        call.reason_to_skip(|| known_time.unwrap_or_else(Instant::now))
+            .or_else(|| self.batch.scope.unread().filter(|unread| unread.is_full()).map(Unread::call_refused))
+    }
+
+    /// Takes the slot of the call that runs out of this batch, for a handler that goes on in a task of its
+    /// own.
+    pub(super) fn take_current_slot(&mut self) -> OccupiedSlot<C> {
+        self.slots_to_release -= 1;
+        OccupiedSlot(Arc::clone(&self.inbox))
     }
 
     /// Gives back the slots of the calls that have ended, and puts the calls that have not begun
@@ -50,5 +117,11 @@ impl<C: Contract> TakenBatch<C> {
 impl<C: Contract> Drop for TakenBatch<C> {
     fn drop(&mut self) {
         self.hand_back();
+    }
+}
+
+impl<C: Contract> Drop for OccupiedSlot<C> {
+    fn drop(&mut self) {
+        self.0.release(1);
     }
 }

@@ -1,5 +1,6 @@
 //! Frames, however their bytes come.
 
+use bytes::BufMut;
 use futures_util::FutureExt as _;
 use proptest::{collection::vec, prelude::*};
 

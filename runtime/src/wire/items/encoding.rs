@@ -15,7 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     call::{Failure, Reason, stream::Receiver},
-    codec::{Codec, OFFLOAD_BYTES, Role},
+    codec::{Codec, EncodeError, Encoder, OFFLOAD_BYTES, Role},
     task::{self, Apart},
     wire::{
         failure_code,
@@ -49,13 +49,13 @@ pub(crate) fn outgoing<T: Serialize + DeserializeOwned + Send + 'static>(
     codec: Codec,
     limit: usize,
 ) -> Box<dyn Outgoing> {
-    let encoder = ItemEncoder { codec, limit };
-    Box::new(OutgoingStream { receiver, encoder, item_bytes: 0, write_bytes: 0, offloaded: None })
+    let format = ItemFormat { codec, limit };
+    Box::new(OutgoingStream { receiver, format, item_bytes: 0, write_bytes: 0, offloaded: None })
 }
 
 struct OutgoingStream<T> {
     receiver: Receiver<T>,
-    encoder: ItemEncoder,
+    format: ItemFormat,
     /// How many bytes the last item added to its write. That decides where the next item is encoded,
     /// whose size is not known before.
     item_bytes: usize,
@@ -66,7 +66,7 @@ struct OutgoingStream<T> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct ItemEncoder {
+struct ItemFormat {
     codec: Codec,
     /// The most bytes of an item.
     limit: usize,
@@ -76,22 +76,22 @@ struct ItemEncoder {
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStream<T> {
     fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames> {
-        let mut bytes = Vec::new();
+        let mut out = Encoder::with_capacity(0);
         while self.offloaded.is_none() {
             let item = match self.receiver.poll_recv(cx) {
                 Poll::Ready(Ok(Some(item))) => item,
-                Poll::Ready(end) => return Poll::Ready(ItemFrames::last(bytes, end.err().as_ref())),
-                Poll::Pending if bytes.is_empty() => return Poll::Pending,
-                Poll::Pending => return Poll::Ready(self.complete(bytes, Bytes::new())),
+                Poll::Ready(end) => return Poll::Ready(ItemFrames::last(out.into_bytes(), end.err().as_ref())),
+                Poll::Pending if out.bytes().is_empty() => return Poll::Pending,
+                Poll::Pending => return Poll::Ready(self.complete(out.into_bytes(), Bytes::new())),
             };
-            match self.put(item, &mut bytes) {
-                Ok(None) if bytes.len() < WRITE_BYTES => {}
-                Ok(content) => return Poll::Ready(self.complete(bytes, content.unwrap_or_default())),
-                Err(failure) => return Poll::Ready(ItemFrames::last(bytes, Some(&failure))),
+            match self.put(item, &mut out) {
+                Ok(None) if out.bytes().len() < WRITE_BYTES => {}
+                Ok(content) => return Poll::Ready(self.complete(out.into_bytes(), content.unwrap_or_default())),
+                Err(failure) => return Poll::Ready(ItemFrames::last(out.into_bytes(), Some(&failure))),
             }
         }
         // The encoding began after a large item, which was the last one of its write.
-        assert!(bytes.is_empty(), "the items before the offloaded one would be lost");
+        assert!(out.bytes().is_empty(), "the items before the offloaded one would be lost");
         self.poll_offloaded(cx)
     }
 
@@ -104,22 +104,22 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
     /// Appends the frame of an item, or begins to encode it on the blocking pool. Returns the rest of the
     /// frame if that is not copied.
     #[inline]
-    fn put(&mut self, item: T, bytes: &mut Vec<u8>) -> Result<Option<Bytes>, Failure> {
-        let (encoder, before) = (self.encoder, bytes.len());
-        if let Some(content) = encoder.codec.shareable(&item) {
+    fn put(&mut self, item: T, out: &mut Encoder) -> Result<Option<Bytes>, Failure> {
+        let (format, before) = (self.format, out.bytes().len());
+        if let Some(content) = format.codec.shareable(&item) {
             self.item_bytes = 0;
-            return encoder.put_head(content, bytes).map(|()| Some(content.clone()));
+            return format.put_head(content, out.bytes()).map(|()| Some(content.clone()));
         }
         if self.item_bytes > OFFLOAD_BYTES {
-            let mut frame = Vec::with_capacity(self.item_bytes);
-            self.offloaded = Some(task::apart(move || encoder.put(&item, &mut frame).map(|()| frame)));
+            let mut frame = Encoder::with_capacity(self.item_bytes);
+            self.offloaded = Some(task::apart(move || format.put(&item, &mut frame).map(|()| frame.into_bytes())));
             return Ok(None);
         }
         if before == 0 {
-            bytes.reserve(self.write_bytes.min(WRITE_BYTES) + self.item_bytes);
+            out.bytes().reserve(self.write_bytes.min(WRITE_BYTES) + self.item_bytes);
         }
-        encoder.put(&item, bytes)?;
-        self.item_bytes = bytes.len() - before;
+        format.put(&item, out)?;
+        self.item_bytes = out.bytes().len() - before;
         Ok(None)
     }
 
@@ -148,20 +148,19 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
     }
 }
 
-// === impl ItemEncoder ===
+// === impl ItemFormat ===
 
-impl ItemEncoder {
+impl ItemFormat {
     /// Appends the frame of an item. After an error, nothing is appended.
     #[inline]
-    fn put<T: Serialize + DeserializeOwned>(self, item: &T, bytes: &mut Vec<u8>) -> Result<(), Failure> {
-        let start = bytes.len();
-        bytes.extend_from_slice(&[0; HEADER_BYTES]);
-        match self.codec.encode_into(item, Role::Value, bytes) {
-            Ok(()) => self.end_frame(bytes, start, 0),
+    fn put<T: Serialize + DeserializeOwned>(self, item: &T, out: &mut Encoder) -> Result<(), Failure> {
+        let start = out.bytes().len();
+        out.bytes().extend_from_slice(&[0; HEADER_BYTES]);
+        match self.codec.encode_into(item, Role::Value, out) {
+            Ok(()) => self.end_frame(out.bytes(), start, 0),
             Err(error) => {
-                bytes.truncate(start);
-                let detail = format!("an item of a stream cannot be encoded: {error}");
-                Err(Failure::unknown(Reason::BadReply, detail))
+                out.bytes().truncate(start);
+                Err(not_encoded(&error))
             }
         }
     }
@@ -213,6 +212,11 @@ impl ItemFrames {
 fn too_large(bytes: usize, limit: usize) -> Failure {
     let detail = format!("an item of a stream is {bytes} bytes; the limit is {limit}");
     Failure::unknown(Reason::TooLarge, detail)
+}
+
+#[cold]
+fn not_encoded(error: &EncodeError) -> Failure {
+    Failure::unknown(Reason::BadReply, format!("an item of a stream cannot be encoded: {error}"))
 }
 
 fn runtime_ended() -> Failure {

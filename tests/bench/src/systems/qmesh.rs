@@ -20,7 +20,7 @@ use qmesh_bench_harness::{
 use tokio::runtime::Handle;
 
 use self::{
-    peer::{PeerClient, message},
+    peer::{Message, PeerClient, message},
     placement::Placement,
 };
 pub(super) use self::{
@@ -118,7 +118,7 @@ impl Client for Caller {
         // replaced.
         let peer = self.peer.pinned();
         while let Some(bytes) = flow.next() {
-            peer.tell(message(bytes)?).await?;
+            peer.tell(Message::new(*message(bytes)?)).await?;
         }
         Ok(())
     }

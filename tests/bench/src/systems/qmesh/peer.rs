@@ -46,9 +46,10 @@ pub(super) fn serve(builder: NodeBuilder, host: &Host) -> NodeBuilder {
     builder.serve(PeerServer::new(once(host.counter(), |counter| Service { counter })).on_shard())
 }
 
-/// Turns bytes into a message.
-pub(super) fn message(bytes: &[u8]) -> Result<Message> {
-    Ok(ByteArray::new(*bytes.first_chunk().context("a message of another size")?))
+/// The bytes of a message.
+#[inline]
+pub(super) fn message(bytes: &[u8]) -> Result<&[u8; 64]> {
+    bytes.first_chunk().context("a message of another size")
 }
 
 /// A factory that works only once. The service must not restart after a panic, since the

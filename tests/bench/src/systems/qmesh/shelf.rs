@@ -61,7 +61,7 @@ macro_rules! shelf {
                 Box::pin(async move {
                     let client = node.client::<SmallClient>().pinned();
                     while let Some(bytes) = flow.next() {
-                        client.tell(message(bytes)?).await?;
+                        client.tell(Message::new(*message(bytes)?)).await?;
                     }
                     Ok(())
                 })

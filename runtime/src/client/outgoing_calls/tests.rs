@@ -1,0 +1,167 @@
+//! The calling end of a channel, without a channel.
+
+use bytes::Bytes;
+
+use super::*;
+use crate::{call::Outcome, wire::messages::OpenedMethod};
+
+impl ChannelCaller {
+    /// Takes the frames that were queued.
+    pub(crate) async fn written(&self) -> Bytes {
+        self.outbox.take().await.expect("something was queued")
+    }
+
+    /// Takes in frames of the service.
+    pub(crate) fn told(&self, mut chunk: Chunk) -> Result<(), FrameError> {
+        while chunk.kind().is_some() {
+            self.receive_turn(&mut chunk, &mut Vec::new())?;
+        }
+        Ok(())
+    }
+}
+
+fn caller() -> Arc<ChannelCaller> {
+    let methods = vec![OpenedMethod::default(); 2];
+    let opened =
+        Opened { methods, one_way_window: 2, calls_max: 2, message_bytes_max: 8, metadata_bytes_max: 8 };
+    Arc::new(ChannelCaller::new(opened, Codec::Exact, Arc::default(), Arc::default()))
+}
+
+const USUAL: &Head = &Head::USUAL;
+
+fn begin(caller: &Arc<ChannelCaller>, arguments: &[u8]) -> Result<InFlight, Failure> {
+    let now = Instant::now();
+    let deadline = now + Duration::from_secs(1);
+    caller.start(Outbound { method: 0, head: USUAL, arguments, deadline }, now)
+}
+
+fn start(caller: &Arc<ChannelCaller>) -> Result<InFlight, Failure> {
+    begin(caller, b"args")
+}
+
+fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
+    let mut bytes = BytesMut::new();
+    frame::put(&mut bytes, kind::REPLY, |buffer| {
+        frame::put_varint(buffer, id);
+        buffer.extend_from_slice(&[status::VALUE, 0]);
+        buffer.extend_from_slice(b"answer");
+    });
+    caller.told(Chunk::of(bytes.freeze()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_find_their_calls_in_any_order() {
+    let caller = caller();
+    let (first, second) = (start(&caller).unwrap(), start(&caller).unwrap());
+    answer(&caller, 1).unwrap();
+    answer(&caller, 0).unwrap();
+    assert_eq!(second.await.result.unwrap().body, "answer");
+    assert_eq!(first.await.result.unwrap().body, "answer");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_to_a_call_that_nobody_made_breaks_the_protocol() {
+    let caller = caller();
+    assert_eq!(answer(&caller, 0), Err(FrameError::Malformed(kind::REPLY)));
+    let call = start(&caller).unwrap();
+    answer(&caller, 0).unwrap();
+    assert_eq!(answer(&caller, 0), Err(FrameError::Malformed(kind::REPLY)), "answered twice");
+    call.await.result.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_is_not_used_anew_before_its_reply_has_come() {
+    let caller = caller();
+    drop(start(&caller).unwrap());
+    assert_eq!(caller.pending.lock().next_id(), 1, "0 is abandoned, not free");
+    let _second = start(&caller).unwrap();
+    answer(&caller, 0).unwrap();
+    assert_eq!(caller.pending.lock().next_id(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_call_fails_and_keeps_its_id_until_its_reply_has_come() {
+    let caller = caller();
+    let late = start(&caller).unwrap();
+    let mut cancelled = Vec::new();
+    caller.pending.lock().expire(Instant::now() + Duration::from_secs(1), |id| cancelled.push(id));
+    assert_eq!(late.await.result.unwrap_err().reason(), Reason::DeadlineExceeded);
+    assert_eq!((cancelled, caller.pending.lock().next_id()), (vec![0], 1));
+    answer(&caller, 0).unwrap();
+    assert_eq!(caller.pending.lock().next_id(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_that_nobody_fetches_holds_no_id_and_is_no_other_call_s() {
+    let caller = caller();
+    let mut unfetched = Vec::new();
+    for _ in 0..5 {
+        unfetched.push(start(&caller).unwrap());
+        answer(&caller, 0).unwrap();
+    }
+    let mut waiting = start(&caller).unwrap();
+    caller.written().await;
+    assert_eq!(unfetched.pop().unwrap().await.result.unwrap().body, "answer");
+    drop(unfetched);
+    assert_eq!(caller.outbox.take().now_or_never(), None, "nothing is cancelled");
+    assert!((&mut waiting).now_or_never().is_none());
+    answer(&caller, 0).unwrap();
+    waiting.await.result.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_past_a_bound_are_not_sent() {
+    let caller = caller();
+    let _held = (start(&caller).unwrap(), start(&caller).unwrap());
+    let full = start(&caller).unwrap_err();
+    assert_eq!((full.outcome(), full.reason()), (Outcome::NotSent, Reason::Overloaded));
+    let large = begin(&caller, b"too large").unwrap_err();
+    assert_eq!((large.outcome(), large.reason()), (Outcome::NotSent, Reason::TooLarge));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_tells_what_was_sent_from_what_was_not() {
+    let caller = caller();
+    let sent = start(&caller).unwrap();
+    caller.outbox.take().await.unwrap();
+    let queued = start(&caller).unwrap();
+    caller.end(&channel_end::connection_lost("the peer fell silent"));
+    assert_eq!(sent.await.result.unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(queued.await.result.unwrap_err().outcome(), Outcome::NotSent);
+    assert_eq!(start(&caller).unwrap_err().outcome(), Outcome::NotSent);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_way_sends_wait_for_the_acknowledgement() {
+    let caller = caller();
+    assert!(matches!(caller.try_send(1, USUAL, b"one"), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"two"), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"three"), TrySend::Full));
+    assert_eq!(caller.credit.acknowledge([1, 0, 0]), Some(()));
+    assert!(matches!(caller.try_send(1, USUAL, b"three"), TrySend::Sent));
+    assert_eq!(caller.credit.acknowledge([1, 2, 1]), None, "more than was sent");
+    assert_eq!(caller.credit.acknowledge([0, 0, 0]), None, "less than before");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retired_channel_is_idle_once_its_calls_and_sends_are_answered() {
+    let caller = caller();
+    let _call = start(&caller).unwrap();
+    assert!(matches!(caller.try_send(1, USUAL, b"one"), TrySend::Sent));
+    caller.retire();
+    let mut idle = pin!(caller.wait_until_idle());
+    assert_eq!(idle.as_mut().now_or_never(), None, "neither has an answer");
+    answer(&caller, 0).unwrap();
+    assert_eq!(idle.as_mut().now_or_never(), None, "the send has none");
+    let mut bytes = BytesMut::new();
+    frame::put(&mut bytes, kind::ACKNOWLEDGE, |buffer| buffer.extend_from_slice(&[1, 0, 0]));
+    caller.told(Chunk::of(bytes.freeze())).unwrap();
+    assert_eq!(idle.now_or_never(), Some(()));
+}
+
+#[test]
+fn a_frame_of_another_kind_is_unexpected() {
+    let mut bytes = BytesMut::new();
+    frame::put(&mut bytes, kind::GOSSIP, |_| {});
+    assert_eq!(caller().told(Chunk::of(bytes.freeze())), Err(FrameError::Unexpected(kind::GOSSIP)));
+}

@@ -1,0 +1,162 @@
+//! The calls of one channel that have no reply yet, and the results that their callers have not fetched.
+//!
+//! These are two tables, because their entries end at different times. The id of a call is in use until
+//! the reply has come, also if the caller has given up. A result stays until the caller fetches it, also
+//! if another call has the id by then.
+
+use std::task::{Context, Poll, Waker};
+
+use slab::Slab;
+use tokio::time::Instant;
+
+use crate::{
+    call::{Failure, Reason},
+    service::RawReply,
+    wire::frame::{FrameError, kind},
+};
+
+/// The result of an attempt.
+#[derive(Debug)]
+pub(crate) struct AttemptResult {
+    pub(crate) result: Result<RawReply, Failure>,
+    /// How many retries the service and all calls below it spent. None if no reply said so.
+    pub(crate) retries_spent: Option<u32>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PendingCalls {
+    /// By the id of the call. `None` if the caller has given up.
+    calls: Slab<Option<WaitingCall>>,
+    results: Slab<ResultState>,
+    /// Whether the channel's loop checks the deadlines.
+    pub(super) is_watched: bool,
+    /// Why the channel has ended, if it has.
+    pub(super) ended: Option<String>,
+}
+
+/// The place of a result. Its owner either fetches the result, or abandons the call.
+#[derive(Debug)]
+pub(super) struct ResultSlot(usize);
+
+#[derive(Clone, Copy, Debug)]
+struct WaitingCall {
+    /// The place of the call's result.
+    result: usize,
+    deadline: Instant,
+    /// Where the call begins in the outbox's stream of bytes.
+    offset: u64,
+}
+
+#[derive(Debug)]
+enum ResultState {
+    Awaited { id: usize, caller: Option<Waker> },
+    Known(AttemptResult),
+}
+
+// === impl PendingCalls ===
+
+impl PendingCalls {
+    /// How many calls have no reply.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.calls.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    /// The id that the next call gets.
+    #[inline]
+    pub(super) fn next_id(&self) -> usize {
+        self.calls.vacant_key()
+    }
+
+    /// Adds a call that begins at `offset` of the channel's bytes.
+    #[inline]
+    pub(super) fn insert(&mut self, deadline: Instant, offset: u64) -> ResultSlot {
+        let result = self.results.insert(ResultState::Awaited { id: self.next_id(), caller: None });
+        self.calls.insert(Some(WaitingCall { result, deadline, offset }));
+        ResultSlot(result)
+    }
+
+    /// Takes the result and empties `slot`, or notes that this task waits for the result.
+    #[inline]
+    pub(super) fn poll_result(&mut self, slot: &mut Option<ResultSlot>, cx: &Context<'_>) -> Poll<AttemptResult> {
+        let place = slot.as_ref().expect("a call is not polled after it has resolved").0;
+        if let ResultState::Awaited { caller, .. } = &mut self.results[place] {
+            if !caller.as_ref().is_some_and(|caller| caller.will_wake(cx.waker())) {
+                *caller = Some(cx.waker().clone());
+            }
+            return Poll::Pending;
+        }
+        *slot = None;
+        match self.results.remove(place) {
+            ResultState::Known(result) => Poll::Ready(result),
+            ResultState::Awaited { .. } => unreachable!("the result is known"),
+        }
+    }
+
+    /// Drops the result of a call. Passes the id to `cancel` if the call still waits for its reply.
+    #[cold]
+    pub(super) fn abandon(&mut self, slot: ResultSlot, cancel: impl FnOnce(usize)) {
+        if let ResultState::Awaited { id, .. } = self.results.remove(slot.0) {
+            self.calls[id] = None;
+            cancel(id);
+        }
+    }
+
+    /// Takes the reply to a call, and frees its id. Returns the caller, if one waits.
+    ///
+    /// # Errors
+    /// No call has this id.
+    #[inline]
+    pub(super) fn answer(&mut self, id: u64, result: AttemptResult) -> Result<Option<Waker>, FrameError> {
+        let call = usize::try_from(id).ok().and_then(|id| self.calls.try_remove(id));
+        let waiting = call.ok_or(FrameError::Malformed(kind::REPLY))?;
+        Ok(waiting.and_then(|call| self.results[call.result].set(result)))
+    }
+
+    /// Fails the calls whose deadline has passed, and passes their ids to `cancel`. Returns their callers.
+    pub(super) fn expire(&mut self, now: Instant, mut cancel: impl FnMut(usize)) -> Vec<Waker> {
+        let mut callers = Vec::new();
+        for (id, call) in &mut self.calls {
+            if let Some(late) = call.take_if(|call| call.deadline <= now) {
+                cancel(id);
+                callers.extend(self.results[late.result].set(AttemptResult::none(Failure::unanswered_in_time())));
+            }
+        }
+        callers
+    }
+
+    /// Fails all calls, each with the failure for its offset. Returns their callers.
+    pub(super) fn fail_all(&mut self, failure: impl Fn(u64) -> Failure) -> Vec<Waker> {
+        let calls = std::mem::take(&mut self.calls).into_iter().filter_map(|(_, call)| call);
+        calls.filter_map(|call| self.results[call.result].set(AttemptResult::none(failure(call.offset)))).collect()
+    }
+}
+
+impl ResultState {
+    /// Returns the caller, if one waits.
+    #[inline]
+    fn set(&mut self, result: AttemptResult) -> Option<Waker> {
+        match std::mem::replace(self, Self::Known(result)) {
+            Self::Awaited { caller, .. } => caller,
+            Self::Known(_) => None,
+        }
+    }
+}
+
+// === impl AttemptResult ===
+
+impl AttemptResult {
+    /// The channel ended, and its loop gave no reason.
+    pub(crate) fn channel_ended() -> Self {
+        Self::none(Failure::unknown(Reason::ConnectionLost, "the channel ended without a reason"))
+    }
+
+    /// No reply came.
+    const fn none(failure: Failure) -> Self {
+        Self { result: Err(failure), retries_spent: None }
+    }
+}

@@ -1,0 +1,90 @@
+//! The decoder's error, which has no size.
+//!
+//! serde passes each value up through several `Result`s. If the error shares bytes with the value, the
+//! compiler moves the value in odd pieces at each level, and the processor waits for each of these moves:
+//! that was half of the time for an array of 64 bytes. So the error's text stays with the thread until
+//! the decoder has ended.
+
+use std::{cell::RefCell, fmt};
+
+use serde::de;
+
+use crate::codec::BadArguments;
+
+thread_local! {
+    /// Why the latest error was made. Of several errors, serde returns the latest one.
+    static LATEST: RefCell<String> = const { RefCell::new(String::new()) };
+}
+
+/// The most bytes of an error's text. It may quote a value of any size.
+const TEXT_BYTES_MAX: usize = 4096;
+
+/// A value cannot be read.
+#[derive(Debug)]
+pub(super) struct DecodeFailed(());
+
+impl DecodeFailed {
+    /// The error with its text.
+    #[cold]
+    pub(super) fn explained(self) -> BadArguments {
+        BadArguments(self.to_string().into())
+    }
+}
+
+// === impl DecodeFailed ===
+
+impl de::Error for DecodeFailed {
+    #[cold]
+    fn custom<T: fmt::Display>(detail: T) -> Self {
+        let mut text = detail.to_string();
+        if text.len() > TEXT_BYTES_MAX {
+            // The end says what was expected.
+            let half = TEXT_BYTES_MAX / 2 - '…'.len_utf8();
+            text.replace_range(text.floor_char_boundary(half)..text.ceil_char_boundary(text.len() - half), "…");
+            text.shrink_to_fit();
+        }
+        // Fails while the thread ends. The error has no text then.
+        let _ending = LATEST.try_with(|latest| latest.replace(text));
+        Self(())
+    }
+}
+
+impl fmt::Display for DecodeFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&LATEST.try_with(|latest| latest.borrow().clone()).unwrap_or_default())
+    }
+}
+
+impl std::error::Error for DecodeFailed {}
+
+#[cfg(test)]
+mod tests {
+    use serde::{Deserialize, Deserializer, de::Error as _};
+
+    use crate::codec::Codec;
+
+    #[derive(Debug)]
+    struct Port;
+
+    impl<'de> Deserialize<'de> for Port {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            u16::deserialize(from).map(|_| Self).map_err(|why| D::Error::custom(format_args!("no port: {why}")))
+        }
+    }
+
+    fn refusal(text: &str) -> String {
+        Codec::Exact.decode::<Port>(&Codec::Exact.encode(text).unwrap()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn an_error_can_quote_the_one_before() {
+        assert_eq!(refusal("http"), "no port: invalid type: string \"http\", expected u16");
+    }
+
+    #[test]
+    fn a_long_text_keeps_its_start_and_its_end() {
+        let refusal = refusal(&"é".repeat(100_000));
+        assert!(refusal.len() <= super::TEXT_BYTES_MAX, "{}", refusal.len());
+        assert!(refusal.starts_with("no port: invalid type") && refusal.ends_with("expected u16"));
+    }
+}

@@ -1,0 +1,116 @@
+//! A turn of `&self` handlers: one future that runs the calls at the front of a batch, each in place.
+//!
+//! Most handlers end at their first poll, and the turn goes on with the next call. If a handler has to
+//! wait, the turn returns the rest of the batch to the actor, and becomes the task of that one call.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context as TaskContext, Poll, Waker},
+    time::Duration,
+};
+
+use tokio::time::sleep_until;
+
+use crate::{
+    call::inherited::{Allowance, Inherited},
+    service::{
+        Conditions, Context, Serve,
+        actor::{
+            guards::{BegunOneWays, HandlerHold},
+            panic::poll_caught,
+            taken_batch::TakenBatch,
+        },
+    },
+    wire::head::Head,
+};
+
+/// How long a `&self` handler may run past its deadline. Callers check their deadlines at
+/// intervals, and should report by themselves that the time is over, not learn from the service
+/// that the handler was dropped.
+const GRACE: Duration = Duration::from_millis(50);
+
+/// Runs the turn. Its first poll leaves the rest of the batch in [`returned`]. If that poll is pending,
+/// nothing wakes the turn: it has to be polled again. Resolves to whether no handler has panicked.
+///
+/// [`returned`]: super::guards::ServiceLife::returned
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would keep its arguments twice, and be slower to move")]
+pub(super) fn run<C: Serve<S>, S>(
+    held: HandlerHold<C, C::State>,
+    mut taken: TakenBatch<C>,
+) -> impl Future<Output = bool> + Send + use<C, S> {
+    async move {
+        // The whole hold belongs to the future, not only the fields that it uses.
+        let HandlerHold { service, life } = &held;
+        let service = service.as_deref().expect("the hold has the state until it is dropped");
+        let scope = Arc::clone(&taken.batch.scope);
+        // Given back last, after the handler was dropped.
+        let _slot;
+        let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
+        let mut one_way = BegunOneWays::new(&scope);
+        let end = |is_sound: bool, context: &Context, one_way: &mut BegunOneWays<'_>| {
+            if is_sound {
+                one_way.handled = one_way.begun;
+                if context.is_cancelled() {
+                    scope.core.host.counters().ran_cancelled();
+                }
+            } else {
+                // Set before `held` gives the state back: no further handler may run on it.
+                life.has_panicked.store(true, Ordering::Release);
+            }
+            is_sound
+        };
+        let mut is_sound = true;
+        let mut inherited = Inherited::new(None, Allowance::USUAL);
+        while is_sound && let Some(method) = taken.next_method(false) {
+            one_way.begun += u64::from(method.one_way);
+            let mut handler = pin!({
+                let call = taken.begin_next(&mut context, &mut inherited);
+                C::shared(service, &context, call)
+            });
+            let mut poll = |cx: &mut TaskContext<'_>| {
+                inherited.poll(|| poll_caught(handler.as_mut(), cx)).map(|ended| ended.is_ok())
+            };
+            let first = poll(&mut TaskContext::from_waker(Waker::noop()));
+            if let Poll::Ready(has_returned) = first {
+                inherited.end();
+                is_sound = end(has_returned, &context, &mut one_way);
+                continue;
+            }
+            one_way.report_handled();
+            _slot = taken.take_current_slot();
+            *life.returned.lock() = Some(taken);
+            pause().await;
+            return tokio::select! {
+                biased;
+                has_returned = poll_fn(poll) => end(has_returned, &context, &mut one_way),
+                // Nobody waits for the answer, so the handler is dropped.
+                () = wait_until_abandoned(&context) => true,
+            };
+        }
+        *life.returned.lock() = Some(taken);
+        is_sound
+    }
+}
+
+/// Pending at its first poll, without a wake-up.
+fn pause() -> impl Future<Output = ()> {
+    let mut has_paused = false;
+    poll_fn(move |_| if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending })
+}
+
+/// Resolves when the caller cancels the call, or [`GRACE`] after the deadline.
+async fn wait_until_abandoned(context: &Context) {
+    let late = async {
+        match context.deadline() {
+            Some(deadline) => sleep_until(deadline + GRACE).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = late => {}
+        () = context.cancelled() => {}
+    }
+}
