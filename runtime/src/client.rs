@@ -336,7 +336,10 @@ impl<C: Contract> Client<C> {
     fn selecting(&self, selection: Selection) -> Self {
         let route = Arc::new(self.route().part(selection));
         let pinning = self.pinning().map(|_| Arc::default());
-        Self { core: Arc::new(ClientCore { route, pinning, ..ClientCore::clone(&self.core) }), ..self.clone() }
+        Self {
+            core: Arc::new(ClientCore { route, pinning, ..ClientCore::clone(&self.core) }),
+            ..self.clone()
+        }
     }
 
     fn layered(&self, layer: impl CallLayer) -> Self {
@@ -432,11 +435,7 @@ impl<C: Contract> Client<C> {
 impl<C: Contract> Clone for Client<C> {
     #[inline]
     fn clone(&self) -> Self {
-        Self {
-            core: Arc::clone(&self.core),
-            layers: self.layers.clone(),
-            contract: std::marker::PhantomData,
-        }
+        Self { core: Arc::clone(&self.core), layers: self.layers.clone(), contract: std::marker::PhantomData }
     }
 }
 

@@ -107,9 +107,7 @@ impl Codec {
         self,
         arguments: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        let mut encoder = Encoder::with_capacity(128);
-        self.encode_into(arguments, Role::Arguments, &mut encoder)?;
-        Ok(encoder.into_bytes())
+        self.encode_apart(arguments, Role::Arguments)
     }
 
     /// Encodes an answer or an error in a form that the caller can read.
@@ -117,9 +115,7 @@ impl Codec {
         self,
         value: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        let mut encoder = Encoder::with_capacity(128);
-        self.encode_into(value, Role::Value, &mut encoder)?;
-        Ok(encoder.into_bytes())
+        self.encode_apart(value, Role::Value)
     }
 
     /// Encodes a value and passes the bytes to `use_it`, without an allocation.
@@ -133,17 +129,32 @@ impl Codec {
         thread_local! {
             static SCRATCH: RefCell<Encoder> = RefCell::new(Encoder::with_capacity(0));
         }
-        SCRATCH.with(|scratch| {
+        // Unlike `with`, `try_with` is inlined.
+        let used = SCRATCH.try_with(|scratch| {
             // The buffer is in use if the value's `Serialize` itself sends something.
-            let (mut shared, mut own) = (scratch.try_borrow_mut(), None);
-            let encoder = shared.as_deref_mut().unwrap_or_else(|_| own.insert(Encoder::with_capacity(0)));
+            let Ok(mut encoder) = scratch.try_borrow_mut() else {
+                return self.encode_apart(value, role).map(|bytes| use_it(&bytes));
+            };
             encoder.bytes().clear();
-            let used = self.encode_into(value, role, encoder).map(|()| use_it(encoder.bytes()));
+            let used = self.encode_into(value, role, &mut encoder).map(|()| use_it(encoder.bytes()));
             if encoder.bytes().capacity() > SCRATCH_KEPT {
                 *encoder.bytes() = Vec::new();
             }
             used
-        })
+        });
+        used.unwrap_or_else(|_ending| Err(EncodeError("the thread is ending".into())))
+    }
+
+    /// Encodes a value into bytes of its own.
+    #[inline(never)]
+    fn encode_apart<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        role: Role,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let mut encoder = Encoder::with_capacity(128);
+        self.encode_into(value, role, &mut encoder)?;
+        Ok(encoder.into_bytes())
     }
 
     /// Appends one value in a form that the receiver can read.

@@ -103,6 +103,11 @@ pub struct Limits {
     /// of the largest size, the node accepts no further call of that peer, and its queued calls are
     /// *not executed*. An answer that finds no room is dropped, and its call is *unknown*.
     pub unread_answers_bytes_max: usize,
+    /// Whether streams give way to frequent calls on the same session. Default yes: while calls come at
+    /// least every 10 ms on a path of less than 2 ms, the streams that this node sends keep few bytes under
+    /// way. Calls then take about half as long again as without streams, instead of ten times as long, and
+    /// the streams move less.
+    pub pace_streams: bool,
     /// How many handshakes may be under way at a time. Default 64. Further ones wait.
     pub handshakes: usize,
     /// How many channels of one peer may wait for their first frame at a time. Default 64. Further
@@ -231,6 +236,7 @@ impl Default for Limits {
             metadata_bytes_max: 8 << 10,
             large_frames_bytes_max: 64 << 20,
             unread_answers_bytes_max: 64 << 20,
+            pace_streams: true,
             handshakes: 64,
             openings: 64,
             opening_timeout: Duration::from_secs(5),

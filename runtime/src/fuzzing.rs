@@ -29,7 +29,7 @@ pub use served::runtime_served;
 use crate::{
     call::{Reason, key::CallKey, stream::Receiver},
     client::{
-        outgoing_calls::{ChannelCaller, Outbound},
+        outgoing_calls::{ChannelCaller, Outbound, SendRoom},
         outgoing_stream_call::{self, StreamCaller},
     },
     codec::Codec,
@@ -173,7 +173,7 @@ pub fn runtime_caller(bytes: &[u8]) {
     let now = Instant::now();
     let (head, deadline) = (&Head::USUAL, now + Duration::from_secs(1));
     let calls = [(); 2].map(|()| caller.start(Outbound { method: 0, head, arguments: b"", deadline }, now));
-    let _sent = caller.try_send(1, head, b"");
+    let _sent = caller.try_send(1, head, b"", SendRoom::Tried);
     run(async {
         let why =
             Arc::clone(&caller).run(Peer::frames(bytes, 100), ChannelWriter::new(Sink::default())).await;
@@ -199,6 +199,7 @@ pub fn runtime_stream(bytes: &[u8]) {
         let caller = StreamCaller {
             frames: Peer::frames(bytes, 100),
             writer: ChannelWriter::new(sink),
+            pace: None,
             outgoing: Some(items::outgoing(Receiver::of([1_u64, 2, 3]), Codec::MessagePack, LIMIT)),
             incoming: Some(incoming),
             answer: to,

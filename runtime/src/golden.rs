@@ -19,7 +19,7 @@ use crate::{
         stream::{Receiver, stream},
     },
     client::{
-        outgoing_calls::{ChannelCaller, Outbound, TrySend, take_spent},
+        outgoing_calls::{ChannelCaller, Outbound, SendRoom, TrySend, take_spent},
         outgoing_stream_call,
     },
     codec::Codec,
@@ -186,8 +186,10 @@ async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let called = caller.written().await;
     drop(call);
     let cancelled = caller.written().await;
-    assert!(matches!(caller.try_send(1, &Head::USUAL, &arguments), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, &Head::USUAL, &arguments, SendRoom::Tried), TrySend::Sent));
     let sent = caller.written().await;
+    assert!(caller.send_usual(1, &arguments));
+    assert_eq!(caller.written().await, sent, "the short way writes the same");
     (caller, [called, cancelled, sent])
 }
 

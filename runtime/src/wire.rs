@@ -16,6 +16,7 @@ pub(crate) mod path_kind;
 pub(crate) mod pipe;
 pub(crate) mod rank;
 pub(crate) mod rest_offers;
+pub(crate) mod stream_pace;
 mod trace;
 pub(crate) mod unread;
 

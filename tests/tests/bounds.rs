@@ -266,6 +266,7 @@ fn no_setting_is_left_out() {
         "Config::limits",
         "Config::tap_payloads",
         "Config::invitations",
+        "Limits::pace_streams",
         "QuicConfig::segmentation_offload",
         "StreamConfig::web",
         "gossip.protocol",

@@ -169,7 +169,12 @@ impl Inherited {
 
     /// Becomes what the handler of the next call inherits. Nothing of the last call stays.
     #[inline]
-    pub(crate) fn renew(&mut self, handler: Option<Handler>, deadline: Option<Instant>, allowance: Allowance) {
+    pub(crate) fn renew(
+        &mut self,
+        handler: Option<Handler>,
+        deadline: Option<Instant>,
+        allowance: Allowance,
+    ) {
         self.end();
         self.current = Current { handler, ..Current::new(deadline, allowance) };
     }
@@ -246,8 +251,7 @@ fn poll_observed<T>(observer: &dyn Observer, poll: impl FnOnce() -> T) -> T {
 /// run, which must not inherit what the send before it has spent.
 #[inline]
 pub(crate) fn begin_again(allowance: Allowance) {
-    let is_fresh = |current: Current| current.spent == 0 && current.handler.is_none_or(|it| it.number == 0);
-    if !CURRENT.get().is_none_or(is_fresh) {
+    if read(|current| current.spent != 0 || current.handler.is_some_and(|it| it.number != 0)) == Some(true) {
         with_current(|current| {
             (current.retries, current.spent) = (allowance.retries, 0);
             current.handler = current.handler.map(|handler| Handler { number: 0, ..handler });
@@ -258,13 +262,13 @@ pub(crate) fn begin_again(allowance: Allowance) {
 /// How many retries the handler that is being polled has used, including all calls below it.
 #[inline]
 pub(crate) fn spent() -> u32 {
-    CURRENT.get().map_or(0, |current| current.spent)
+    read(|current| current.spent).unwrap_or(0)
 }
 
 /// The handler that is being polled.
 #[inline]
 pub(crate) fn handler() -> Option<Handler> {
-    CURRENT.get().and_then(|current| current.handler)
+    read(|current| current.handler).flatten()
 }
 
 /// The handler that is being polled. If it has no number yet, `new` makes one.
@@ -281,10 +285,10 @@ pub(crate) fn numbered(handler: Handler, new: impl FnOnce() -> u64) -> Handler {
 /// or one that [was adopted](adopt_trace).
 #[inline]
 pub(crate) fn traced() -> Traced {
-    if ADOPTS_TRACE.get() {
+    if ADOPTS_TRACE.try_with(Cell::get) == Ok(true) {
         return Traced::Context;
     }
-    CURRENT.get().map_or(Traced::Undecided, |current| current.traced)
+    read(|current| current.traced).unwrap_or(Traced::Undecided)
 }
 
 /// Runs `work`, whose calls belong to the trace of the current context of OpenTelemetry.
@@ -305,7 +309,7 @@ pub(crate) fn adopt_trace<T>(work: impl FnOnce() -> T) -> T {
 /// Whether a handler is being polled.
 #[inline]
 pub(crate) fn is_in_handler() -> bool {
-    CURRENT.get().is_some()
+    read(|_| ()).is_some()
 }
 
 /// Records the answer of the handler that is being polled: a value, or the service's own error.
@@ -322,7 +326,7 @@ pub(crate) fn failed(reason: Reason) {
 
 #[inline]
 fn ended(ended: HandlerEnd) {
-    if CURRENT.get().is_some_and(|current| current.told) {
+    if read(|current| current.told) == Some(true) {
         with_current(|current| current.ended = ended);
         ANSWERED.set(Some(Instant::now()));
     }
@@ -342,7 +346,7 @@ impl Terms {
         now: Instant,
     ) -> Result<Self, Failure> {
         let deadline = deadline_after(now, timeout.unwrap_or(config.call_timeout));
-        let Some(current) = CURRENT.get() else {
+        let Some((hops, handler_deadline)) = read(|current| (current.hops, current.deadline)) else {
             let retries = retries.unwrap_or(config.call_retries);
             let (inherited, hops) = (None, config.call_hops);
             return Ok(Self {
@@ -355,8 +359,8 @@ impl Terms {
                 granted: 0,
             });
         };
-        let hops = hop(&current)?;
-        let inherited = current.deadline.map(|deadline| end_of_calls(deadline, now));
+        let hops = hop(hops)?;
+        let inherited = handler_deadline.map(|deadline| end_of_calls(deadline, now));
         let deadline = inherited.map_or(deadline, |inherited| inherited.min(deadline));
         if deadline <= now {
             let detail = "the deadline of the call that the handler serves has passed";
@@ -409,8 +413,7 @@ impl Terms {
 
     #[inline]
     fn left(&self) -> u32 {
-        let inherited =
-            if self.is_nested { CURRENT.get().map_or(0, |current| current.retries) } else { u32::MAX };
+        let inherited = if self.is_nested { read(|current| current.retries).unwrap_or(0) } else { u32::MAX };
         self.retries.min(inherited)
     }
 
@@ -439,16 +442,24 @@ fn end_of_calls(deadline: Instant, now: Instant) -> Instant {
 /// The handler that makes the call is nested too deeply. The call is *not sent*.
 #[inline]
 pub(crate) fn hops(config: &Config) -> Result<u32, Failure> {
-    CURRENT.get().map_or(Ok(config.call_hops), |current| hop(&current))
+    read(|current| current.hops).map_or(Ok(config.call_hops), hop)
 }
 
-fn hop(current: &Current) -> Result<u32, Failure> {
-    current.hops.checked_sub(1).ok_or_else(|| {
+fn hop(hops: u32) -> Result<u32, Failure> {
+    hops.checked_sub(1).ok_or_else(|| {
         let detail = "calls are nested too deeply; do services call each other in a circle?";
         Failure::not_sent(Reason::TooManyHops, detail)
     })
 }
 
+/// Reads a part of what the handler has that is being polled. Unlike `CURRENT.get()`, this is inlined, and
+/// copies nothing else.
+#[inline]
+fn read<T>(part: impl FnOnce(&Current) -> T) -> Option<T> {
+    CURRENT.try_with(|current| current.get().as_ref().map(part)).ok().flatten()
+}
+
+#[inline(never)]
 fn with_current(change: impl FnOnce(&mut Current)) {
     if let Some(mut current) = CURRENT.get() {
         change(&mut current);

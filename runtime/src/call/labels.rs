@@ -22,6 +22,7 @@ struct Texts {
 impl Labels {
     pub(crate) const NONE: Self = Self(None);
 
+    #[inline]
     pub(crate) fn new(metadata: Option<Arc<Metadata>>, key: Option<CallKey>) -> Self {
         let has_texts = metadata.is_some() || key.is_some();
         Self(has_texts.then(|| Arc::new(Texts { metadata, key })))
@@ -64,7 +65,11 @@ impl Labels {
     /// The size in bytes. The key counts as metadata, since older peers leave no other room for it.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.metadata().map_or(0, |metadata| metadata.bytes()) + self.key_bytes()
+        if self.is_empty() {
+            0
+        } else {
+            self.metadata().map_or(0, |metadata| metadata.bytes()) + self.key_bytes()
+        }
     }
 
     pub(crate) fn key_bytes(&self) -> usize {
@@ -77,8 +82,13 @@ impl Labels {
     /// The call cannot be made: *not sent*.
     #[inline]
     pub(crate) fn check(&self, metadata_bytes_max: usize) -> Result<(), Failure> {
-        let Some(texts) = &self.0 else { return Ok(()) };
-        texts.key.as_ref().map_or(Ok(()), CallKey::check)?;
-        texts.metadata.as_ref().map_or(Ok(()), |metadata| metadata.check(metadata_bytes_max))
+        self.0.as_ref().map_or(Ok(()), |texts| texts.check(metadata_bytes_max))
+    }
+}
+
+impl Texts {
+    fn check(&self, metadata_bytes_max: usize) -> Result<(), Failure> {
+        self.key.as_ref().map_or(Ok(()), CallKey::check)?;
+        self.metadata.as_ref().map_or(Ok(()), |metadata| metadata.check(metadata_bytes_max))
     }
 }

@@ -14,7 +14,7 @@ use crate::{
         Choice, EncodedArguments, Remote, Route, RouteSpec,
         open::{self, OpenChannel},
         options::CallTerms,
-        outgoing_calls::{AttemptResult, ChannelCaller, TrySend},
+        outgoing_calls::{AttemptResult, ChannelCaller, SendRoom, TrySend},
     },
     codec::Codec,
     node::{NodeInner, peers::peer::SessionHold},
@@ -192,7 +192,7 @@ impl CallAttempts {
         arguments: &[u8],
     ) -> Result<(), Failure> {
         loop {
-            match channel.try_send(self.terms.method, head, arguments) {
+            match channel.try_send(self.terms.method, head, arguments, SendRoom::Awaited) {
                 TrySend::Sent => return Ok(()),
                 TrySend::Failed(failure) => return Err(failure),
                 TrySend::Full => {
@@ -279,8 +279,7 @@ impl CallAttempts {
         let request = self.route.open_request_for(codec, self.terms.method);
         let asks_for_all = request.methods.is_empty();
         let limits = &self.node.config().limits;
-        let share = Some(link.large_answers(limits));
-        let open = open::open(link.session(), request, limits, share, self.deadline()).await?;
+        let open = open::open(link.session(), request, limits, Some(&link), self.deadline()).await?;
         if !asks_for_all {
             open::check(&open.opened, 0)?;
         }

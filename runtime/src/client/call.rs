@@ -138,7 +138,7 @@ where
             Err(failure) => return State::failed(failure),
         }
         let open = table
-            .pick(&[])
+            .pick_for(terms.method)
             .and_then(|target| Some(OpenEndpoint { remote: &target.remote, channel: target.channel()? }));
         match open {
             Some(open) => self.send_to(open, arguments, terms, now),
@@ -373,7 +373,9 @@ where
                         Ok(raw) => break decode::<R>(this.forms, call.codec(), &raw),
                         Err(failure) => failure,
                     };
-                    if let State::Sent { remote, arguments, terms, .. } = std::mem::replace(&mut this.state, State::Done) {
+                    if let State::Sent { remote, arguments, terms, .. } =
+                        std::mem::replace(&mut this.state, State::Done)
+                    {
                         this.state = this.retry(&remote, failure, &arguments, terms);
                     }
                 }

@@ -16,11 +16,11 @@ use crate::{
     __private::Never,
     call::{Failure, Reason},
     client::{
-        CallOptions, Client, EncodedArguments,
+        CallOptions, Client, EncodedArguments, Remote,
         attempts::{CallAttempts, ReachedEndpoint},
         call::downcast,
         invocation::Invocation,
-        outgoing_calls::{ChannelCaller, TrySend},
+        outgoing_calls::{ChannelCaller, SendRoom, TrySend},
         pinning::{PinnedTurn, Pinning},
         setters::setters,
     },
@@ -119,7 +119,7 @@ where
                 || Err(Failure::not_sent(Reason::Overloaded, "a layer of the client is not ready"));
             return sending.now_or_never().unwrap_or_else(|| result.get().cloned().unwrap_or_else(not_ready));
         }
-        match self.send_now(&arguments) {
+        match self.send_now(&arguments, SendRoom::Tried) {
             Ok(SendNow::Sent) => Ok(()),
             Ok(SendNow::Full) => Err(queue_full()),
             Ok(SendNow::Failed(failure)) if failure.reason() != Reason::ConnectionLost => Err(failure),
@@ -178,36 +178,59 @@ where
         }
     }
 
-    /// Sends on an open channel to another node, if the channel has room.
+    /// Sends with the usual head on an open channel to another node, if nothing at all is in the way.
+    /// Returns whether it has sent. Otherwise [`send_now`](Self::send_now) finds out what to do.
     #[inline]
-    fn send_now(&self, arguments: &A) -> Result<SendNow, Failure> {
-        let Invocation { client, options, .. } = &self.invocation;
+    fn send_usual(&self, arguments: &A) -> bool {
+        let Invocation { client, method, options, .. } = &self.invocation;
         let node = client.node();
+        if client.has_layers() || !options.is_usual_send(node.config()) || node.has_ended() {
+            return false;
+        }
+        let sent = self.with_open_channel(|_, channel| {
+            let send = |encoded: &[u8]| channel.send_usual(*method, encoded);
+            channel.codec().encode_in_scratch(arguments, Role::Arguments, send).is_ok_and(|is_sent| is_sent)
+        });
+        sent == Some(true)
+    }
+
+    /// Sends on an open channel to another node, if the channel has room.
+    fn send_now(&self, arguments: &A, room: SendRoom) -> Result<SendNow, Failure> {
+        let node = self.invocation.client.node();
         if node.has_ended() {
             return Err(node.stopped_failure());
         }
-        if let Some(pinning) = client.pinning() {
-            let endpoint = pinning.try_endpoint();
-            let Some(ReachedEndpoint::Remote { remote, channel }) = endpoint.as_deref() else {
-                return Ok(SendNow::NotReady);
-            };
-            options.set_destination(remote.name());
-            return self.send_on(channel, arguments);
-        }
-        let table = client.route().table(node);
-        if Client::<C>::local_endpoint(&table)?.is_some() {
-            return Ok(SendNow::NotReady);
-        }
-        let Some(target) = table.pick(&[]) else { return Ok(SendNow::NotReady) };
-        let Some(channel) = target.channel() else { return Ok(SendNow::NotReady) };
-        options.set_destination(target.remote.name());
-        self.send_on(channel, arguments)
+        let sent = self.with_open_channel(|remote, channel| {
+            self.invocation.options.set_destination(remote.name());
+            self.send_on(channel, arguments, room)
+        });
+        sent.unwrap_or(Ok(SendNow::NotReady))
     }
 
+    /// Picks the endpoint, and passes it to `send` if it is on another node and its channel is open. The
+    /// calls of a pinned client wait meanwhile.
     #[inline]
-    fn send_on(&self, channel: &ChannelCaller, arguments: &A) -> Result<SendNow, Failure> {
+    fn with_open_channel<T>(&self, send: impl FnOnce(&Remote, &ChannelCaller) -> T) -> Option<T> {
+        let client = &self.invocation.client;
+        let (pinned, table);
+        let (remote, channel) = if let Some(pinning) = client.pinning() {
+            pinned = pinning.try_endpoint()?;
+            let ReachedEndpoint::Remote { remote, channel } = &*pinned else { return None };
+            (remote, channel)
+        } else {
+            table = client.route().table(client.node());
+            if !matches!(Client::<C>::local_endpoint(&table), Ok(None)) {
+                return None;
+            }
+            let target = table.pick(&[])?;
+            (&target.remote, target.channel()?)
+        };
+        Some(send(remote, channel))
+    }
+
+    fn send_on(&self, channel: &ChannelCaller, arguments: &A, room: SendRoom) -> Result<SendNow, Failure> {
         let head = self.invocation.options.one_way_head(self.invocation.client.node().config())?;
-        let send = |encoded: &[u8]| channel.try_send(self.invocation.method, &head, encoded);
+        let send = |encoded: &[u8]| channel.try_send(self.invocation.method, &head, encoded, room);
         Ok(match channel.codec().encode_in_scratch(arguments, Role::Arguments, send)? {
             TrySend::Sent => SendNow::Sent,
             TrySend::Full => SendNow::Full,
@@ -331,15 +354,10 @@ where
         let this = self.get_mut();
         this.record();
         if let SendState::New(arguments) = &this.state
-            && !this.invocation.client.has_layers()
+            && this.send_usual(arguments)
         {
-            match this.send_now(arguments) {
-                Ok(SendNow::Full | SendNow::NotReady | SendNow::Failed(_)) => {}
-                sent => {
-                    this.state = SendState::Done;
-                    return Poll::Ready(this.end(sent.map(drop)));
-                }
-            }
+            this.state = SendState::Done;
+            return Poll::Ready(this.end(Ok(())));
         }
         this.poll_longer_way(cx)
     }
@@ -349,7 +367,7 @@ impl<C: Contract, A> OneWay<C, A>
 where
     A: Serialize + DeserializeOwned + Send + Unpin + 'static,
 {
-    /// Goes on with a send that passes layers, stays on this node, or has to wait.
+    /// Goes on with a send that has a head of its own, passes layers, stays on this node, or has to wait.
     #[inline(never)]
     fn poll_longer_way(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         if self.invocation.client.has_layers()
@@ -357,6 +375,15 @@ where
             && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)
         {
             self.state = SendState::Boxed(self.through_layers(arguments, |below| below));
+        }
+        if let SendState::New(arguments) = &self.state {
+            match self.send_now(arguments, SendRoom::Awaited) {
+                Ok(SendNow::Full | SendNow::NotReady | SendNow::Failed(_)) => {}
+                sent => {
+                    self.state = SendState::Done;
+                    return Poll::Ready(self.end(sent.map(drop)));
+                }
+            }
         }
         if let SendState::New(_) = self.state
             && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)

@@ -34,14 +34,18 @@ impl Refusals {
         self.any.store(any, Relaxed);
     }
 
+    /// Whether the service refuses no method.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        !self.any.load(Relaxed)
+    }
+
     /// Why the service refuses sends of this method from this node, if it does.
     #[inline]
     pub(super) fn of_method(&self, method: usize) -> Option<String> {
-        if self.any.load(Relaxed) { self.look_up(method) } else { None }
-    }
-
-    #[cold]
-    fn look_up(&self, method: usize) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
         self.reasons.lock().get(method).filter(|reason| !reason.is_empty()).cloned()
     }
 }

@@ -12,10 +12,12 @@ use crate::{
     config::Limits,
     wire::{
         FRAME_OVERHEAD,
-        frame::{FrameError, Frames, LargeFrames, RawFrame, kind},
+        frame::{FrameError, Frames, RawFrame, kind},
         framed,
         head::Head,
+        link::Link,
         messages::{Open, Opened, OpenedMethod},
+        stream_pace::StreamPace,
     },
 };
 
@@ -25,19 +27,21 @@ pub(crate) struct OpenChannel {
     pub(crate) opened: Opened,
     pub(crate) frames: Frames,
     pub(crate) writer: qmesh_transport::ChannelWriter,
+    /// The pace of the session's streams, if they have one.
+    pub(crate) pace: Option<Arc<StreamPace>>,
 }
 
 /// A peer that does not answer within this time does not serve this node.
 const OPEN_MAX: Duration = Duration::from_secs(5);
 
-/// Opens a call channel. Large frames from the service count against `share`, if there is one.
+/// Opens a call channel. A node names the `link` of the session, whose limits all its channels share.
 ///
 /// A failure is *not sent* or *not executed*: no call has begun.
 pub(crate) async fn open(
     session: &Arc<dyn Session>,
     request: Open,
     limits: &Limits,
-    share: Option<Arc<LargeFrames>>,
+    link: Option<&Link>,
     deadline: Instant,
 ) -> Result<OpenChannel, Failure> {
     // `Unreachable` allows a retry at another endpoint. After the deadline there is no time for
@@ -54,13 +58,18 @@ pub(crate) async fn open(
             .await
             .map_err(|error: WriteError| lost(&error))?;
         let mut frames = Frames::new(reader, limits.message_bytes_max + FRAME_OVERHEAD);
-        if let Some(share) = share {
-            frames.set_share(share);
+        if let Some(link) = link {
+            frames.set_share(link.large_answers(limits));
         }
         match frames.first().await.map_err(|error| lost(&error))? {
             Some(RawFrame { kind: kind::OPENED, payload }) => {
                 let opened = Opened::decode(payload).map_err(|error| lost(&error))?;
-                Ok(OpenChannel { opened, frames, writer })
+                Ok(OpenChannel {
+                    opened,
+                    frames,
+                    writer,
+                    pace: link.and_then(|link| link.stream_pace(limits)),
+                })
             }
             Some(RawFrame { kind: kind::REFUSED, payload }) => Err(framed::decode_refusal(payload)),
             Some(RawFrame { kind, .. }) => Err(lost(&FrameError::Unexpected(kind))),

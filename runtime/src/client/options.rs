@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::{
     call::{
         Failure, Labels, Metadata,
-        inherited::{self, Allowance, Terms},
+        inherited::{self, Allowance, Terms, Traced},
         key::CallKey,
     },
     client::{
@@ -105,6 +105,17 @@ impl CallOptions {
         self.labels.check(config.limits.metadata_bytes_max)?;
         let allowance = Allowance::one_way(inherited::hops(config)?);
         Ok(Head::new(allowance, self.labels.clone()).traced(self.trace()))
+    }
+
+    /// Whether a one-way send has the usual head, and nobody watches it.
+    #[inline]
+    pub(crate) fn is_usual_send(&self, config: &Config) -> bool {
+        self.labels.is_empty()
+            && self.trace.is_undecided()
+            && self.watched.is_none()
+            && config.call_hops == Allowance::USUAL.hops
+            && !inherited::is_in_handler()
+            && inherited::traced() == Traced::Undecided
     }
 
     /// Shows to which node the send goes.

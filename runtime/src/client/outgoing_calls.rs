@@ -31,11 +31,11 @@ use tokio::{
 use crate::{
     call::{Failure, Reason},
     client::{
-        load::Load,
+        load::{Load, ReplyTimes},
         one_way_credit::OneWayCredit,
         one_way_refusals::{NEWS_BYTES_MAX, Refusals},
         open,
-        pending_calls::{PendingCalls, ResultSlot},
+        pending_calls::{PendingCalls, ResultSlot, SentCall},
     },
     codec::Codec,
     service::RawReply,
@@ -49,7 +49,8 @@ use crate::{
         head::Head,
         link::CallingEnd,
         messages::Opened,
-        outbox::Outbox,
+        outbox::{Outbox, OutboxClosed},
+        stream_pace::StreamPace,
     },
 };
 
@@ -60,10 +61,32 @@ const TICK: Duration = Duration::from_millis(5);
 
 /// After this many replies of one read, their callers run, and their next calls leave. The service works on
 /// those while the other callers run. Otherwise the two nodes would take turns, and one would always wait.
-const REPLIES_PER_TURN: usize = 32;
+const REPLIES_PER_TURN: usize = 16;
 
 /// Bytes of calls that may be queued towards a peer that does not read.
 const QUEUED_MAX: usize = 32 << 20;
+
+/// When more bytes than this are queued, an awaited one-way send waits until they have left. The service
+/// works on them meanwhile, and they are still in the processor's cache.
+const AWAITED_BYTES_MAX: usize = 64 * 1024;
+
+/// How many bytes may be queued before a one-way send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SendRoom {
+    /// The send waits if there are more.
+    Awaited,
+    /// The send fails if there are more.
+    Tried,
+}
+
+impl SendRoom {
+    const fn bytes(self) -> usize {
+        match self {
+            Self::Awaited => AWAITED_BYTES_MAX,
+            Self::Tried => HIGH_WATER,
+        }
+    }
+}
 
 /// The calling end of one channel.
 #[derive(Debug)]
@@ -80,6 +103,8 @@ pub(crate) struct ChannelCaller {
     refusals: Refusals,
     codec: Codec,
     load: Arc<Load>,
+    /// The pace of the session's streams, which learns of the replies.
+    pace: Option<Arc<StreamPace>>,
     /// Whether the loop has read replies that wait for its next turn.
     is_between_turns: AtomicBool,
     ended: AtomicBool,
@@ -137,7 +162,7 @@ impl Drop for CallerGuard {
 impl ChannelCaller {
     pub(crate) fn new(opened: Opened, codec: Codec, load: Arc<Load>, tally: Arc<OneWayTally>) -> Self {
         Self {
-            outbox: Outbox::new(HIGH_WATER),
+            outbox: Outbox::new(SendRoom::Awaited.bytes()),
             pending: Mutex::default(),
             deadline_wakeup: Notify::new(),
             progress: Notify::new(),
@@ -146,11 +171,23 @@ impl ChannelCaller {
             opened,
             codec,
             load,
+            pace: None,
             is_between_turns: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             lost: AtomicBool::new(false),
         }
+    }
+
+    /// Lets the streams of the session give way to the calls of this channel.
+    pub(crate) fn ahead_of(self, pace: Option<Arc<StreamPace>>) -> Self {
+        Self { pace, ..self }
+    }
+
+    /// Whether frames wait for the next write, which a further call would join.
+    #[inline]
+    pub(crate) fn is_gathering(&self) -> bool {
+        !self.outbox.is_empty()
     }
 
     /// The codec of arguments and answers.
@@ -221,7 +258,7 @@ impl ChannelCaller {
         if !has_room {
             return Err(Failure::not_sent(Reason::Overloaded, "the peer reads too slowly"));
         }
-        let slot = pending.insert(deadline, offset);
+        let slot = pending.insert(SentCall { method, sent_at: now, deadline, offset });
         let is_watched = std::mem::replace(&mut pending.is_watched, true);
         drop(pending);
         if !is_watched {
@@ -232,46 +269,59 @@ impl ChannelCaller {
     }
 
     /// Sends one way, if the service's window and the outbox have room now.
-    #[inline]
-    pub(crate) fn try_send(&self, method: usize, head: &Head, arguments: &[u8]) -> TrySend {
+    pub(crate) fn try_send(&self, method: usize, head: &Head, arguments: &[u8], room: SendRoom) -> TrySend {
         if let Err(failure) = self.check(method, head, arguments.len()) {
             return TrySend::Failed(failure);
         }
-        let limit = self.credit.acknowledged.load(Relaxed).saturating_add(self.opened.one_way_window);
-        let mut sent = false;
-        let pushed = self.outbox.push(|buffer| {
-            // No other send changes the count meanwhile, since the outbox is locked.
-            let before = self.credit.sent.load(Relaxed);
-            if before >= limit || buffer.len() > self.outbox.high_water() {
-                return;
-            }
-            self.credit.sent.store(before + 1, Relaxed);
-            sent = true;
-            if let Some(method) = head.in_one_byte(method) {
-                let [kind, a, b, c, d] = frame::header(kind::ONE_WAY, 1 + arguments.len());
-                buffer.extend_from_slice(&[kind, a, b, c, d, method]);
+        let pushed = self.push_send(room, |buffer| {
+            frame::put(buffer, kind::ONE_WAY, |buffer| {
+                head.put(buffer, method, self.opened.metadata_bytes_max);
                 buffer.extend_from_slice(arguments);
-            } else {
-                self.put_one_way(buffer, method, head, arguments);
-            }
+            });
         });
         match pushed {
             // The send has left all the same, so that the service counts the refusal.
-            Ok(_) if sent => match self.refusals.of_method(method) {
+            Ok(true) => match self.refusals.of_method(method) {
                 Some(why) => TrySend::Failed(Failure::not_executed(Reason::Refused, why)),
                 None => TrySend::Sent,
             },
-            Ok(_) => TrySend::Full,
-            Err(_) => TrySend::Failed(channel_has_ended()),
+            Ok(false) => TrySend::Full,
+            Err(OutboxClosed) => TrySend::Failed(channel_has_ended()),
         }
     }
 
-    #[inline(never)]
-    fn put_one_way(&self, buffer: &mut BytesMut, method: usize, head: &Head, arguments: &[u8]) {
-        frame::put(buffer, kind::ONE_WAY, |buffer| {
-            head.put(buffer, method, self.opened.metadata_bytes_max);
+    /// Sends one way with the usual head, if nothing at all is in the way. Returns whether it has sent.
+    /// [`try_send`](Self::try_send) says why not.
+    #[inline]
+    pub(crate) fn send_usual(&self, method: usize, arguments: &[u8]) -> bool {
+        let Some(first) = Head::usual_in_one_byte(method) else { return false };
+        let is_taken = self.opened.methods.get(method).is_some_and(|method| method.refused.is_empty())
+            && arguments.len() as u64 <= self.opened.message_bytes_max
+            && self.refusals.is_empty();
+        let put = |buffer: &mut BytesMut| {
+            let [kind, a, b, c, d] = frame::header(kind::ONE_WAY, 1 + arguments.len());
+            buffer.extend_from_slice(&[kind, a, b, c, d, first]);
             buffer.extend_from_slice(arguments);
-        });
+        };
+        is_taken && self.push_send(SendRoom::Awaited, put) == Ok(true)
+    }
+
+    /// Appends the frame of a one-way send, if the service's window and the outbox have room. Returns
+    /// whether they had.
+    #[inline]
+    fn push_send(&self, room: SendRoom, put: impl FnOnce(&mut BytesMut)) -> Result<bool, OutboxClosed> {
+        let limit = self.credit.acknowledged.load(Relaxed).saturating_add(self.opened.one_way_window);
+        let mut has_room = false;
+        self.outbox.push(|buffer| {
+            // No other send changes the count meanwhile, since the outbox is locked.
+            let before = self.credit.sent.load(Relaxed);
+            has_room = before < limit && buffer.len() <= room.bytes();
+            if has_room {
+                self.credit.sent.store(before + 1, Relaxed);
+                put(buffer);
+            }
+        })?;
+        Ok(has_room)
     }
 
     /// Waits until a one-way send may have room, or until the channel has ended.
@@ -323,7 +373,11 @@ impl ChannelCaller {
         let mut pending = self.pending.lock();
         pending.ended.get_or_insert_with(|| why.detail().to_owned());
         let callers = pending.fail_all(|offset| {
-            if offset >= written { Failure::not_sent(Reason::ConnectionLost, why.detail()) } else { why.clone() }
+            if offset >= written {
+                Failure::not_sent(Reason::ConnectionLost, why.detail())
+            } else {
+                why.clone()
+            }
         });
         drop(pending);
         self.progress.notify_waiters();
@@ -382,19 +436,26 @@ impl ChannelCaller {
     /// replies. `callers` is an empty buffer for them.
     fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<(), FrameError> {
         let mut pending = self.pending.lock();
-        let mut received = Ok(());
+        let (unanswered, mut received) = (pending.len(), Ok(()));
+        let mut times = ReplyTimes::at(Instant::now());
         for _ in 0..REPLIES_PER_TURN {
             let Some(RawFrame { kind, payload }) = chunk.next() else { break };
             received = match kind {
-                kind::REPLY => self.receive_reply(&mut pending, chunk, payload).map(|caller| callers.extend(caller)),
+                kind::REPLY => self
+                    .receive_reply(&mut pending, chunk, payload, &mut times)
+                    .map(|caller| callers.extend(caller)),
                 _ => self.receive_news(kind, &chunk.bytes[payload]),
             };
             if received.is_err() {
                 break;
             }
         }
-        let is_idle = pending.is_empty();
+        let (has_replies, is_idle) = (pending.len() < unanswered, pending.is_empty());
         drop(pending);
+        if has_replies {
+            self.load.add_times(&times);
+            self.pace.as_ref().inspect(|pace| pace.note_calls());
+        }
         callers.drain(..).for_each(Waker::wake);
         if is_idle && self.retired.load(Relaxed) {
             self.progress.notify_waiters();
@@ -412,6 +473,7 @@ impl ChannelCaller {
         pending: &mut PendingCalls,
         chunk: &Chunk,
         payload: Range<usize>,
+        times: &mut ReplyTimes,
     ) -> Result<Option<Waker>, FrameError> {
         let (end, mut bytes) = (payload.end, &chunk.bytes[payload]);
         let id = frame::take_varint(&mut bytes, kind::REPLY)?;
@@ -419,7 +481,8 @@ impl ChannelCaller {
         self.load.replied(frame::take_u8(&mut bytes, kind::REPLY)?);
         let retries_spent = Some(take_spent(&mut status, &mut bytes)?);
         let result = RawReply::read(status, chunk.bytes.slice(end - bytes.len()..end))?;
-        pending.answer(id, AttemptResult { result, retries_spent })
+        pending
+            .answer(id, AttemptResult { result, retries_spent }, |call| times.add(call.method, call.sent_at))
     }
 
     /// Takes a frame that says what became of one-way sends, or which ones the service refuses.

@@ -1,6 +1,6 @@
 //! The calling end of a call with streams, which has a channel of its own.
 
-use std::future::pending;
+use std::{future::pending, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use qmesh_transport::{ChannelWriter, ResetCode};
@@ -16,6 +16,7 @@ use crate::{
         head::Head,
         items::{self, Incoming, Outgoing},
         messages::Opened,
+        stream_pace::StreamPace,
     },
 };
 
@@ -23,6 +24,7 @@ use crate::{
 pub(crate) struct StreamCaller {
     pub(crate) frames: Frames,
     pub(crate) writer: ChannelWriter,
+    pub(crate) pace: Option<Arc<StreamPace>>,
     pub(crate) outgoing: Option<Box<dyn Outgoing>>,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) answer: oneshot::Sender<AttemptResult>,
@@ -53,13 +55,13 @@ pub(crate) fn begin(opened: &Opened, head: &Head, deadline: Option<Instant>, arg
 impl StreamCaller {
     /// Sends the call, and runs it until its streams have ended.
     pub(crate) async fn run(self, begin: Bytes) {
-        let Self { mut frames, mut writer, outgoing, incoming, mut answer } = self;
+        let Self { mut frames, mut writer, pace, outgoing, incoming, mut answer } = self;
         let sending = async {
             if writer.write_all(begin).await.is_err() {
                 return;
             }
             let is_complete = match outgoing {
-                Some(items) => items::send(items, &mut writer, pending()).await.is_ok(),
+                Some(items) => items::send(items, &mut writer, pace.as_deref(), pending()).await.is_ok(),
                 None => true,
             };
             // Fails only if the session has ended. Otherwise the session must live until the peer has the

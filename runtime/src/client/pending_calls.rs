@@ -38,13 +38,21 @@ pub(super) struct PendingCalls {
 #[derive(Debug)]
 pub(super) struct ResultSlot(usize);
 
+/// A call that is in the outbox, or has left it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentCall {
+    pub(super) method: usize,
+    pub(super) sent_at: Instant,
+    pub(super) deadline: Instant,
+    /// Where the call begins in the outbox's stream of bytes.
+    pub(super) offset: u64,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct WaitingCall {
+    sent: SentCall,
     /// The place of the call's result.
     result: usize,
-    deadline: Instant,
-    /// Where the call begins in the outbox's stream of bytes.
-    offset: u64,
 }
 
 #[derive(Debug)]
@@ -72,17 +80,21 @@ impl PendingCalls {
         self.calls.vacant_key()
     }
 
-    /// Adds a call that begins at `offset` of the channel's bytes.
+    /// Adds a call, with the id that [`next_id`](Self::next_id) has returned.
     #[inline]
-    pub(super) fn insert(&mut self, deadline: Instant, offset: u64) -> ResultSlot {
+    pub(super) fn insert(&mut self, sent: SentCall) -> ResultSlot {
         let result = self.results.insert(ResultState::Awaited { id: self.next_id(), caller: None });
-        self.calls.insert(Some(WaitingCall { result, deadline, offset }));
+        self.calls.insert(Some(WaitingCall { sent, result }));
         ResultSlot(result)
     }
 
     /// Takes the result and empties `slot`, or notes that this task waits for the result.
     #[inline]
-    pub(super) fn poll_result(&mut self, slot: &mut Option<ResultSlot>, cx: &Context<'_>) -> Poll<AttemptResult> {
+    pub(super) fn poll_result(
+        &mut self,
+        slot: &mut Option<ResultSlot>,
+        cx: &Context<'_>,
+    ) -> Poll<AttemptResult> {
         let place = slot.as_ref().expect("a call is not polled after it has resolved").0;
         if let ResultState::Awaited { caller, .. } = &mut self.results[place] {
             if !caller.as_ref().is_some_and(|caller| caller.will_wake(cx.waker())) {
@@ -106,24 +118,35 @@ impl PendingCalls {
         }
     }
 
-    /// Takes the reply to a call, and frees its id. Returns the caller, if one waits.
+    /// Takes the reply to a call, and frees its id. If the caller has not given up, shows the call to
+    /// `was_awaited`, and returns the caller.
     ///
     /// # Errors
     /// No call has this id.
     #[inline]
-    pub(super) fn answer(&mut self, id: u64, result: AttemptResult) -> Result<Option<Waker>, FrameError> {
+    pub(super) fn answer(
+        &mut self,
+        id: u64,
+        result: AttemptResult,
+        was_awaited: impl FnOnce(&SentCall),
+    ) -> Result<Option<Waker>, FrameError> {
         let call = usize::try_from(id).ok().and_then(|id| self.calls.try_remove(id));
-        let waiting = call.ok_or(FrameError::Malformed(kind::REPLY))?;
-        Ok(waiting.and_then(|call| self.results[call.result].set(result)))
+        let Some(waiting) = call else { return Err(FrameError::Malformed(kind::REPLY)) };
+        Ok(waiting.and_then(|call| {
+            was_awaited(&call.sent);
+            self.results[call.result].set(result)
+        }))
     }
 
     /// Fails the calls whose deadline has passed, and passes their ids to `cancel`. Returns their callers.
     pub(super) fn expire(&mut self, now: Instant, mut cancel: impl FnMut(usize)) -> Vec<Waker> {
         let mut callers = Vec::new();
         for (id, call) in &mut self.calls {
-            if let Some(late) = call.take_if(|call| call.deadline <= now) {
+            if let Some(late) = call.take_if(|call| call.sent.deadline <= now) {
                 cancel(id);
-                callers.extend(self.results[late.result].set(AttemptResult::none(Failure::unanswered_in_time())));
+                callers.extend(
+                    self.results[late.result].set(AttemptResult::none(Failure::unanswered_in_time())),
+                );
             }
         }
         callers
@@ -132,7 +155,9 @@ impl PendingCalls {
     /// Fails all calls, each with the failure for its offset. Returns their callers.
     pub(super) fn fail_all(&mut self, failure: impl Fn(u64) -> Failure) -> Vec<Waker> {
         let calls = std::mem::take(&mut self.calls).into_iter().filter_map(|(_, call)| call);
-        calls.filter_map(|call| self.results[call.result].set(AttemptResult::none(failure(call.offset)))).collect()
+        calls
+            .filter_map(|call| self.results[call.result].set(AttemptResult::none(failure(call.sent.offset))))
+            .collect()
     }
 }
 

@@ -67,7 +67,10 @@ impl Pinning {
     ///
     /// # Cancel safety
     /// Cancel safe: the next call has its turn.
-    pub(crate) async fn wait_for_turn(self: &Arc<Self>, attempts: &mut CallAttempts) -> Result<PinnedTurn, Failure> {
+    pub(crate) async fn wait_for_turn(
+        self: &Arc<Self>,
+        attempts: &mut CallAttempts,
+    ) -> Result<PinnedTurn, Failure> {
         if attempts.node.has_ended() {
             return Err(attempts.node.stopped_failure());
         }

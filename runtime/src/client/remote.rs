@@ -127,6 +127,12 @@ impl Remote {
         self.load.score().saturating_mul(1000) / self.weight
     }
 
+    /// Whether the last calls of this method were answered within a millisecond.
+    #[inline]
+    pub(crate) fn is_quick(&self, method: usize) -> bool {
+        self.load.is_quick(method)
+    }
+
     /// The channel, if it is open.
     pub(crate) fn channel(&self) -> Option<Arc<ChannelCaller>> {
         self.channel.load_full().filter(|channel| channel.is_live())
@@ -152,20 +158,12 @@ impl Remote {
         let link = self.wait_for_session(node, deadline).await?;
         let limits = &node.config().limits;
         let codec = route.codec(&link);
-        let OpenChannel { opened, frames, writer } = open::open(
-            link.session(),
-            route.open_request(codec),
-            limits,
-            Some(link.large_answers(limits)),
-            deadline,
-        )
-        .await?;
-        let channel = Arc::new(ChannelCaller::new(
-            opened,
-            codec,
-            Arc::clone(&self.load),
-            Arc::clone(node.counters().one_way()),
-        ));
+        let OpenChannel { opened, frames, writer, pace } =
+            open::open(link.session(), route.open_request(codec), limits, Some(&link), deadline).await?;
+        let channel = Arc::new(
+            ChannelCaller::new(opened, codec, Arc::clone(&self.load), Arc::clone(node.counters().one_way()))
+                .ahead_of(pace),
+        );
         link.add_caller(Arc::<ChannelCaller>::clone(&channel));
         // Stored before the next await: if this call is cancelled there, the next one uses the
         // channel.

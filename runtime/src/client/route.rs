@@ -6,8 +6,8 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicU64,
-            Ordering::{Acquire, Release},
+            AtomicU64, AtomicUsize,
+            Ordering::{Acquire, Relaxed, Release},
         },
     },
     time::Duration,
@@ -33,6 +33,9 @@ use crate::{
         messages::{Open, OpenMethod},
     },
 };
+
+/// How many quick calls may follow a call to its endpoint, in the same write.
+const FOLLOWERS_MAX: usize = 31;
 
 /// What a route's channels ask for.
 #[derive(Debug)]
@@ -90,6 +93,10 @@ pub(crate) struct EndpointTable {
     pub(crate) local: Option<Arc<dyn Endpoint>>,
     remotes: Vec<RemoteEndpoint>,
     random: Arc<Random>,
+    /// The place in `remotes` of the endpoint that was picked for the last call.
+    last_picked: AtomicUsize,
+    /// How many more quick calls may follow that call in its write.
+    followers_left: AtomicUsize,
 }
 
 /// An endpoint on another node, and the channel to it if that was open when the table was built.
@@ -223,6 +230,8 @@ impl Route {
             local,
             remotes,
             random: Arc::clone(node.random()),
+            last_picked: AtomicUsize::new(0),
+            followers_left: AtomicUsize::new(0),
         }));
     }
 
@@ -255,6 +264,34 @@ impl Route {
 }
 
 impl EndpointTable {
+    /// Picks an endpoint on another node for the first attempt of a call.
+    ///
+    /// Quick calls that are made at the same moment go to one endpoint, in one write. Spread over all
+    /// endpoints, they would cost more in packets and wake-ups than they take to run. Calls of a method that
+    /// was slow, or was not answered yet, are each [picked](Self::pick) by themselves.
+    #[inline]
+    pub(crate) fn pick_for(&self, method: usize) -> Option<&RemoteEndpoint> {
+        if self.remotes.len() < 2 { self.pick(&[]) } else { self.pick_of_many(method) }
+    }
+
+    fn pick_of_many(&self, method: usize) -> Option<&RemoteEndpoint> {
+        // Threads that pick at the same time may change the size of a group a little.
+        if let Some(left) = self.followers_left.load(Relaxed).checked_sub(1)
+            && let Some(last) = self.remotes.get(self.last_picked.load(Relaxed))
+            && last.remote.is_quick(method)
+            && last.remote.is_usable()
+            && last.channel().is_some_and(|channel| channel.is_gathering())
+        {
+            self.followers_left.store(left, Relaxed);
+            return Some(last);
+        }
+        let picked = self.pick(&[])?;
+        let place = self.remotes.iter().position(|target| std::ptr::eq(target, picked));
+        self.last_picked.store(place.unwrap_or_default(), Relaxed);
+        self.followers_left.store(FOLLOWERS_MAX, Relaxed);
+        Some(picked)
+    }
+
     /// Picks an endpoint on another node that is not on one of the `excluded` nodes.
     ///
     /// Takes two endpoints at random among those with a session, and returns the less busy one.

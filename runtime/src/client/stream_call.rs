@@ -213,7 +213,7 @@ where
     R: Answers,
 {
     let DedicatedChannel { remote, codec, open, streams } = channel;
-    let OpenChannel { opened, frames, writer } = open;
+    let OpenChannel { opened, frames, writer, pace } = open;
     let StreamRequest { arguments, upload, forms: (items_form, value_form, error_form), .. } = request;
     let arguments = codec.encode_arguments(&arguments)?;
     let choice = Choice::remote(&attempts.node, &attempts.route, &remote).after(&attempts.failed_nodes);
@@ -223,7 +223,7 @@ where
     let (incoming, streams_to_come) = R::expect(value_form, codec);
     let incoming = incoming.map(|items| items.0);
     let (to, answer) = oneshot::channel();
-    let caller = StreamCaller { frames, writer, outgoing, incoming, answer: to };
+    let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
     let begin = outgoing_stream_call::begin(&opened, &head, patience.handler_deadline(), &arguments);
     let node = Arc::clone(&attempts.node);
     let place = streams.place().clone();

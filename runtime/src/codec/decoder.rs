@@ -52,16 +52,26 @@ enum Stack {
 #[inline]
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -> Result<T, BadArguments> {
     let mut decoder = Decoder::new(bytes, form, Stack::Usual);
-    let value = decoder.whole();
-    if decoder.stack == Stack::Scarce {
-        return decode_on_large_stack(bytes, form);
+    match T::deserialize(&mut decoder) {
+        Ok(value) if decoder.rest.is_empty() && decoder.stack == Stack::Usual => Ok(value),
+        read => decode_after_trouble(bytes, &decoder, read.map(drop)),
     }
-    value.map_err(DecodeFailed::explained)
 }
 
+/// Goes on after the `first` decoder has failed, left bytes over, or found the stack too small.
 #[cold]
-fn decode_on_large_stack<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -> Result<T, BadArguments> {
-    depth::with_much_room(|| Decoder::new(bytes, form, Stack::Large).whole()).map_err(DecodeFailed::explained)
+#[inline(never)]
+fn decode_after_trouble<T: DeserializeOwned>(
+    bytes: &[u8],
+    first: &Decoder<'_>,
+    read: Read<()>,
+) -> Result<T, BadArguments> {
+    let value = match (first.stack, read) {
+        (Stack::Scarce, _) => depth::with_much_room(|| Decoder::new(bytes, first.form, Stack::Large).whole()),
+        (_, Ok(())) => Err(followed_by(first.rest.len())),
+        (_, Err(failed)) => Err(failed),
+    };
+    value.map_err(DecodeFailed::explained)
 }
 
 /// The next token: a value, or the start of a container.
@@ -95,7 +105,6 @@ impl<'de> Decoder<'de> {
     }
 
     /// Reads the value and checks that nothing follows.
-    #[inline]
     fn whole<T: Deserialize<'de>>(&mut self) -> Read<T> {
         let value = T::deserialize(&mut *self)?;
         match self.rest.len() {
@@ -240,9 +249,13 @@ impl<'de> Decoder<'de> {
         if !self.depth.enter(level) {
             return Err(DecodeFailed::custom(TOO_DEEP));
         }
-        let value = if self.depth.is_time_to_look() { depth::with_room(|| read(self)) } else { read(self) };
-        self.depth.leave(level);
-        value
+        // The guard leaves the level, so that the value is written where it is returned.
+        let inside = Inside { decoder: self, level };
+        if inside.decoder.depth.is_time_to_look() {
+            depth::with_room(|| read(inside.decoder))
+        } else {
+            read(inside.decoder)
+        }
     }
 
     /// Reads the elements of a sequence or the entries of a map. The visitor must take all of them.
@@ -254,11 +267,11 @@ impl<'de> Decoder<'de> {
     ) -> Read<T> {
         self.inside(Level::Container, |decoder| {
             let mut elements = RemainingElements { decoder, left: count };
-            let value = read(&mut elements)?;
-            match elements.left {
-                0 => Ok(value),
-                left => Err(too_many(count, left)),
+            let mut value = read(&mut elements);
+            if elements.left != 0 && value.is_ok() {
+                value = Err(too_many(count, elements.left));
             }
+            value
         })
     }
 
@@ -327,6 +340,19 @@ impl<'de> Decoder<'de> {
 struct RemainingElements<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     left: usize,
+}
+
+/// A level of a value that the decoder has entered, until this is dropped.
+struct Inside<'a, 'de> {
+    decoder: &'a mut Decoder<'de>,
+    level: Level,
+}
+
+impl Drop for Inside<'_, '_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.decoder.depth.leave(self.level);
+    }
 }
 
 /// An enum variant with content.

@@ -38,7 +38,10 @@ impl Codec {
         let mut value = None::<T>;
         let bytes = (&mut value as &mut dyn Any).downcast_mut::<Option<Bytes>>()?;
         let (head, content) = encoded.split_first_chunk()?;
-        if content.len() >= SHARED_BYTES_MIN && self.form().is_some() && *head == Self::head_of_shared(content) {
+        if content.len() >= SHARED_BYTES_MIN
+            && self.form().is_some()
+            && *head == Self::head_of_shared(content)
+        {
             *bytes = Some(memory.slice_ref(content));
         }
         value

@@ -40,7 +40,10 @@ impl de::Error for DecodeFailed {
         if text.len() > TEXT_BYTES_MAX {
             // The end says what was expected.
             let half = TEXT_BYTES_MAX / 2 - '…'.len_utf8();
-            text.replace_range(text.floor_char_boundary(half)..text.ceil_char_boundary(text.len() - half), "…");
+            text.replace_range(
+                text.floor_char_boundary(half)..text.ceil_char_boundary(text.len() - half),
+                "…",
+            );
             text.shrink_to_fit();
         }
         // Fails while the thread ends. The error has no text then.
@@ -68,7 +71,9 @@ mod tests {
 
     impl<'de> Deserialize<'de> for Port {
         fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-            u16::deserialize(from).map(|_| Self).map_err(|why| D::Error::custom(format_args!("no port: {why}")))
+            u16::deserialize(from)
+                .map(|_| Self)
+                .map_err(|why| D::Error::custom(format_args!("no port: {why}")))
         }
     }
 

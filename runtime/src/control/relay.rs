@@ -107,7 +107,7 @@ async fn elsewhere(
     };
     // Keeps the session with the other node until both channels have ended.
     let DedicatedChannel {
-        open: OpenChannel { opened, frames: mut far_frames, writer: mut far_writer },
+        open: OpenChannel { opened, frames: mut far_frames, writer: mut far_writer, .. },
         streams,
         ..
     } = match opened {

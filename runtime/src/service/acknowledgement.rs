@@ -1,9 +1,15 @@
 //! Counts what became of the one-way sends of a channel, so that their sender learns it.
 
-use std::sync::atomic::{
-    AtomicU64,
-    Ordering::{AcqRel, Acquire, Release},
+use std::{
+    sync::atomic::{
+        AtomicU64,
+        Ordering::{AcqRel, Acquire, Release},
+    },
+    time::Duration,
 };
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// How many one-way sends have ended in which way.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,10 +29,16 @@ pub(crate) struct Acknowledgement {
     ended: AtomicU64,
     /// The value of `ended` in the last acknowledgement.
     acknowledged: AtomicU64,
+    /// When [`ACKNOWLEDGE_EVERY`] sends had last ended.
+    stepped_at: Mutex<Option<Instant>>,
 }
 
 /// After this many one-way sends have ended, the sender gets an acknowledgement.
 const ACKNOWLEDGE_EVERY: u64 = 256;
+/// The same while [`ACKNOWLEDGE_EVERY`] sends take less than [`QUICK_STEP`]. Each acknowledgement costs a
+/// packet, which is as much as fifty quick sends.
+const ACKNOWLEDGE_QUICK_EVERY: u64 = 2048;
+const QUICK_STEP: Duration = Duration::from_millis(1);
 
 impl Acknowledgement {
     /// Counts one-way sends that have arrived.
@@ -34,8 +46,8 @@ impl Acknowledgement {
         self.received.fetch_add(count, AcqRel);
     }
 
-    /// Counts one-way sends that have ended. Returns whether an acknowledgement is due: after every
-    /// [`ACKNOWLEDGE_EVERY`] sends, and when none is outstanding.
+    /// Counts one-way sends that have ended. Returns whether an acknowledgement is due: after a step of
+    /// sends, and when none is outstanding.
     pub(crate) fn finish(&self, ended: OneWays) -> bool {
         let OneWays { handled, refused, unknown } = ended;
         let count = handled + refused + unknown;
@@ -48,7 +60,16 @@ impl Acknowledgement {
         }
         let before = self.ended.fetch_add(count, AcqRel);
         let ended = before + count;
-        before / ACKNOWLEDGE_EVERY != ended / ACKNOWLEDGE_EVERY || ended == self.received.load(Acquire)
+        let has_passed = |step: u64| before / step != ended / step;
+        let is_step_due =
+            has_passed(ACKNOWLEDGE_EVERY) && (!self.was_step_quick() || has_passed(ACKNOWLEDGE_QUICK_EVERY));
+        is_step_due || ended == self.received.load(Acquire)
+    }
+
+    /// Ends a step of [`ACKNOWLEDGE_EVERY`] sends.
+    fn was_step_quick(&self) -> bool {
+        let now = Instant::now();
+        self.stepped_at.lock().replace(now).is_some_and(|before| now < before + QUICK_STEP)
     }
 
     /// The content of the next acknowledgement. The caller holds the lock of the channel's outbox,

@@ -23,6 +23,7 @@ use crate::{
         frame::{self, Chunk, FrameError, Frames, RawFrame, kind},
         head::{Head, MethodHead},
         link::ServingGuard,
+        stream_pace::StreamPace,
     },
 };
 
@@ -71,6 +72,9 @@ struct CallReceiver<C: Contract> {
     /// How many more one-way sends the caller may make before the acknowledgements are counted
     /// again.
     credit: u64,
+    /// Whether the last read had a call. The pace of the session's streams learns of that.
+    has_call: bool,
+    pace: Option<Arc<StreamPace>>,
 }
 
 /// The head of a call, and its method as agreed on for the channel.
@@ -115,6 +119,8 @@ pub(crate) async fn run<C: Contract>(
     let credit = agreed.limits.one_way_window;
     let mut receiver = CallReceiver {
         layered: LayeredCalls::new(&endpoint, &replies, &scope),
+        has_call: false,
+        pace: link.stream_pace(&agreed.limits),
         endpoint,
         replies: Arc::clone(&replies),
         scope,
@@ -184,6 +190,9 @@ impl<C: Contract> CallReceiver<C> {
             while self.gather(&mut chunk, now)? {
                 self.hand_over(now).await;
             }
+            if std::mem::take(&mut self.has_call) {
+                self.pace.as_ref().inspect(|pace| pace.note_calls());
+            }
             let large_frames_permit = chunk.into_permit();
             self.hand_over(now).await;
             drop(large_frames_permit);
@@ -213,18 +222,19 @@ impl<C: Contract> CallReceiver<C> {
     #[inline(never)]
     fn gather_usual_sends(&mut self, chunk: &mut Chunk) {
         self.reserve();
-        let room = self.batch_max.saturating_sub(self.gathered()) as u64;
+        let room = self.credit.min(self.batch_max.saturating_sub(self.gathered()) as u64);
         let (codec, rights) = (self.agreed.codec, &**self.agreed.rights);
         let allowance = Allowance::USUAL.at_most(self.agreed.allowance);
         let mut added = 0;
-        while added < room.min(self.credit)
+        while added < room
             && let Some(RawFrame { kind: kind::ONE_WAY, payload: [first, arguments @ ..] }) = chunk.peek()
             && let Some(theirs) = Head::method_in_one_byte(*first)
             && let Some(AgreedMethod { number, is_allowed: true }) = rights.method(theirs)
             && let Ok(call) = C::decode_one_way(number, codec, arguments)
         {
             // Where the buffer need not grow, the envelope is built in its place.
-            let envelope = || Envelope::new(call, number, Conditions::one_way(Head::new(allowance, Labels::NONE)));
+            let envelope =
+                || Envelope::new(call, number, Conditions::one_way(Head::new(allowance, Labels::NONE)));
             if self.batch.len() == self.batch.capacity() {
                 push_growing(&mut self.batch, envelope());
             } else {
@@ -240,6 +250,7 @@ impl<C: Contract> CallReceiver<C> {
     fn receive(&mut self, kind: u8, mut payload: &[u8], now: Instant) -> Result<(), FrameError> {
         match kind {
             kind::CALL => {
+                self.has_call = true;
                 let call = frame::take_varint(&mut payload, kind)?;
                 let call = u32::try_from(call).map_err(|_too_large| FrameError::Malformed(kind))?;
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
@@ -325,7 +336,9 @@ impl<C: Contract> CallReceiver<C> {
                 self.one_way += 1;
                 match &mut self.layered {
                     None => self.add(typed, method, Conditions::one_way(head)),
-                    Some(layered) => layered.add_one_way(Envelope::new(typed, method, Conditions::one_way(head))),
+                    Some(layered) => {
+                        layered.add_one_way(Envelope::new(typed, method, Conditions::one_way(head)))
+                    }
                 }
             }
             Err(error) => self.refuse_unreadable(method, &head.trace, &error),

@@ -24,6 +24,7 @@ use crate::{
         frame::{self, Chunk, FrameError, RawFrame, kind, status},
         head::Head,
         items,
+        stream_pace::StreamPace,
         unread::Unread,
     },
 };
@@ -108,7 +109,9 @@ async fn serve<C: Contract>(
             None => items::expect_end(chunk, frames).await,
         }
     };
-    let streams = both(receiving, send_answer(answer, &unread, writer, withdrawal.cut(&drained)));
+    let pace = link.stream_pace(&agreed.limits);
+    let streams =
+        both(receiving, send_answer(answer, &unread, writer, pace.as_deref(), withdrawal.cut(&drained)));
     tokio::select! {
         // Streams that notice the end of the session by themselves report it to their other ends.
         biased;
@@ -177,6 +180,7 @@ async fn send_answer(
     answer: impl Future<Output = SettledStream>,
     unread: &Unread,
     writer: &mut ChannelWriter,
+    pace: Option<&StreamPace>,
     cut: impl Future<Output = Failure>,
 ) -> bool {
     let mut answer = tokio::select! {
@@ -196,7 +200,7 @@ async fn send_answer(
     }
     drop(unread_reply);
     let is_complete = match answer.result {
-        Ok(RawStreamReply { items: Some(items), .. }) => items::send(items, writer, cut).await.is_ok(),
+        Ok(RawStreamReply { items: Some(items), .. }) => items::send(items, writer, pace, cut).await.is_ok(),
         _ => true,
     };
     if is_complete {

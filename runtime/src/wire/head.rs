@@ -58,12 +58,10 @@ impl Head {
         Self { trace, ..self }
     }
 
-    /// What [`put`](Self::put) appends, if that is one byte: for the usual head, and one of the first 64
-    /// methods.
+    /// What [`put`](Self::put) appends for the usual head, if that is one byte: for the first 64 methods.
     #[inline]
-    pub(crate) fn in_one_byte(&self, method: usize) -> Option<u8> {
-        let is_usual = self.labels.is_empty() && self.allowance == Allowance::USUAL && self.trace.is_undecided();
-        u8::try_from(method).ok().filter(|method| is_usual && *method < 64).map(|method| method << 1)
+    pub(crate) fn usual_in_one_byte(method: usize) -> Option<u8> {
+        u8::try_from(method).ok().filter(|method| *method < 64).map(|method| method << 1)
     }
 
     /// The method's number, if this byte is all that [`take`](Self::take) would take: then the head is the

@@ -29,6 +29,7 @@ use crate::{
         rank::{Dial, Rank},
         request_bytes_max,
         rest_offers::RestOffers,
+        stream_pace::StreamPace,
         unread::Unread,
     },
 };
@@ -49,7 +50,7 @@ pub(crate) struct Link {
     pub(crate) knows: Knows,
     pub(crate) gossip: GossipSlot,
     /// Frames that leave on the control channel.
-    pub(crate) control: Outbox,
+    pub(crate) control: Arc<Outbox>,
     pub(crate) rest: RestOffers,
     /// The channels on which this node calls.
     callers: Mutex<CallingEnds>,
@@ -64,6 +65,8 @@ pub(crate) struct Link {
     large_answers: OnceLock<Arc<LargeFrames>>,
     /// Answers that the peer has not read yet.
     unread: OnceLock<Arc<Unread>>,
+    /// The pace of this node's streams.
+    stream_pace: OnceLock<Arc<StreamPace>>,
     /// Limits how many questions about this node the peer may have open at once.
     pub(crate) questions: Arc<Semaphore>,
     /// Limits how many services of this node the peer may monitor at once.
@@ -157,7 +160,7 @@ impl Link {
             since: Instant::now(),
             knows,
             gossip: GossipSlot::default(),
-            control: Outbox::new(HIGH_WATER),
+            control: Arc::new(Outbox::new(HIGH_WATER)),
             rest: RestOffers::default(),
             callers: Mutex::default(),
             served: AtomicUsize::new(0),
@@ -165,6 +168,7 @@ impl Link {
             large_frames: OnceLock::new(),
             large_answers: OnceLock::new(),
             unread: OnceLock::new(),
+            stream_pace: OnceLock::new(),
             questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
             monitors: Arc::new(Semaphore::new(MONITORS_MAX)),
             told_lists: Mutex::default(),
@@ -277,6 +281,17 @@ impl Link {
         Arc::clone(self.large_answers.get_or_init(|| new_large_frames(limits)))
     }
 
+    /// The pace of the streams that this node sends on this session, unless the limits switch it off.
+    pub(crate) fn stream_pace(&self, limits: &Limits) -> Option<Arc<StreamPace>> {
+        let new = || Arc::new(StreamPace::new(Arc::clone(&self.control)));
+        limits.pace_streams.then(|| Arc::clone(self.stream_pace.get_or_init(new)))
+    }
+
+    /// Takes the peer's answer to a ping.
+    pub(crate) fn hear_pong(&self, number: u64) {
+        self.stream_pace.get().inspect(|pace| pace.hear_pong(number));
+    }
+
     /// Counts a channel on which the peer calls, until the returned value is dropped.
     pub(crate) fn add_served_channel(self: &Arc<Self>) -> ServingGuard {
         self.served.fetch_add(1, Relaxed);
@@ -311,6 +326,11 @@ impl ServingGuard {
     /// The answers that the peer has not read yet, on all channels of this session.
     pub(crate) fn unread(&self, limits: &Limits) -> Arc<Unread> {
         Arc::clone(self.0.unread.get_or_init(|| Arc::new(Unread::new(limits))))
+    }
+
+    /// As [`Link::stream_pace`].
+    pub(crate) fn stream_pace(&self, limits: &Limits) -> Option<Arc<StreamPace>> {
+        self.0.stream_pace(limits)
     }
 
     /// Counts the call of this channel as a call with streams, until the returned value is dropped.

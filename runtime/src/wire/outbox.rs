@@ -52,8 +52,7 @@ impl Outbox {
         }
         let first = state.buffer.is_empty();
         if first {
-            let expected = state.last_batch;
-            state.buffer.reserve(expected);
+            state.reserve_batch();
         }
         let at = state.taken + state.buffer.len() as u64;
         write(&mut state.buffer);
@@ -86,6 +85,12 @@ impl Outbox {
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.state.lock().buffer.len() > self.high_water
+    }
+
+    /// Whether the writer has taken all bytes.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.lock().buffer.is_empty()
     }
 
     /// How many bytes were appended so far.
@@ -146,11 +151,6 @@ impl Outbox {
         Ok(())
     }
 
-    /// How many bytes may be queued before [`wait_for_room`](Self::wait_for_room) waits.
-    pub(crate) const fn high_water(&self) -> usize {
-        self.high_water
-    }
-
     /// Accepts no further frame; what is queued is still written.
     pub(crate) fn end(&self) {
         self.state.lock().ending = true;
@@ -168,6 +168,13 @@ impl Outbox {
         self.emptied.notify_waiters();
         self.filled.notify_one();
         taken
+    }
+}
+
+impl State {
+    #[inline(never)]
+    fn reserve_batch(&mut self) {
+        self.buffer.reserve(self.last_batch);
     }
 }
 

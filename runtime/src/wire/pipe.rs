@@ -13,11 +13,7 @@ use crate::{
 
 /// Passes the items on until either end is over, and then ends the other one in the same way. Both
 /// end when `cut` resolves.
-pub(crate) async fn pass(
-    mut from: Box<dyn Outgoing>,
-    mut to: Incoming,
-    cut: impl Future<Output = Failure>,
-) {
+pub(crate) async fn pass(mut from: Box<dyn Outgoing>, mut to: Incoming, cut: impl Future<Output = Failure>) {
     let mut cut = pin!(cut);
     loop {
         let frames = tokio::select! {

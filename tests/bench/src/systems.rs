@@ -8,6 +8,7 @@ mod nats;
 mod pipeline;
 mod qmesh;
 mod quinn;
+mod quinn_fewer_acks;
 mod quinn_pipelined;
 mod quinn_spawn;
 mod ractor;
@@ -32,6 +33,7 @@ pub(crate) static SYSTEMS: &[Entry] = &[
     Entry::of::<qmesh::Qmesh<qmesh::SampledInPart>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Sampled>>(),
     Entry::of::<quinn_pipelined::QuinnPipelined>(),
+    Entry::of::<quinn_fewer_acks::QuinnFewerAcks>(),
     Entry::of::<quinn_spawn::QuinnSpawn>(),
     Entry::of::<tcp_pipelined::TcpPipelined>(),
     #[cfg(feature = "peers")]

@@ -100,6 +100,7 @@ impl Expansion<'_> {
         generate! {
             #(#attributes)*
             #(#[doc = #note])*
+            #[inline]
             #visibility fn #ident(&self #(, #parameters)*) -> #returned {
                 #body
             }

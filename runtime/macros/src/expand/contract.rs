@@ -84,7 +84,9 @@ impl Expansion<'_> {
                 }
             }
 
-            #[inline]
+            // As a call of its own, it would return the arguments in pieces, which are slow to move on.
+            #[inline(always)]
+            #[allow(clippy::inline_always, reason = "measured")]
             fn decode_one_way(
                 method: usize,
                 codec: #private::Codec,

@@ -84,11 +84,11 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonStreams<T> {
         head: &Head,
         arguments: &[u8],
     ) -> Result<JsonStreamCall<T>, Failure> {
-        let OpenChannel { opened, frames, writer } = open;
+        let OpenChannel { opened, frames, writer, pace } = open;
         let limit = open::check_size(&opened, head, arguments.len())?;
         let Ends { outgoing, incoming, to, answer } = self.ends(limit);
         let begin = outgoing_stream_call::begin(&opened, head, answer.patience.handler_deadline(), arguments);
-        let caller = StreamCaller { frames, writer, outgoing, incoming, answer: to };
+        let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
         Ok(JsonStreamCall { running: Box::pin(caller.run(begin)), answer })
     }
 

@@ -134,11 +134,11 @@ async fn the_end_tells_what_was_sent_from_what_was_not() {
 #[tokio::test(start_paused = true)]
 async fn one_way_sends_wait_for_the_acknowledgement() {
     let caller = caller();
-    assert!(matches!(caller.try_send(1, USUAL, b"one"), TrySend::Sent));
-    assert!(matches!(caller.try_send(1, USUAL, b"two"), TrySend::Sent));
-    assert!(matches!(caller.try_send(1, USUAL, b"three"), TrySend::Full));
+    assert!(matches!(caller.try_send(1, USUAL, b"one", SendRoom::Tried), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"two", SendRoom::Tried), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"three", SendRoom::Tried), TrySend::Full));
     assert_eq!(caller.credit.acknowledge([1, 0, 0]), Some(()));
-    assert!(matches!(caller.try_send(1, USUAL, b"three"), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"three", SendRoom::Tried), TrySend::Sent));
     assert_eq!(caller.credit.acknowledge([1, 2, 1]), None, "more than was sent");
     assert_eq!(caller.credit.acknowledge([0, 0, 0]), None, "less than before");
 }
@@ -147,7 +147,7 @@ async fn one_way_sends_wait_for_the_acknowledgement() {
 async fn a_retired_channel_is_idle_once_its_calls_and_sends_are_answered() {
     let caller = caller();
     let _call = start(&caller).unwrap();
-    assert!(matches!(caller.try_send(1, USUAL, b"one"), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"one", SendRoom::Tried), TrySend::Sent));
     caller.retire();
     let mut idle = pin!(caller.wait_until_idle());
     assert_eq!(idle.as_mut().now_or_never(), None, "neither has an answer");

@@ -138,6 +138,7 @@ async fn read(
         let message = Control::decode(payload).map_err(|_bad| FrameError::Malformed(kind))?;
         match message.kind {
             Some(Kind::Ping(number)) => send(&link.control, Kind::Pong(number)),
+            Some(Kind::Pong(number)) => link.hear_pong(number),
             Some(Kind::GoAway(_)) => {
                 link.retire();
                 peer.inspect(|peer| peer.stop_new_calls());
@@ -150,10 +151,7 @@ async fn read(
             Some(Kind::Rest(agrees)) => link.rest.hear(agrees),
             Some(Kind::Ended(ended)) if peer.is_some() => node.hear_end(link.session().peer().id(), &ended),
             // Members send questions on their own channels. Other kinds are for newer nodes.
-            Some(
-                Kind::Pong(_) | Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_),
-            )
-            | None => {}
+            Some(Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_)) | None => {}
         }
         link.control.wait_for_room().await;
     }

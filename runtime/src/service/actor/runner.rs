@@ -22,11 +22,12 @@ use tokio_util::sync::ReusableBoxFuture;
 
 use crate::{
     call::{
-        LogSpan,
+        LogSpan, Method,
         inherited::{self, Allowance, Inherited},
     },
     service::{
-        Batch, CallScope, Conditions, Context, Envelope, Holder, Inbox, Mailbox, Serve, ServiceCore,
+        Batch, CallScope, Conditions, Context, Contract, Envelope, Holder, Inbox, Mailbox, Serve,
+        ServiceCore,
         actor::{
             ServiceMessage,
             guards::{BegunOneWays, HandlerHold, ServiceLife},
@@ -35,6 +36,7 @@ use crate::{
             shared_turn,
             taken_batch::TakenBatch,
         },
+        context::BlockingGuard,
         lifecycle::Job,
     },
     task,
@@ -55,9 +57,34 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     pub(super) keyed: Option<KeyedCalls<C>>,
 }
 
+/// What a `&mut self` handler gives back when it has to wait.
+struct ExclusiveTurn<'a, 'scope, C: Contract> {
+    taken: &'a mut TakenBatch<C>,
+    one_way: &'a mut BegunOneWays<'scope>,
+    core: &'a ServiceCore,
+    method: &'static Method,
+    /// Set once the handler has waited. No further handler runs in this turn then.
+    blocking: Option<BlockingGuard<'a>>,
+}
+
+impl<C: Contract> ExclusiveTurn<'_, '_, C> {
+    /// Lets the handler delay nothing but the calls behind it, and shows that those wait for it.
+    #[inline(never)]
+    fn wait(&mut self) {
+        self.taken.hand_back_all_but_current();
+        self.one_way.report_handled();
+        self.blocking.get_or_insert_with(|| self.core.block(self.method.name, true));
+    }
+}
+
 impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     pub(super) fn new(service: S, inbox: Arc<Inbox<C>>, core: Arc<ServiceCore>, actor: Mailbox) -> Self {
-        let life = ServiceLife { handler_ended: Notify::new(), has_panicked: AtomicBool::new(false), actor, returned: Mutex::new(None) };
+        let life = ServiceLife {
+            handler_ended: Notify::new(),
+            has_panicked: AtomicBool::new(false),
+            actor,
+            returned: Mutex::new(None),
+        };
         let service = Arc::new(<C::State as Holder<S>>::hold(service));
         Self { service, life: Arc::new(life), inbox, core, spare_future: None, keyed: None }
     }
@@ -148,34 +175,30 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let mut one_way = BegunOneWays::new(&scope);
         let mut inherited = Inherited::new(None, Allowance::USUAL);
         while let Some(method) = taken.next_method(true) {
-            let number = taken.batch.calls.front().map_or(0, Envelope::method_number);
-            let call = taken.begin_next(&mut context, &mut inherited);
-            let may_go_on = method.one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
+            let number = taken.enter_next(&mut context, &mut inherited);
+            let is_run = method.one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
+            let mut turn =
+                ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
+            let (service, context) = (&mut *service, &context);
             // A run of one-way sends enters the surroundings of its handlers once. The sends that have not
             // begun stay in the batch, so that a panic or a wait loses none of them.
-            let mut run = pin!(async {
-                let mut call = call;
+            let mut run = pin!(async move {
                 loop {
-                    one_way.begun += u64::from(method.one_way);
-                    let mut handler = pin!(C::exclusive(service, &context, call));
-                    let mut blocking = None;
+                    turn.one_way.begun += u64::from(method.one_way);
+                    let mut handler = pin!(C::exclusive(service, context, turn.taken.take_entered()));
                     poll_fn(|cx| {
                         let polled = handler.as_mut().poll(cx);
                         if polled.is_pending() {
-                            taken.hand_back_all_but_current();
-                            one_way.report_handled();
-                            blocking.get_or_insert_with(|| scope.core.block(method.name, true));
+                            turn.wait();
                         }
                         polled
                     })
                     .await;
-                    one_way.handled = one_way.begun;
-                    if !may_go_on {
+                    turn.one_way.handled = turn.one_way.begun;
+                    if !(is_run && turn.taken.enter_like(number, context)) {
                         return;
                     }
-                    let Some(next) = taken.begin_like(number, &context) else { return };
                     inherited::begin_again(context.head().allowance);
-                    call = next;
                 }
             });
             poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await?;

@@ -35,7 +35,10 @@ const GRACE: Duration = Duration::from_millis(50);
 /// nothing wakes the turn: it has to be polled again. Resolves to whether no handler has panicked.
 ///
 /// [`returned`]: super::guards::ServiceLife::returned
-#[expect(clippy::manual_async_fn, reason = "an `async fn` would keep its arguments twice, and be slower to move")]
+#[expect(
+    clippy::manual_async_fn,
+    reason = "an `async fn` would keep its arguments twice, and be slower to move"
+)]
 pub(super) fn run<C: Serve<S>, S>(
     held: HandlerHold<C, C::State>,
     mut taken: TakenBatch<C>,
@@ -65,10 +68,8 @@ pub(super) fn run<C: Serve<S>, S>(
         let mut inherited = Inherited::new(None, Allowance::USUAL);
         while is_sound && let Some(method) = taken.next_method(false) {
             one_way.begun += u64::from(method.one_way);
-            let mut handler = pin!({
-                let call = taken.begin_next(&mut context, &mut inherited);
-                C::shared(service, &context, call)
-            });
+            taken.enter_next(&mut context, &mut inherited);
+            let mut handler = pin!(C::shared(service, &context, taken.take_entered()));
             let mut poll = |cx: &mut TaskContext<'_>| {
                 inherited.poll(|| poll_caught(handler.as_mut(), cx)).map(|ended| ended.is_ok())
             };

@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Method, inherited::Inherited},
-    service::{Batch, Context, Contract, Envelope, Inbox},
-    wire::unread::Unread,
+    service::{Batch, Conditions, Context, Contract, Envelope, Inbox},
+    wire::{head::Head, unread::Unread},
 };
 
 /// A batch in the actor's hand. When it is dropped, also by a panic, the calls that have not begun
@@ -36,7 +36,10 @@ impl<C: Contract> TakenBatch<C> {
         loop {
             let next = self.batch.calls.front()?;
             let method = next.method()?;
-            if method.exclusive != is_exclusive || next.waits_for_key() || self.batch.scope.core.is_discarded() {
+            if method.exclusive != is_exclusive
+                || next.waits_for_key()
+                || self.batch.scope.core.is_discarded()
+            {
                 return None;
             }
             self.slots_to_release += 1;
@@ -50,28 +53,39 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// Takes the call that [`next_method`](Self::next_method) has found. `context` and `inherited` become
-    /// those of that call: they are changed where they are, since they are large.
+    /// Makes `context` and `inherited` those of the call that [`next_method`](Self::next_method) has found.
+    /// They are changed where they are, since they are large. Returns the number of the method.
     #[inline]
-    pub(super) fn begin_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> C::Call {
-        let next = self.batch.calls.front().expect("there is a next call");
-        self.batch.begin(next, inherited);
-        let Envelope { call, conditions, .. } = self.batch.calls.pop_front().expect("there is a next call");
-        context.renew(conditions);
-        call
+    pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {
+        self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
+        let next = self.batch.calls.front_mut().expect("there is a next call");
+        context.renew(std::mem::replace(&mut next.conditions, Conditions::one_way(Head::USUAL)));
+        next.method_number()
     }
 
-    /// Takes the next call if it is a one-way send of this method that can run in the `context` of the
+    /// Enters the next call if it is a one-way send of this method that can run in the `context` of the
     /// send before it.
     #[inline]
-    pub(super) fn begin_like(&mut self, method: usize, context: &Context) -> Option<C::Call> {
-        let next = self.batch.calls.front()?;
-        let is_alike = next.method_number() == method && next.conditions.head.is_plain_like(context.head());
-        if !is_alike || self.batch.scope.core.is_discarded() {
-            return None;
-        }
-        self.slots_to_release += 1;
-        self.batch.calls.pop_front().map(|next| next.call)
+    pub(super) fn enter_like(&mut self, method: usize, context: &Context) -> bool {
+        let is_alike = |next: &Envelope<C>| {
+            next.method_number() == method && next.conditions.head.is_plain_like(context.head())
+        };
+        let is_entered =
+            self.batch.calls.front().is_some_and(is_alike) && !self.batch.scope.core.is_discarded();
+        self.slots_to_release += usize::from(is_entered);
+        is_entered
+    }
+
+    /// Takes the call that was entered.
+    #[inline]
+    pub(super) fn take_entered(&mut self) -> C::Call {
+        let Some(Envelope { call, conditions, .. }) = self.batch.calls.pop_front() else {
+            unreachable!("a call was entered")
+        };
+        debug_assert!(conditions.cancel.is_none() && conditions.head.is_plain_like(&conditions.head));
+        // They own nothing. To drop them, the whole envelope would be copied twice.
+        std::mem::forget(conditions);
+        call
     }
 
     #[cold]

@@ -177,7 +177,8 @@ impl<T: DeserializeOwned + Send + 'static> Decoded<T> {
     /// Ends the stream at an item that cannot be decoded, and tells the channel why.
     #[cold]
     fn give_up(&mut self, error: &BadArguments) -> Failure {
-        let failure = Failure::unknown(self.unreadable, format!("an item of the stream cannot be read: {error}"));
+        let failure =
+            Failure::unknown(self.unreadable, format!("an item of the stream cannot be read: {error}"));
         self.run = Chunk::default();
         if let Some(runs) = self.runs.take() {
             runs.give_up(failure.clone());

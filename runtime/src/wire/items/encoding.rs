@@ -80,13 +80,17 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
         while self.offloaded.is_none() {
             let item = match self.receiver.poll_recv(cx) {
                 Poll::Ready(Ok(Some(item))) => item,
-                Poll::Ready(end) => return Poll::Ready(ItemFrames::last(out.into_bytes(), end.err().as_ref())),
+                Poll::Ready(end) => {
+                    return Poll::Ready(ItemFrames::last(out.into_bytes(), end.err().as_ref()));
+                }
                 Poll::Pending if out.bytes().is_empty() => return Poll::Pending,
                 Poll::Pending => return Poll::Ready(self.complete(out.into_bytes(), Bytes::new())),
             };
             match self.put(item, &mut out) {
                 Ok(None) if out.bytes().len() < WRITE_BYTES => {}
-                Ok(content) => return Poll::Ready(self.complete(out.into_bytes(), content.unwrap_or_default())),
+                Ok(content) => {
+                    return Poll::Ready(self.complete(out.into_bytes(), content.unwrap_or_default()));
+                }
                 Err(failure) => return Poll::Ready(ItemFrames::last(out.into_bytes(), Some(&failure))),
             }
         }
@@ -112,7 +116,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
         }
         if self.item_bytes > OFFLOAD_BYTES {
             let mut frame = Encoder::with_capacity(self.item_bytes);
-            self.offloaded = Some(task::apart(move || format.put(&item, &mut frame).map(|()| frame.into_bytes())));
+            self.offloaded =
+                Some(task::apart(move || format.put(&item, &mut frame).map(|()| frame.into_bytes())));
             return Ok(None);
         }
         if before == 0 {

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use super::encoding::{ItemFrames, Outgoing};
 use crate::{
     call::{Failure, Reason},
-    wire::channel_end,
+    wire::{channel_end, stream_pace::StreamPace},
 };
 
 /// How long the reason for a cut stream may take to reach the peer. It is less than a draining node
@@ -26,6 +26,7 @@ enum Unsent {
 pub(crate) async fn send(
     mut items: Box<dyn Outgoing>,
     writer: &mut ChannelWriter,
+    pace: Option<&StreamPace>,
     cut: impl Future<Output = Failure>,
 ) -> Result<(), WriteError> {
     let mut frames = ItemFrames::default();
@@ -39,7 +40,7 @@ pub(crate) async fn send(
         };
         tokio::select! {
             biased;
-            written = write(&mut frames, writer) => match written {
+            written = write(&mut frames, writer, pace) => match written {
                 Ok(()) if frames.is_last => return Ok(()),
                 Ok(()) => {}
                 Err(why) => break Unsent::Stopped(why),
@@ -64,9 +65,16 @@ pub(crate) async fn send(
 }
 
 /// Writes frames. If this is cancelled, `frames` holds the bytes that are not written yet.
-async fn write(frames: &mut ItemFrames, writer: &mut ChannelWriter) -> Result<(), WriteError> {
+async fn write(
+    frames: &mut ItemFrames,
+    writer: &mut ChannelWriter,
+    pace: Option<&StreamPace>,
+) -> Result<(), WriteError> {
     for piece in &mut frames.pieces {
-        writer.write(piece).await?;
+        match pace {
+            Some(pace) => pace.write(writer, piece).await?,
+            None => writer.write(piece).await?,
+        }
         // An empty piece would keep its allocation while the stream waits for its next item.
         drop(std::mem::take(piece));
     }
@@ -82,11 +90,11 @@ pub(in crate::wire) fn stopped_reading() -> Failure {
 /// stream. Resets the channel if the peer does not read them in time.
 async fn send_cut(writer: &mut ChannelWriter, mut rest: ItemFrames, why: &Failure) -> Result<(), WriteError> {
     let writing = async {
-        write(&mut rest, writer).await?;
+        write(&mut rest, writer, None).await?;
         if rest.is_last {
             return Ok(());
         }
-        write(&mut ItemFrames::last(Vec::new(), Some(why)), writer).await
+        write(&mut ItemFrames::last(Vec::new(), Some(why)), writer, None).await
     };
     if let Ok(written) = timeout(CUT_MAX, writing).await {
         return written;

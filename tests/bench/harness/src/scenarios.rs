@@ -109,7 +109,15 @@ pub static SCENARIOS: &[Scenario] = &[
         ..UNARY
     },
     Scenario { id: "S5", title: "one-way 64 B flat out, counted in order by the receiver", ..ONE_WAY },
+    Scenario { id: "S5-6400", title: "one-way 64 B flat out, MTU 6400", mtu: Some(JUMBO), ..ONE_WAY },
     Scenario { id: "S6", title: "server stream of 100 B items", payload_bytes: 100, ..ITEMS },
+    Scenario {
+        id: "S6-6400",
+        title: "server stream of 100 B items, MTU 6400",
+        payload_bytes: 100,
+        mtu: Some(JUMBO),
+        ..ITEMS
+    },
     Scenario { id: "S7", title: "bulk stream in 64 KiB chunks, MTU 1452", payload_bytes: 64 << 10, ..ITEMS },
     Scenario {
         id: "S7-6400",
@@ -187,7 +195,9 @@ pub const OVER_A_NETWORK: &[&str] = &[
     "S3",
     "S4",
     "S5",
+    "S5-6400",
     "S6",
+    "S6-6400",
     "S7",
     "S7-6400",
     "S9-alone",

@@ -8,6 +8,8 @@ use qmesh_bench_harness::{host::Host, system::Target};
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 use tokio::task::JoinSet;
 
+pub(super) use self::endpoint::Acknowledging;
+use self::endpoint::Tuning;
 use super::pipeline::{self, Handling, Pipelines, Wire, Writer};
 
 /// A connection, with the endpoint that keeps it alive.
@@ -18,8 +20,8 @@ pub(super) struct Link {
 }
 
 /// Serves pipelines.
-pub(super) async fn serve(host: Host, handling: Handling) -> Result<()> {
-    let endpoint = endpoint::listen(&host.certificates, host.scenario)?;
+pub(super) async fn serve(host: Host, handling: Handling, acknowledging: Acknowledging) -> Result<()> {
+    let endpoint = endpoint::listen(&host.certificates, Tuning { mtu: host.scenario.mtu, acknowledging })?;
     host.ready(endpoint.local_addr()?.port())?;
     let mut connections = JoinSet::new();
     while let Some(incoming) = endpoint.accept().await {
@@ -29,11 +31,11 @@ pub(super) async fn serve(host: Host, handling: Handling) -> Result<()> {
 }
 
 /// Connects to all servers. Each connection has its own socket, as in its server.
-pub(super) async fn connect(target: Target) -> Result<Pipelines<Link>> {
+pub(super) async fn connect(target: Target, acknowledging: Acknowledging) -> Result<Pipelines<Link>> {
+    let tuning = Tuning { mtu: target.scenario.mtu, acknowledging };
     let mut links = Vec::new();
     for address in &target.addresses {
-        let (endpoint, connection) =
-            endpoint::connect(*address, &target.certificates, target.scenario).await?;
+        let (endpoint, connection) = endpoint::connect(*address, &target.certificates, tuning).await?;
         links.push(Link { connection, _endpoint: endpoint });
     }
     Pipelines::open(links).await

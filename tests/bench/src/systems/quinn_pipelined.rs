@@ -10,7 +10,7 @@ use qmesh_bench_harness::{
 
 use super::{
     pipeline::{Handling, Pipelines},
-    quinn::{self, Link},
+    quinn::{self, Acknowledging, Link},
 };
 
 /// quinn, with pipelined calls.
@@ -26,10 +26,10 @@ impl System for QuinnPipelined {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InReader).await
+        quinn::serve(host, Handling::InReader, Acknowledging::AsQuinn).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target).await
+        quinn::connect(target, Acknowledging::AsQuinn).await
     }
 }

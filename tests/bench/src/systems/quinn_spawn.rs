@@ -9,7 +9,7 @@ use qmesh_bench_harness::{
 
 use super::{
     pipeline::{Handling, Pipelines},
-    quinn::{self, Link},
+    quinn::{self, Acknowledging, Link},
 };
 
 /// quinn, with a task for each call.
@@ -22,10 +22,10 @@ impl System for QuinnSpawn {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InTask).await
+        quinn::serve(host, Handling::InTask, Acknowledging::AsQuinn).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target).await
+        quinn::connect(target, Acknowledging::AsQuinn).await
     }
 }

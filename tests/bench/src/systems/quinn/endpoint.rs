@@ -3,31 +3,48 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
 use quinn::{
-    ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TokioRuntime,
-    TransportConfig,
+    AckFrequencyConfig, ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig,
+    TokioRuntime, TransportConfig,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use rustls::{RootCertStore, crypto::aws_lc_rs, server::WebPkiClientVerifier, version::TLS13};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use qmesh_bench_harness::{
-    certificates::{Certificates, HOST_NAME, Side},
-    scenarios::Scenario,
-};
+use qmesh_bench_harness::certificates::{Certificates, HOST_NAME, Side};
 
 /// The size of both buffers of the UDP socket. With the default of the kernel, 208 KiB, a burst
 /// loses packets.
 const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// The largest UDP payload that an endpoint of quinn receives by default.
 const UDP_PAYLOAD_DEFAULT: u16 = 1472;
+/// How long a peer of qmesh may hold an acknowledgement back.
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
+
+/// The settings in which systems and scenarios differ.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tuning {
+    /// The largest UDP payload to try, unless that is left to quinn.
+    pub(super) mtu: Option<u16>,
+    pub(super) acknowledging: Acknowledging,
+}
+
+/// How often the peer acknowledges packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::systems) enum Acknowledging {
+    /// Every second packet.
+    AsQuinn,
+    /// As the default settings of qmesh ask for.
+    AsQmesh,
+}
 
 /// A listening endpoint.
-pub(super) fn listen(certificates: &Certificates, scenario: &Scenario) -> Result<Endpoint> {
+pub(super) fn listen(certificates: &Certificates, tuning: Tuning) -> Result<Endpoint> {
     let roots = Arc::new(roots(certificates)?);
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
@@ -37,15 +54,15 @@ pub(super) fn listen(certificates: &Certificates, scenario: &Scenario) -> Result
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
-    config.transport_config(transport(scenario));
-    endpoint(Some(config), scenario)
+    config.transport_config(transport(tuning));
+    endpoint(Some(config), tuning)
 }
 
 /// A connection, with the endpoint that keeps it alive.
 pub(super) async fn connect(
     address: SocketAddr,
     certificates: &Certificates,
-    scenario: &Scenario,
+    tuning: Tuning,
 ) -> Result<(Endpoint, Connection)> {
     let (chain, key) = identity(certificates, Side::Client)?;
     let tls = rustls::ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -53,27 +70,34 @@ pub(super) async fn connect(
         .with_root_certificates(roots(certificates)?)
         .with_client_auth_cert(chain, key)?;
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
-    config.transport_config(transport(scenario));
-    let endpoint = endpoint(None, scenario)?;
+    config.transport_config(transport(tuning));
+    let endpoint = endpoint(None, tuning)?;
     let connection = endpoint.connect_with(config, address, HOST_NAME)?.await.context("cannot connect")?;
     Ok((endpoint, connection))
 }
 
 /// The settings of a connection. Windows and congestion control have the defaults of quinn, since
 /// larger windows make no difference on loopback. Segmentation offload stays on.
-fn transport(scenario: &Scenario) -> Arc<TransportConfig> {
+fn transport(tuning: Tuning) -> Arc<TransportConfig> {
     let mut discovery = MtuDiscoveryConfig::default();
-    if let Some(mtu) = scenario.mtu {
+    if let Some(mtu) = tuning.mtu {
         discovery.upper_bound(mtu);
     }
     let mut config = TransportConfig::default();
     config.mtu_discovery_config(Some(discovery));
+    if tuning.acknowledging == Acknowledging::AsQmesh {
+        let mut fewer = AckFrequencyConfig::default();
+        fewer
+            .ack_eliciting_threshold(qmesh::QuicConfig::default().unacknowledged_packets.into())
+            .max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
+        config.ack_frequency_config(Some(fewer));
+    }
     Arc::new(config)
 }
 
-fn endpoint(server: Option<ServerConfig>, scenario: &Scenario) -> Result<Endpoint> {
+fn endpoint(server: Option<ServerConfig>, tuning: Tuning) -> Result<Endpoint> {
     let mut config = EndpointConfig::default();
-    config.max_udp_payload_size(scenario.mtu.unwrap_or_default().max(UDP_PAYLOAD_DEFAULT))?;
+    config.max_udp_payload_size(tuning.mtu.unwrap_or_default().max(UDP_PAYLOAD_DEFAULT))?;
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;

@@ -1,0 +1,98 @@
+//! The window of streams, on paths of which the test says how long a ping takes.
+
+use super::*;
+
+const MICROSECOND: Duration = Duration::from_micros(1);
+
+/// A stream that writes all it may, beside calls that never pause.
+struct Path {
+    window: StreamWindow,
+    now: Instant,
+    call_rounds: u64,
+}
+
+impl Path {
+    fn with_calls() -> Self {
+        let mut path = Self { window: StreamWindow::default(), now: Instant::now(), call_rounds: 0 };
+        assert_eq!(path.room(), Room::Unpaced, "one call is not frequent");
+        path
+    }
+
+    fn room(&mut self) -> Room {
+        self.call_rounds += 1;
+        self.window.room(self.call_rounds, self.now)
+    }
+
+    /// Fills the window, and answers its pings after `delay` of the bytes under way. Returns these bytes.
+    fn round(&mut self, delay: impl Fn(u64) -> Duration) -> u64 {
+        let (mut written, mut pings) = (0, Vec::new());
+        while let Room::Bytes(bytes) = self.room() {
+            written += bytes;
+            pings.extend(self.window.wrote(bytes, self.now));
+        }
+        self.now += delay(written);
+        for ping in pings {
+            self.window.answered(ping, self.now);
+        }
+        written
+    }
+}
+
+/// A round trip of 200 µs, and 1 GB/s.
+fn queueing(bytes: u64) -> Duration {
+    200 * MICROSECOND + Duration::from_nanos(bytes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_are_paced_only_while_calls_are_frequent() {
+    let (mut window, mut now) = (StreamWindow::default(), Instant::now());
+    for rounds in 0..5 {
+        now += 2 * CALL_GAP_MAX;
+        assert_eq!(window.room(rounds, now), Room::Unpaced);
+    }
+    assert_eq!(window.room(5, now + CALL_GAP_MAX), Room::Bytes(WINDOW_BYTES_MIN / 2));
+    assert_eq!(window.room(5, now + 2 * CALL_GAP_MAX), Room::Unpaced, "the calls have ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_add_about_half_a_round_trip_and_never_stand_still() {
+    let mut path = Path::with_calls();
+    let rounds: Vec<_> = (0..2000).map(|_| path.round(queueing)).collect();
+    let (least, most) = (rounds.iter().min().unwrap(), rounds.iter().max().unwrap());
+    assert!(*least >= WINDOW_BYTES_MIN, "{least}");
+    assert!(queueing(*most) < 400 * MICROSECOND, "{most} bytes were under way");
+    let mean = rounds.iter().sum::<u64>() / 2000;
+    assert!(mean > 80_000, "only {mean} bytes were under way");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_window_grows_where_streams_delay_nothing_and_has_a_bound() {
+    let mut path = Path::with_calls();
+    let most = (0..500).map(|_| path.round(|_| 200 * MICROSECOND)).max();
+    assert_eq!(most, Some(WINDOW_BYTES_MAX));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_path_is_left_alone_for_many_round_trips() {
+    let (mut path, round_trip) = (Path::with_calls(), 2 * ROUND_TRIP_MAX);
+    let paced: Vec<_> = (0..PAUSE_ROUND_TRIPS + 10).map(|_| path.round(|_| round_trip) > 0).collect();
+    assert_eq!(paced.iter().position(|is_paced| !is_paced), Some(PROBE_PINGS as usize / 2));
+    assert_eq!(paced.iter().filter(|is_paced| !**is_paced).take(PAUSE_ROUND_TRIPS as usize).count(), 500);
+    assert!(paced[PAUSE_ROUND_TRIPS as usize..].contains(&true), "the path is measured again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_waits_is_followed_by_a_ping_and_only_its_answer_counts() {
+    let mut path = Path::with_calls();
+    // As if a larger window had left bytes without a ping.
+    path.window.written = WINDOW_BYTES_MIN;
+    assert_eq!(path.room(), Room::NoneUntil(path.now + CALL_GAP_MAX));
+    let ping = path.window.ping_if_none(path.now).unwrap();
+    assert_eq!(path.window.ping_if_none(path.now), None);
+    for wrong in [0, ping + 1, u64::MAX] {
+        path.window.answered(wrong, path.now);
+        assert!(matches!(path.room(), Room::NoneUntil(_)));
+    }
+    path.window.answered(ping, path.now);
+    assert!(matches!(path.room(), Room::Bytes(_)));
+}

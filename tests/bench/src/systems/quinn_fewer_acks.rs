@@ -1,0 +1,31 @@
+//! `quinn-pipelined` with the one setting of QUIC in which qmesh differs from it: fewer
+//! acknowledgements. It shows how much of qmesh's rate comes from that setting.
+
+use anyhow::Result;
+use qmesh_bench_harness::{
+    host::Host,
+    system::{System, Target, Threads},
+};
+
+use super::{
+    pipeline::{Handling, Pipelines},
+    quinn::{self, Acknowledging, Link},
+};
+
+/// quinn, with pipelined calls and qmesh's acknowledgements.
+pub(super) struct QuinnFewerAcks;
+
+impl System for QuinnFewerAcks {
+    const NAME: &'static str = "quinn-fewer-acks";
+    const THREADS: Threads = Threads::One;
+    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4", "S5", "S6", "S7-6400", "S10", "S12"];
+    type Client = Pipelines<Link>;
+
+    async fn serve(host: Host) -> Result<()> {
+        quinn::serve(host, Handling::InReader, Acknowledging::AsQmesh).await
+    }
+
+    async fn connect(target: Target) -> Result<Pipelines<Link>> {
+        quinn::connect(target, Acknowledging::AsQmesh).await
+    }
+}
