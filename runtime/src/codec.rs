@@ -67,6 +67,14 @@ const SCRATCH_KEPT: usize = 64 * 1024;
 #[error("{0}")]
 pub struct BadArguments(Box<str>);
 
+impl BadArguments {
+    /// The error for a value whose `Deserialize` has panicked.
+    #[cold]
+    pub(crate) fn panicked() -> Self {
+        Self("its `Deserialize` panicked".into())
+    }
+}
+
 /// A value that cannot be encoded.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

@@ -424,7 +424,7 @@ mod tests {
                 target("runtime_question", runtime_question, 32 << 10),
                 // As with any value in MessagePack.
                 target("runtime_served", runtime_served, 2 << 20),
-                target("runtime_stream", runtime_stream, 16 << 10),
+                target("runtime_stream", runtime_stream, 20 << 10),
                 target("runtime_traceparent", runtime_traceparent, 32 << 10),
             ],
         );

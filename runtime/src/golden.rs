@@ -188,8 +188,6 @@ async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let cancelled = caller.written().await;
     assert!(matches!(caller.try_send(1, &Head::USUAL, &arguments, SendRoom::Tried), TrySend::Sent));
     let sent = caller.written().await;
-    assert!(caller.send_usual(1, &arguments));
-    assert_eq!(caller.written().await, sent, "the short way writes the same");
     (caller, [called, cancelled, sent])
 }
 
@@ -246,8 +244,9 @@ fn kept() -> Trace {
 }
 
 async fn replies() -> Vec<Vector> {
+    let limits = Limits { message_bytes_max: 1024, ..Limits::default() };
     let replies =
-        Arc::new(Replies::new(Arc::new(1000.into()), 1024, Arc::new(Unread::new(&Limits::default()))));
+        Arc::new(Replies::new(Arc::new(1000.into()), &limits, Arc::new(Unread::new(&Limits::default()))));
     let mut vectors = Vec::new();
     for (name, answer) in [("reply_value", Ok(7_u8)), ("reply_service_error", Err("no".to_owned()))] {
         Reply::wire(Responder::call(Arc::clone(&replies), 0), Codec::MessagePack)
@@ -428,6 +427,13 @@ async fn a_caller_takes_the_golden_answers() {
         caller.told(Chunk::of(bytes.into())).unwrap_or_else(|error| panic!("{told}: {error}"));
     }
     assert!(!caller.is_busy(), "everything has its answer");
+}
+
+#[tokio::test]
+async fn a_send_by_the_short_way_has_the_golden_bytes() {
+    let (caller, [.., sent]) = caller().await;
+    assert!(caller.send_usual(1, &Codec::MessagePack.encode(&("hi",)).unwrap()));
+    assert_eq!(caller.written().await, sent);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, oneshot},
     task::{AbortHandle, JoinHandle, spawn_blocking, unconstrained},
 };
 use tokio_util::sync::CancellationToken;
@@ -113,6 +113,20 @@ pub(crate) fn apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static
                 None
             }
         }
+    })
+}
+
+/// As [`apart`], for an owner that may stop polling: the work waits for its turn in a task of its own. A
+/// future that nobody polls would keep its turn, and in the end stop all other work. A panic of the work
+/// resolves to `None`.
+#[must_use]
+pub(crate) fn spawn_apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Apart<R> {
+    let (to_owner, made) = oneshot::channel();
+    let work: BoxFuture<'static, ()> = Box::pin(apart(work).map(|made| drop(to_owner.send(made))));
+    let task = spawn_at(&Executor::Ambient, work);
+    Box::pin(async move {
+        let _task = task;
+        made.await.ok().flatten()
     })
 }
 

@@ -129,7 +129,7 @@ macro_rules! counts {
     };
 }
 
-counts!(u16, u32, u64, usize);
+counts!(u8, u16, u32, u64, usize);
 
 impl Value {
     /// How it may be written.

@@ -138,7 +138,7 @@ where
             Err(failure) => return State::failed(failure),
         }
         let open = table
-            .pick_for(terms.method)
+            .pick_for(terms.method, now)
             .and_then(|target| Some(OpenEndpoint { remote: &target.remote, channel: target.channel()? }));
         match open {
             Some(open) => self.send_to(open, arguments, terms, now),

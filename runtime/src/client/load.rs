@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// After this many picks of other endpoints, the remembered queue time of this endpoint is halved.
 const PASSED_OVER_MAX: u32 = 8;
 /// A call that is answered within this time is *quick*.
-const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
+pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 
 /// The load of an endpoint: this node's unanswered calls, times how long calls wait in the
 /// endpoint's queue.
@@ -58,6 +58,11 @@ impl Load {
     pub(super) fn add_times(&self, times: &ReplyTimes) {
         // An endpoint has one channel that takes calls, and so one task that writes this.
         self.quick_methods.store((self.quick_methods.load(Relaxed) | times.quick) & !times.slow, Relaxed);
+    }
+
+    /// Notes that calls got no answer in time. No method is quick until it is answered again.
+    pub(super) fn forget_times(&self) {
+        self.quick_methods.store(0, Relaxed);
     }
 
     /// Whether the last calls of this method were quick.

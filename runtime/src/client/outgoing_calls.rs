@@ -516,6 +516,9 @@ impl ChannelCaller {
             if has_calls {
                 sleep(TICK).await;
                 let late = self.pending.lock().expire(Instant::now(), |id| self.cancel(id));
+                if !late.is_empty() {
+                    self.load.forget_times();
+                }
                 late.into_iter().for_each(Waker::wake);
             } else if !self.retired.load(Relaxed) {
                 self.deadline_wakeup.notified().await;

@@ -1,11 +1,18 @@
 //! A pinned client stays with one endpoint, where its calls begin in the order in which they are
 //! made.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{
+        AtomicUsize,
+        Ordering::{AcqRel, Acquire},
+    },
+};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::{
     sync::OwnedMutexGuard,
+    task::yield_now,
     time::{error::Elapsed, timeout_at},
 };
 
@@ -21,19 +28,13 @@ use crate::{
 /// What all clones of a pinned client share.
 #[derive(Debug, Default)]
 pub(crate) struct Pinning {
-    /// A call that can begin at once holds this lock until it has begun.
-    state: Mutex<PinState>,
+    /// The endpoint, once the first call has picked it. On another node, one channel keeps the order of the
+    /// calls. A call that can begin at once holds this lock until it has begun.
+    endpoint: Mutex<Option<ReachedEndpoint>>,
     /// Calls that cannot begin at once wait here, in order. Each holds this lock until it has begun.
     queue: Arc<tokio::sync::Mutex<()>>,
-}
-
-#[derive(Debug, Default)]
-struct PinState {
-    /// The endpoint, once the first call has picked it. On another node, one channel keeps the
-    /// order of the calls.
-    endpoint: Option<ReachedEndpoint>,
     /// How many calls are in the queue. No call may pass them.
-    queued: usize,
+    queued: AtomicUsize,
 }
 
 /// The right to begin a call. Dropping it lets the next call begin.
@@ -42,7 +43,7 @@ pub(crate) struct TurnPermit {
     _queued: QueuedCall,
 }
 
-/// Counts a call in [`PinState::queued`] until it is dropped.
+/// Counts a call in [`Pinning::queued`] until it is dropped.
 struct QueuedCall(Arc<Pinning>);
 
 /// A call's turn at the pinned endpoint. The next call waits until `turn` is dropped.
@@ -56,8 +57,8 @@ impl Pinning {
     /// after the guard is dropped.
     #[inline]
     pub(crate) fn try_endpoint(&self) -> Option<MappedMutexGuard<'_, ReachedEndpoint>> {
-        let state = self.state.try_lock().filter(|state| state.queued == 0)?;
-        MutexGuard::try_map(state, |state| state.endpoint.as_mut().filter(|endpoint| endpoint.is_open())).ok()
+        let endpoint = self.endpoint.try_lock().filter(|_| self.queued.load(Acquire) == 0)?;
+        MutexGuard::try_map(endpoint, |endpoint| endpoint.as_mut().filter(|endpoint| endpoint.is_open())).ok()
     }
 
     /// Waits until the calls before this one have begun, and until the endpoint takes calls.
@@ -74,11 +75,18 @@ impl Pinning {
         if attempts.node.has_ended() {
             return Err(attempts.node.stopped_failure());
         }
-        self.state.lock().queued += 1;
+        self.queued.fetch_add(1, AcqRel);
         let queued = QueuedCall(Arc::clone(self));
         let first = timeout_at(attempts.deadline(), Arc::clone(&self.queue).lock_owned()).await;
         let turn = TurnPermit { _first_in_queue: first.map_err(turn_timed_out)?, _queued: queued };
-        let known = self.state.lock().endpoint.clone();
+        // A call on another thread may hold the lock while it encodes large arguments.
+        let known = loop {
+            let known = self.endpoint.try_lock().map(|endpoint| endpoint.clone());
+            match known {
+                Some(known) => break known,
+                None => yield_now().await,
+            }
+        };
         let endpoint = match known {
             None => attempts.reach_endpoint().await?,
             Some(ReachedEndpoint::Local(local)) if local.is_closed() => {
@@ -90,7 +98,7 @@ impl Pinning {
             }
             Some(endpoint) => endpoint,
         };
-        self.state.lock().endpoint = Some(endpoint.clone());
+        *self.endpoint.lock() = Some(endpoint.clone());
         Ok(PinnedTurn { turn, endpoint })
     }
 }
@@ -126,7 +134,7 @@ fn endpoint_lost(reason: Reason, endpoint: &str) -> Failure {
 
 impl Drop for QueuedCall {
     fn drop(&mut self) {
-        self.0.state.lock().queued -= 1;
+        self.0.queued.fetch_sub(1, AcqRel);
     }
 }
 

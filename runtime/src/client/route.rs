@@ -6,8 +6,8 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicU64, AtomicUsize,
-            Ordering::{Acquire, Relaxed, Release},
+            AtomicU64,
+            Ordering::{Acquire, Release},
         },
     },
     time::Duration,
@@ -21,7 +21,10 @@ use tokio::time::Instant;
 
 use crate::{
     call::{Caller, Method},
-    client::{Remote, outgoing_calls::ChannelCaller, retry_budget::RetryBudget, selection::Selection},
+    client::{
+        Remote, load::QUICK_CALL_MAX, outgoing_calls::ChannelCaller, retry_budget::RetryBudget,
+        selection::Selection,
+    },
     codec::Codec,
     node::NodeInner,
     random::Random,
@@ -93,10 +96,17 @@ pub(crate) struct EndpointTable {
     pub(crate) local: Option<Arc<dyn Endpoint>>,
     remotes: Vec<RemoteEndpoint>,
     random: Arc<Random>,
-    /// The place in `remotes` of the endpoint that was picked for the last call.
-    last_picked: AtomicUsize,
-    /// How many more quick calls may follow that call in its write.
-    followers_left: AtomicUsize,
+    group: Mutex<Option<CallGroup>>,
+}
+
+/// The last call that has picked an endpoint, which quick calls may follow.
+#[derive(Debug)]
+struct CallGroup {
+    /// The endpoint's place in [`EndpointTable::remotes`].
+    place: usize,
+    followers_left: usize,
+    /// No call follows later than this, even if the channel has not written the first call yet.
+    until: Instant,
 }
 
 /// An endpoint on another node, and the channel to it if that was open when the table was built.
@@ -230,8 +240,7 @@ impl Route {
             local,
             remotes,
             random: Arc::clone(node.random()),
-            last_picked: AtomicUsize::new(0),
-            followers_left: AtomicUsize::new(0),
+            group: Mutex::new(None),
         }));
     }
 
@@ -270,25 +279,29 @@ impl EndpointTable {
     /// endpoints, they would cost more in packets and wake-ups than they take to run. Calls of a method that
     /// was slow, or was not answered yet, are each [picked](Self::pick) by themselves.
     #[inline]
-    pub(crate) fn pick_for(&self, method: usize) -> Option<&RemoteEndpoint> {
-        if self.remotes.len() < 2 { self.pick(&[]) } else { self.pick_of_many(method) }
+    pub(crate) fn pick_for(&self, method: usize, now: Instant) -> Option<&RemoteEndpoint> {
+        if self.remotes.len() < 2 { self.pick(&[]) } else { self.pick_of_many(method, now) }
     }
 
-    fn pick_of_many(&self, method: usize) -> Option<&RemoteEndpoint> {
-        // Threads that pick at the same time may change the size of a group a little.
-        if let Some(left) = self.followers_left.load(Relaxed).checked_sub(1)
-            && let Some(last) = self.remotes.get(self.last_picked.load(Relaxed))
-            && last.remote.is_quick(method)
-            && last.remote.is_usable()
-            && last.channel().is_some_and(|channel| channel.is_gathering())
+    fn pick_of_many(&self, method: usize, now: Instant) -> Option<&RemoteEndpoint> {
+        // A thread does not wait for another one: its call goes by itself.
+        let Some(mut group) = self.group.try_lock() else { return self.pick(&[]) };
+        if let Some(group) = group.as_mut().filter(|group| group.followers_left > 0 && now < group.until)
+            && let Some(target) = self.remotes.get(group.place)
+            && target.remote.is_quick(method)
+            && target.remote.is_usable()
+            && target.channel().is_some_and(|channel| channel.is_gathering())
         {
-            self.followers_left.store(left, Relaxed);
-            return Some(last);
+            group.followers_left -= 1;
+            return Some(target);
         }
         let picked = self.pick(&[])?;
         let place = self.remotes.iter().position(|target| std::ptr::eq(target, picked));
-        self.last_picked.store(place.unwrap_or_default(), Relaxed);
-        self.followers_left.store(FOLLOWERS_MAX, Relaxed);
+        *group = place.map(|place| CallGroup {
+            place,
+            followers_left: FOLLOWERS_MAX,
+            until: now + QUICK_CALL_MAX,
+        });
         Some(picked)
     }
 

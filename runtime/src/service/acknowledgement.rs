@@ -20,7 +20,7 @@ pub(crate) struct OneWays {
 }
 
 /// The one-way sends of a channel: `received = handled + refused + unknown + outstanding`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Acknowledgement {
     received: AtomicU64,
     refused: AtomicU64,
@@ -31,6 +31,8 @@ pub(crate) struct Acknowledgement {
     acknowledged: AtomicU64,
     /// When [`ACKNOWLEDGE_EVERY`] sends had last ended.
     stepped_at: Mutex<Option<Instant>>,
+    /// After how many quick sends the sender gets an acknowledgement: a multiple of [`ACKNOWLEDGE_EVERY`].
+    quick_every: u64,
 }
 
 /// After this many one-way sends have ended, the sender gets an acknowledgement.
@@ -41,6 +43,21 @@ const ACKNOWLEDGE_QUICK_EVERY: u64 = 2048;
 const QUICK_STEP: Duration = Duration::from_millis(1);
 
 impl Acknowledgement {
+    /// For a channel on which `window` sends may be unacknowledged.
+    pub(crate) fn new(window: u64) -> Self {
+        // Sends that have ended keep at most a quarter of the window, or a slow handler would stop the sender.
+        let steps = (window / 4).min(ACKNOWLEDGE_QUICK_EVERY) / ACKNOWLEDGE_EVERY;
+        Self {
+            received: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            unknown: AtomicU64::new(0),
+            ended: AtomicU64::new(0),
+            acknowledged: AtomicU64::new(0),
+            stepped_at: Mutex::new(None),
+            quick_every: steps.max(1) * ACKNOWLEDGE_EVERY,
+        }
+    }
+
     /// Counts one-way sends that have arrived.
     pub(crate) fn enter(&self, count: u64) {
         self.received.fetch_add(count, AcqRel);
@@ -62,7 +79,7 @@ impl Acknowledgement {
         let ended = before + count;
         let has_passed = |step: u64| before / step != ended / step;
         let is_step_due =
-            has_passed(ACKNOWLEDGE_EVERY) && (!self.was_step_quick() || has_passed(ACKNOWLEDGE_QUICK_EVERY));
+            has_passed(ACKNOWLEDGE_EVERY) && (!self.was_step_quick() || has_passed(self.quick_every));
         is_step_due || ended == self.received.load(Acquire)
     }
 
@@ -86,5 +103,34 @@ impl Acknowledgement {
     pub(crate) fn unacknowledged(&self) -> u64 {
         let acknowledged = self.acknowledged.load(Acquire);
         self.received.load(Acquire).saturating_sub(acknowledged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After how many sends an acknowledgement is due, if 4096 of many sends end, 64 in each `pause`.
+    async fn due_after(pause: Duration, window: u64) -> Vec<u64> {
+        let (acknowledgement, mut due) = (Acknowledgement::new(window), Vec::new());
+        acknowledgement.enter(8192);
+        for ended in (64..=4096).step_by(64) {
+            tokio::time::advance(pause).await;
+            if acknowledgement.finish(OneWays { handled: 64, ..OneWays::default() }) {
+                due.push(ended);
+            }
+        }
+        due
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_sends_are_acknowledged_less_often_than_slow_ones() {
+        assert_eq!(due_after(Duration::from_micros(10), 8192).await, [256, 2048, 4096]);
+        assert!(due_after(Duration::from_millis(1), 8192).await.into_iter().eq((256..=4096).step_by(256)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sends_that_have_ended_never_fill_a_small_window() {
+        assert!(due_after(Duration::from_micros(10), 1024).await.into_iter().eq((256..=4096).step_by(256)));
     }
 }

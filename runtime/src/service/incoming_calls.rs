@@ -104,7 +104,7 @@ pub(crate) async fn run<C: Contract>(
     let ServedChannel { link, mut frames, mut writer, caller, guest, agreed } = channel;
     let queue_age = Arc::clone(&endpoint.inbox.age);
     let unread = link.unread(&agreed.limits);
-    let replies = Arc::new(Replies::new(queue_age, agreed.limits.message_bytes_max, unread));
+    let replies = Arc::new(Replies::new(queue_age, &agreed.limits, unread));
     let scope = Arc::new(CallScope {
         caller,
         guest,

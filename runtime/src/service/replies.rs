@@ -15,6 +15,7 @@ use qmesh_transport::{ChannelWriter, WriteError};
 
 use crate::{
     call::Failure,
+    config::Limits,
     service::{
         OneWays,
         acknowledgement::Acknowledgement,
@@ -49,13 +50,13 @@ pub(crate) struct Replies {
 // === impl Replies ===
 
 impl Replies {
-    pub(crate) fn new(queue_age: Arc<AtomicU64>, body_bytes_max: usize, unread: Arc<Unread>) -> Self {
+    pub(crate) fn new(queue_age: Arc<AtomicU64>, limits: &Limits, unread: Arc<Unread>) -> Self {
         Self {
             outbox: Outbox::new(HIGH_WATER),
             calls: CallTable::default(),
             queue_age,
-            body_bytes_max,
-            one_way: Acknowledgement::default(),
+            body_bytes_max: limits.message_bytes_max,
+            one_way: Acknowledgement::new(limits.one_way_window),
             unread,
             unread_here: AtomicUsize::new(0),
         }

@@ -415,9 +415,9 @@ impl Chunk {
     /// Takes the next frame: its kind, and the range of its payload in `bytes`.
     #[inline]
     pub(crate) fn next(&mut self) -> Option<RawFrame<Range<usize>>> {
-        let RawFrame { kind, payload } = self.peek()?;
         let start = self.at + HEADER_BYTES;
-        self.at = start + payload.len();
+        let &[kind, length @ ..] = self.bytes.get(self.at..start)?.first_chunk::<HEADER_BYTES>()?;
+        self.at = start + u32::from_be_bytes(length) as usize;
         Some(RawFrame { kind, payload: start..self.at })
     }
 }

@@ -46,6 +46,8 @@ pub(crate) struct StreamPace {
     window: Mutex<StreamWindow>,
     /// Notified when the peer has answered a ping.
     answered: Notify,
+    /// Streams wait here for room, in order, so that a busy stream cannot take all room.
+    queue: tokio::sync::Mutex<()>,
 }
 
 /// The part of `bytes` that is being written. Dropping it takes what was written off `bytes`.
@@ -57,7 +59,13 @@ struct Slice<'a> {
 
 impl StreamPace {
     pub(crate) fn new(control: Arc<Outbox>) -> Self {
-        Self { control, call_rounds: AtomicU64::new(0), window: Mutex::default(), answered: Notify::new() }
+        Self {
+            control,
+            call_rounds: AtomicU64::new(0),
+            window: Mutex::default(),
+            answered: Notify::new(),
+            queue: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// Notes that calls, or replies to calls, have arrived.
@@ -102,6 +110,7 @@ impl StreamPace {
 
     /// How many bytes may be written. `None` if streams are not paced.
     async fn wait_for_room(&self) -> Option<usize> {
+        let _first_in_queue = self.queue.lock().await;
         loop {
             // Made before the look, or an answer between the two would be missed.
             let answered = pin!(self.answered.notified());

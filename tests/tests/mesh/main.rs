@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "what cannot be unwrapped fails the test")]
 
 mod authorize;
+mod batches;
+mod bulk;
 mod compatibility;
 mod drains;
 mod dynamic;

@@ -5,6 +5,7 @@
 //! pool, so that other calls need not wait for them. A large item of type `Bytes` is not copied at all.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -125,6 +126,14 @@ pub(super) fn channel_ended() -> Failure {
     channel_end::connection_lost("the channel ended before the stream was complete")
 }
 
+/// Decodes an item. A `Deserialize` that panics ends the stream, and not the handler that receives it: a peer
+/// could otherwise restart a service by one item.
+#[inline]
+fn decode_caught<T: DeserializeOwned>(codec: Codec, item: &[u8]) -> Result<T, BadArguments> {
+    catch_unwind(AssertUnwindSafe(|| codec.decode(item)))
+        .unwrap_or_else(|_panic| Err(BadArguments::panicked()))
+}
+
 // === impl Decoded ===
 
 impl<T: DeserializeOwned + Send + 'static> Stream for Decoded<T> {
@@ -167,10 +176,10 @@ impl<T: DeserializeOwned + Send + 'static> Decoded<T> {
         }
         // A thread outside of tokio may receive a stream, too, and holds up no calls.
         if item.len() <= OFFLOAD_BYTES || Handle::try_current().is_err() {
-            return Some(codec.decode(item));
+            return Some(decode_caught(codec, item));
         }
         let item = self.run.bytes.slice_ref(item);
-        self.offloaded = Some(task::apart(move || codec.decode(&item)));
+        self.offloaded = Some(task::spawn_apart(move || decode_caught(codec, &item)));
         None
     }
 

@@ -1,0 +1,204 @@
+//! Calls and one-way sends that travel and run together. Each of them has the fate that it would have alone.
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt as _, future::join_all};
+use parking_lot::Mutex;
+use qmesh::{Config, Context, Node, Outcome, Reason, RestartPolicy};
+use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+/// What a handler does before it notes its number.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Step {
+    Nothing,
+    Waits,
+    Panics,
+    /// Begins a call of `tests.Faulty` and drops it. The first attempt keeps its share of the retries.
+    DropsACall,
+    /// Calls `tests.Faulty` until no retry is left.
+    Retries,
+}
+
+#[qmesh::service(name = "tests.Steps")]
+pub(crate) trait Steps {
+    #[oneway]
+    async fn exclusive(&mut self, cx: &Context, number: u64, step: Step);
+    async fn shared(&self, cx: &Context, number: u64, step: Step);
+    /// Both return the name of the node.
+    async fn quick(&self, cx: &Context) -> String;
+    async fn slow(&self, cx: &Context) -> String;
+}
+
+#[qmesh::service(name = "tests.Faulty")]
+pub(crate) trait Faulty {
+    /// Notes the number, and panics.
+    #[idempotent]
+    async fn fail(&self, number: u64);
+}
+
+#[derive(Clone, Default)]
+struct Noted(Arc<Mutex<Vec<u64>>>);
+
+impl Noted {
+    async fn take(&self, cx: &Context, number: u64, step: Step) {
+        match step {
+            Step::Nothing => {}
+            Step::Waits => sleep(millis(20)).await,
+            Step::Panics => panic!("{EXPECTED}"),
+            Step::DropsACall => assert!(cx.client::<FaultyClient>().fail(number).now_or_never().is_none()),
+            Step::Retries => assert!(cx.client::<FaultyClient>().fail(number).await.is_err()),
+        }
+        self.0.lock().push(number);
+    }
+
+    fn numbers(&self) -> Vec<u64> {
+        self.0.lock().clone()
+    }
+}
+
+impl Steps for Noted {
+    async fn exclusive(&mut self, cx: &Context, number: u64, step: Step) {
+        self.take(cx, number, step).await;
+    }
+
+    async fn shared(&self, cx: &Context, number: u64, step: Step) {
+        self.take(cx, number, step).await;
+    }
+
+    async fn quick(&self, cx: &Context) -> String {
+        cx.node().to_owned()
+    }
+
+    async fn slow(&self, cx: &Context) -> String {
+        sleep(millis(5)).await;
+        cx.node().to_owned()
+    }
+}
+
+impl Faulty for Noted {
+    async fn fail(&self, number: u64) {
+        self.0.lock().push(number);
+        panic!("{EXPECTED}");
+    }
+}
+
+/// A host, a guest, and the guest's client, whose channel is open.
+async fn host_and_guest(mesh: &TestMesh, noted: &Noted) -> ([Node; 2], StepsClient) {
+    expect_panics();
+    let mut config = Config::local();
+    config.retries_per_second = 1_000_000;
+    let noted = noted.clone();
+    let server = StepsServer::new(move || noted.clone());
+    let nodes = mesh.host_and_guest(|host| host.config(config).serve(server)).await;
+    let client = nodes[1].client::<StepsClient>();
+    client.quick().await.unwrap();
+    (nodes, client)
+}
+
+const fn step_of(number: u64) -> Step {
+    match number {
+        3 | 4 => Step::Waits,
+        7 => Step::Panics,
+        _ => Step::Nothing,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_send_that_waits_or_panics_costs_the_other_sends_neither_their_run_nor_their_order() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+    for number in 0..12 {
+        client.exclusive(number, step_of(number)).try_send().unwrap();
+    }
+    sleep(secs(1)).await;
+    assert_eq!(noted.numbers(), [0, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11]);
+    // A sender counts the sends of a channel when the channel ends.
+    let guest = nodes[1].clone();
+    TestMesh::end(nodes).await;
+    let counts = guest.counts().one_way;
+    assert_eq!((counts.handled, counts.refused, counts.unknown), (11, 0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_call_that_waits_holds_up_no_call_behind_it() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+    let began = Instant::now();
+    let calls = (0..7).map(async |number| {
+        client.shared(number, step_of(number)).await.unwrap();
+        began.elapsed() >= millis(20)
+    });
+    assert_eq!(join_all(calls).await, [false, false, false, true, true, false, false]);
+    assert!(began.elapsed() < millis(40), "the two waited one after the other");
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_call_that_panics_fails_alone() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+    let calls = (5..10).map(async |number| client.shared(number, step_of(number)).await);
+    for (number, answer) in (5..).zip(join_all(calls).await) {
+        let fate = answer.map_err(|failure| (failure.outcome(), failure.reason()));
+        assert_eq!(fate, if number == 7 { Err((Outcome::Unknown, Reason::Panicked)) } else { Ok(()) });
+    }
+    assert_eq!(noted.numbers(), [5, 6, 8, 9]);
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_send_has_retries_of_its_own() {
+    let (mesh, attempts) = (TestMesh::new(), Noted::default());
+    let ([host, guest], client) = host_and_guest(&mesh, &Noted::default()).await;
+    let mut restart = RestartPolicy { intensity: u32::MAX, ..RestartPolicy::default() };
+    (restart.backoff_min, restart.backoff_max) = (millis(1), millis(1));
+    let noted = attempts.clone();
+    let faulty = FaultyServer::new(move || noted.clone()).restart(restart);
+    let nodes = [host, guest, mesh.node("faulty").serve(faulty).start().await.unwrap()];
+    watch::agree(&nodes, secs(10)).await;
+    let attempts_of = |number| attempts.numbers().into_iter().filter(|noted| *noted == number).count();
+
+    client.exclusive(0, Step::Retries).await.unwrap();
+    sleep(secs(5)).await;
+    assert!(attempts_of(0) > 1, "a send alone may retry");
+    for number in 1..9 {
+        client.exclusive(number, Step::DropsACall).try_send().unwrap();
+    }
+    client.exclusive(9, Step::Retries).try_send().unwrap();
+    sleep(secs(5)).await;
+    assert_eq!(attempts_of(9), attempts_of(0));
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_calls_travel_together_and_slow_calls_are_spread() {
+    let mesh = TestMesh::new();
+    let mut nodes = Vec::new();
+    for name in ["node-0", "second"] {
+        nodes.push(mesh.node(name).serve(StepsServer::new(Noted::default)).start().await.unwrap());
+    }
+    nodes.push(mesh.node("guest").start().await.unwrap());
+    watch::agree(&nodes, secs(10)).await;
+    let client = nodes[2].client::<StepsClient>();
+    let at_second = |names: Vec<String>| names.iter().filter(|name| *name == "second").count();
+    let quick =
+        async |calls| at_second(join_all((0..calls).map(async |_| client.quick().await.unwrap())).await);
+    let slow =
+        async |calls| at_second(join_all((0..calls).map(async |_| client.slow().await.unwrap())).await);
+    // Both endpoints answer both methods, so that the guest knows how long they take.
+    for _ in 0..20 {
+        slow(8).await;
+        quick(1).await;
+    }
+
+    assert!(matches!(quick(16).await, 0 | 16));
+    assert!((7..=9).contains(&slow(16).await));
+    let mut many = 0;
+    for _ in 0..20 {
+        many += quick(30).await;
+    }
+    assert!((90..=510).contains(&many), "one endpoint got nearly all groups: {many} of 600");
+    TestMesh::end(nodes).await;
+}

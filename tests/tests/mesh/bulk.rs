@@ -1,0 +1,221 @@
+//! Streams of large items: items that are not copied, and streams that give way to calls.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use qmesh::{Config, Node, Reason, Receiver, stream};
+use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, spawn};
+use qmesh_transport::Link;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+#[qmesh::service(name = "tests.Bulk")]
+pub(crate) trait Bulk {
+    /// Sends a [`chunk`] of each size.
+    async fn chunks(&self, sizes: Vec<usize>) -> Receiver<Bytes>;
+    async fn echo(&self, chunks: Receiver<Bytes>) -> Receiver<Bytes>;
+    /// Sends the numbers from 0 upwards, for as long as they are received.
+    async fn numbers(&self) -> Receiver<Small>;
+    /// Sends one text of 300,000 bytes.
+    async fn text(&self) -> Receiver<String>;
+    /// Receives until the stream ends, and returns whether it has failed.
+    async fn has_failed(&self, items: Receiver<Explosive>) -> bool;
+    async fn ping(&self);
+}
+
+/// A value whose `Deserialize` panics.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(from = "u8")]
+pub(crate) struct Explosive(u8);
+
+impl From<u8> for Explosive {
+    fn from(number: u8) -> Self {
+        assert!(number == 0, "{EXPECTED}");
+        Self(number)
+    }
+}
+
+/// A number that is written whatever it is, and cannot be read above 255.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "u8")]
+pub(crate) struct Small(u64);
+
+impl From<u8> for Small {
+    fn from(number: u8) -> Self {
+        Self(number.into())
+    }
+}
+
+struct Source {
+    /// Gets a message when the sender of `numbers` has learnt that nobody receives them.
+    stopped: tokio::sync::mpsc::Sender<()>,
+}
+
+impl Bulk for Source {
+    async fn chunks(&self, sizes: Vec<usize>) -> Receiver<Bytes> {
+        Receiver::of(sizes.into_iter().map(chunk))
+    }
+
+    async fn echo(&self, chunks: Receiver<Bytes>) -> Receiver<Bytes> {
+        chunks
+    }
+
+    async fn numbers(&self) -> Receiver<Small> {
+        let ((sender, receiver), stopped) = (stream(64), self.stopped.clone());
+        spawn(async move {
+            let mut number = 0;
+            while sender.send(Small(number)).await.is_ok() {
+                number += 1;
+            }
+            stopped.send(()).await.unwrap();
+        });
+        receiver
+    }
+
+    async fn text(&self) -> Receiver<String> {
+        Receiver::of(["x".repeat(300_000)])
+    }
+
+    async fn has_failed(&self, items: Receiver<Explosive>) -> bool {
+        items.collect().await.is_err()
+    }
+
+    async fn ping(&self) {}
+}
+
+/// Bytes that show a lost, repeated or moved part.
+fn chunk(size: usize) -> Bytes {
+    (0..251).cycle().skip(size % 251).take(size).collect()
+}
+
+struct Pair {
+    nodes: [Node; 2],
+    client: BulkClient,
+    stopped: tokio::sync::mpsc::Receiver<()>,
+}
+
+async fn pair(mesh: &TestMesh, config: Config) -> Pair {
+    let (sender, stopped) = tokio::sync::mpsc::channel(1);
+    let server = BulkServer::new(move || Source { stopped: sender.clone() });
+    let nodes = mesh.host_and_guest(|host| host.config(config).serve(server)).await;
+    Pair { client: nodes[1].client(), nodes, stopped }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bytes_of_all_sizes_come_back_whole_and_in_order() {
+    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
+    let sizes = [0, 65_535, 65_536, 1, 65_537, 65_536, 1 << 20, 7, 300_000];
+    let echoed = client.echo(Receiver::of(sizes.map(chunk))).await.unwrap().collect().await.unwrap();
+    assert!(echoed == sizes.map(chunk), "other bytes came back");
+
+    let mut cut = client.chunks(vec![65_536, 5 << 20]).await.unwrap();
+    assert!(cut.recv().await.unwrap() == Some(chunk(65_536)));
+    assert_eq!(cut.recv().await.unwrap_err().reason(), Reason::TooLarge);
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_item_that_cannot_be_read_ends_the_stream_after_the_items_before_it() {
+    let Pair { nodes, client, mut stopped } = pair(&TestMesh::new(), Config::local()).await;
+    let mut numbers = client.numbers().await.unwrap();
+    for number in 0..=255 {
+        assert_eq!(numbers.recv().await.unwrap(), Some(Small(number)));
+    }
+    assert_eq!(numbers.recv().await.unwrap_err().reason(), Reason::BadReply);
+    // The receiver is still there, and the sender is stopped all the same.
+    timeout(secs(1), stopped.recv()).await.unwrap().unwrap();
+    assert!(numbers.recv().now_or_never().unwrap().is_err(), "a stream that failed never looks complete");
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_item_that_makes_its_reader_panic_ends_the_stream_and_not_the_handler() {
+    expect_panics();
+    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
+    assert!(client.has_failed(Receiver::of([Explosive(0), Explosive(1)])).await.unwrap());
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn receivers_that_are_left_in_the_middle_of_a_large_item_hold_up_no_other_stream() {
+    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
+    let mut left = Vec::new();
+    for _ in 0..40 {
+        left.push(client.text().await.unwrap());
+    }
+    sleep(secs(1)).await;
+    // Each begins to decode its item. There are more of them than the blocking pool takes at a time.
+    left.retain_mut(|texts| texts.recv().now_or_never().is_none());
+    let mut other = client.text().await.unwrap();
+    assert_eq!(timeout(secs(5), other.recv()).await.unwrap().unwrap().unwrap().len(), 300_000);
+    for mut texts in left {
+        assert_eq!(texts.recv().await.unwrap().unwrap().len(), 300_000, "a cancelled `recv` loses nothing");
+    }
+    TestMesh::end(nodes).await;
+}
+
+/// Makes a call each millisecond, however long the path is.
+async fn call_for_ever(client: &BulkClient) -> ! {
+    loop {
+        let client = client.clone();
+        spawn(async move { client.ping().await });
+        sleep(millis(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn paced_streams_take_turns() {
+    let mesh = TestMesh::new();
+    let Pair { nodes, client, .. } = pair(&mesh, Config::local()).await;
+    mesh.network.set_link_one_way("node-0", "guest", Link::with_delay(millis(1)));
+    let long = async { client.chunks(vec![1 << 20; 8]).await.unwrap().collect().await.unwrap() };
+    let short = async {
+        sleep(millis(5)).await;
+        let began = Instant::now();
+        client.chunks(vec![20_000]).await.unwrap().collect().await.unwrap();
+        began.elapsed()
+    };
+    tokio::select! {
+        biased;
+        _ = long => panic!("the short stream has waited for the long one"),
+        took = short => assert!(took <= millis(8), "{took:?}"),
+        _ = call_for_ever(&client) => {}
+    }
+    TestMesh::end(nodes).await;
+}
+
+/// How long a download of 4 MiB takes in virtual time, on a path with this round trip.
+async fn download(round_trip: Duration, pace_streams: bool, has_calls: bool) -> Duration {
+    let (mesh, mut config) = (TestMesh::new(), Config::local());
+    config.limits.pace_streams = pace_streams;
+    let Pair { nodes, client, .. } = pair(&mesh, config).await;
+    mesh.network.set_link_one_way("node-0", "guest", Link::with_delay(round_trip));
+    let sizes: Vec<_> = (0..64).map(|number| 65_500 + number).collect();
+    let began = Instant::now();
+    let chunks = tokio::select! {
+        biased;
+        chunks = async { client.chunks(sizes.clone()).await.unwrap().collect().await.unwrap() } => chunks,
+        never = call_for_ever(&client), if has_calls => never,
+    };
+    let took = began.elapsed();
+    assert!(chunks.into_iter().eq(sizes.into_iter().map(chunk)), "other bytes have arrived");
+    TestMesh::end(nodes).await;
+    took
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_gives_way_only_to_frequent_calls_and_arrives_whole() {
+    let short = millis(1);
+    let alone = download(short, false, false).await;
+    assert!(download(short, true, true).await > alone + millis(5), "it was not paced");
+    assert_eq!(download(short, true, false).await, alone, "without calls");
+    assert_eq!(download(short, false, true).await, alone, "with pacing turned off");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_on_a_long_path_loses_only_the_round_trips_that_measure_the_path() {
+    let long = millis(20);
+    let (alone, beside_calls) = (download(long, false, false).await, download(long, true, true).await);
+    assert!(beside_calls <= alone + 6 * long, "{beside_calls:?} beside calls, {alone:?} alone");
+}
