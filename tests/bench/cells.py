@@ -6,7 +6,7 @@ import shutil
 import sys
 
 CALLS, STREAMS = "S1 S2 S3 S4", "S5 S6 S7 S7-6400 S10 S11-session flood"
-SHARED = f"{CALLS} {STREAMS} S9-alone S9 S12"
+SHARED = f"{CALLS} {STREAMS} S5-6400 S6-6400 S9-alone S9 S12"
 PLACED = "S2 S3 S5 S6 S9-alone S9 S10 S12"
 EXPECTED = {
     "qmesh": f"{SHARED} S7-auto S8 S8-oneway S8-start S11-channel S11-service",
@@ -20,6 +20,7 @@ EXPECTED = {
     "qmesh-sampled-1%": "S2",
     "qmesh-sampled": "S2",
     "quinn-pipelined": f"{SHARED} S11-channel",
+    "quinn-fewer-acks": f"{CALLS} S5 S6 S7-6400 S10 S12",
     "quinn-spawn": CALLS,
     "tcp-pipelined": f"{CALLS} {STREAMS}",
     "tonic-mtls": SHARED,

@@ -86,7 +86,7 @@ fn keeping(per_second: u32) -> World {
 
 const PAYLOAD: [u8; 64] = [7; 64];
 
-#[library_benchmark(config = within(65))]
+#[library_benchmark(config = within(63))]
 fn frame_encode() -> usize {
     encode_frames(black_box(TIMES as usize), &PAYLOAD).len()
 }
@@ -97,7 +97,7 @@ fn frame_decode(bytes: bytes::Bytes) -> usize {
     decode_frames(black_box(bytes))
 }
 
-#[library_benchmark(config = within(148))]
+#[library_benchmark(config = within(150))]
 #[bench::queue(Queue::new(64))]
 fn admission(queue: Queue<PeerContract>) -> usize {
     queue.admit(black_box(TIMES as usize))
@@ -109,75 +109,75 @@ fn directory_lookup(world: World) -> Counted<usize> {
     world.count(|world| world.look_up(black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = within(110))]
+#[library_benchmark(config = within(116))]
 #[bench::one_endpoint(there())]
 fn endpoint_pick(world: World) -> Counted<usize> {
     world.count(|world| pick(&world.client, black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = within(9_799))]
+#[library_benchmark(config = within(9_530))]
 #[bench::one_at_a_time(here())]
 fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(25_379))]
+#[library_benchmark(config = within(24_333))]
 #[bench::one_at_a_time(there())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(25_444))]
+#[library_benchmark(config = within(24_351))]
 #[bench::one_at_a_time(keeping(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(54_676))]
+#[library_benchmark(config = within(52_249))]
 #[bench::one_at_a_time(keeping(1_000_000))]
 fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(26_007))]
+#[library_benchmark(config = within(24_879))]
 #[bench::one_at_a_time(unsampled())]
 fn call_unsampled(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(40_399))]
+#[library_benchmark(config = within(39_126))]
 #[bench::one_at_a_time(layered())]
 fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(4_176))]
+#[library_benchmark(config = within(3_665))]
 #[bench::flat_out(here())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(2_378))]
+#[library_benchmark(config = within(988))]
 #[bench::flat_out(there())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(11_000))]
+#[library_benchmark(config = over_quic_within(9_962))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(3_600))]
+#[library_benchmark(config = over_quic_within(2_202))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::send))]
 fn send_over_quic(nodes: Loopback) -> Loopback {
     nodes.send(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(3_600))]
+#[library_benchmark(config = over_quic_within(2_629))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::receive))]
 fn item_over_quic(nodes: Loopback) -> Loopback {
     nodes.receive(black_box(TIMES_OVER_QUIC));

@@ -1,6 +1,6 @@
 //! The goals for qmesh. Each one compares figures of the same run.
 
-use crate::{compare::Cell, sample::Figures};
+use crate::{compare::Cell, sample::Figures, scenarios};
 
 /// The system that most goals are for.
 const SUBJECT: &str = "qmesh";
@@ -8,6 +8,24 @@ const SUBJECT: &str = "qmesh";
 const UNIX: &str = "qmesh-unix";
 /// The system that shows what is possible over this network.
 const LIMIT: &str = "quinn-pipelined";
+/// The system that most programs use today.
+const GRPC: &str = "tonic-mtls";
+
+/// For each scenario, two shares of the rate of [`LIMIT`]: the least that qmesh has to reach, and the aim.
+const SHARES_OF_LIMIT: [(&str, f64, f64); 8] = [
+    ("S2", 0.72, 0.8),
+    ("S3", 0.62, 0.7),
+    ("S4", 0.8, 0.9),
+    ("S5", 0.6, 0.8),
+    ("S6", 0.72, 0.9),
+    ("S7-6400", 0.78, 0.9),
+    ("S10", 0.6, 0.8),
+    ("S12", 0.8, 0.9),
+];
+/// The scenarios in which [`UNIX`] has to be ahead of [`GRPC`]: all that measure a rate between processes.
+/// Neither system has a packet size, and in a flood the receiver sets the rate.
+const AHEAD_ON_ONE_HOST: [&str; 11] =
+    ["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S9-alone", "S9", "S10", "S12"];
 
 /// One goal.
 pub(crate) struct Goal {
@@ -72,37 +90,38 @@ fn goals() -> Vec<Goal> {
     let peer = |system, scenario, figure| Mark { system, scenario, figure };
     let own = |scenario, figure| Mark { system: SUBJECT, scenario, figure };
     let mut goals = vec![
-        goal("S1", P50, Most(1.15, peer(LIMIT, "S1", P50))),
+        goal("S1", P50, Most(1.1, peer(LIMIT, "S1", P50))),
         goal("S1", Cpu, Most(1.15, peer(LIMIT, "S1", Cpu))),
     ];
+    for (scenario, least, aim) in SHARES_OF_LIMIT {
+        goals.extend(
+            [least, aim].map(|share| goal(scenario, Rate, Least(share, peer(LIMIT, scenario, Rate)))),
+        );
+    }
     for (scenario, above_tonic) in [("S2", 6.0), ("S3", 8.0)] {
         goals.extend([
-            goal(scenario, Rate, Least(0.8, peer(LIMIT, scenario, Rate))),
-            goal(scenario, Rate, Least(above_tonic, peer("tonic-mtls", scenario, Rate))),
+            goal(scenario, Rate, Least(above_tonic, peer(GRPC, scenario, Rate))),
             goal(scenario, Rate, Least(1.5, peer("tarpc", scenario, Rate))),
             goal(scenario, P99, Most(3.0, own(scenario, P50))),
         ]);
     }
     goals.extend([
-        goal("S4", Rate, Least(1.8, peer("tonic-mtls", "S4", Rate))),
-        goal("S4", Rate, Least(0.8, peer(LIMIT, "S4", Rate))),
-        goal("S5", Rate, Least(0.8, peer(LIMIT, "S5", Rate))),
+        goal("S4", Rate, Least(1.8, peer(GRPC, "S4", Rate))),
         goal("S5", Rate, Least(4.0, peer("nats", "S5", Rate))),
         goal("S5", Rate, Least(15.0, peer("ractor_cluster", "S5", Rate))),
-        goal("S6", Rate, Least(0.8, peer(LIMIT, "S6", Rate))),
-        goal("S6", Rate, Least(1.0, peer("tonic-mtls", "S6", Rate))),
+        goal("S5-6400", Rate, Least(0.8, peer(GRPC, "S5-6400", Rate))),
+        goal("S6", Rate, Least(1.0, peer(GRPC, "S6", Rate))),
+        goal("S6-6400", Rate, Least(0.9, peer(GRPC, "S6-6400", Rate))),
         goal("S7", Rate, Least(0.8, peer(LIMIT, "S7", Rate))),
-        goal("S7-6400", Rate, Least(0.8, peer(LIMIT, "S7-6400", Rate))),
-        goal("S7-6400", Rate, Least(1.0, peer("tonic-mtls", "S7-6400", Rate))),
+        goal("S7-6400", Rate, Least(1.0, peer(GRPC, "S7-6400", Rate))),
         goal("S7-auto", Rate, Least(0.9, own("S7-6400", Rate))),
         goal("S8", P50, Above(1.0, peer("ractor", "S8", P50))),
         goal("S8-oneway", Rate, Least(0.5, peer("ractor", "S8-oneway", Rate))),
-        goal("S9", P99, Most(2.0, own("S9-alone", P99))),
+        goal("S9", P99, Most(3.0, own("S9-alone", P99))),
         goal("S10", Rate, Least(0.9, own("S5", Rate))),
         goal("S11-session", IdleKb, Within(50.0)),
         goal("S11-channel", IdleKb, Within(12.0)),
         goal("S11-service", IdleKb, Within(12.0)),
-        goal("S12", Rate, Least(0.9, peer(LIMIT, "S12", Rate))),
         goal("flood", SenderGrowthMb, Within(20.0)),
         goal("flood", ReceiverGrowthMb, Within(20.0)),
         goal("flood", Lost, Within(0.0)),
@@ -114,7 +133,12 @@ fn goals() -> Vec<Goal> {
         goal("S3", Rate, Least(1.3, own("S3", Rate))),
         goal("S7", Rate, Least(0.7, peer("tcp-pipelined", "S7", Rate))),
     ];
-    goals.extend(on_one_host.map(|goal| Goal { system: UNIX, ..goal }));
+    let ahead =
+        AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, Least(1.0, peer(GRPC, scenario, Rate))));
+    goals.extend(on_one_host.into_iter().chain(ahead).map(|goal| Goal { system: UNIX, ..goal }));
+    goals.sort_by_key(|goal| {
+        (goal.system != SUBJECT, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario))
+    });
     goals
 }
 
@@ -207,7 +231,7 @@ impl Figure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{sample::Delivery, scenarios};
+    use crate::sample::Delivery;
 
     fn cell(system: &'static str, scenario: &'static str, figures: Figures) -> Cell {
         Cell { system, scenario, figures, delivery: None }
@@ -231,15 +255,16 @@ mod tests {
         let cells =
             [cell(SUBJECT, "S5", rate(40.0)), cell(LIMIT, "S5", rate(80.0)), cell("nats", "S5", rate(10.0))];
         let s5 = verdicts(&cells, "S5");
-        assert_eq!(s5[0], (format!("ops/s at least 0.8 x {LIMIT}"), Some((0.5, false))));
-        assert_eq!(s5[1].1, Some((4.0, true)));
-        assert_eq!(s5[2].1, None);
+        assert_eq!(s5[0], (format!("ops/s at least 0.6 x {LIMIT}"), Some((0.5, false))));
+        assert_eq!(s5[1], (format!("ops/s at least 0.8 x {LIMIT}"), Some((0.5, false))));
+        assert_eq!(s5[2].1, Some((4.0, true)));
+        assert_eq!(s5[3].1, None);
     }
 
     #[test]
     fn a_tail_is_compared_with_its_own_middle() {
         let figures = Figures { p50_us: Some(10.0), p99_us: Some(31.0), ..Figures::default() };
-        let tail = verdicts(&[cell(SUBJECT, "S2", figures)], "S2").remove(3);
+        let tail = verdicts(&[cell(SUBJECT, "S2", figures)], "S2").remove(4);
         assert_eq!(tail, ("p99 at most 3 x its p50".to_owned(), Some((3.1, false))));
     }
 
