@@ -117,7 +117,7 @@ pub(crate) fn apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static
 }
 
 /// As [`apart`], for an owner that may stop polling: the work waits for its turn in a task of its own. A
-/// future that nobody polls would keep its turn, and in the end stop all other work. A panic of the work
+/// future that is not polled would keep its turn, and so could stop all other work. A panic of the work
 /// resolves to `None`.
 #[must_use]
 pub(crate) fn spawn_apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Apart<R> {

@@ -34,7 +34,7 @@ pub(super) struct ReplyTimes {
     slow: u64,
 }
 
-/// The bit of a method. None for a method after the first 64.
+/// The bit of a method, or 0 for a method after the first 64.
 #[inline]
 fn bit(method: usize) -> u64 {
     u32::try_from(method).ok().and_then(|method| 1_u64.checked_shl(method)).unwrap_or(0)

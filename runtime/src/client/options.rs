@@ -107,7 +107,7 @@ impl CallOptions {
         Ok(Head::new(allowance, self.labels.clone()).traced(self.trace()))
     }
 
-    /// Whether a one-way send has the usual head, and nobody watches it.
+    /// Whether a one-way send has the usual head, and is neither traced nor shown in the traffic.
     #[inline]
     pub(crate) fn is_usual_send(&self, config: &Config) -> bool {
         self.labels.is_empty()

@@ -36,7 +36,7 @@ impl From<u8> for Explosive {
     }
 }
 
-/// A number that is written whatever it is, and cannot be read above 255.
+/// A number that can always be encoded, but cannot be decoded above 255.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "u8")]
 pub(crate) struct Small(u64);
@@ -48,7 +48,7 @@ impl From<u8> for Small {
 }
 
 struct Source {
-    /// Gets a message when the sender of `numbers` has learnt that nobody receives them.
+    /// Gets a message when the sender of `numbers` learns that the receiver has stopped.
     stopped: tokio::sync::mpsc::Sender<()>,
 }
 

@@ -31,7 +31,7 @@ impl Expansion<'_> {
             }
         });
         generate! {
-            // Aligned, so that the arguments move in whole words, whatever their types.
+            // Aligned, so that the processor moves arguments of any type in whole words.
             #[doc(hidden)]
             #[repr(align(8))]
             #derived

@@ -86,7 +86,7 @@ pub(super) fn run<C: Serve<S>, S>(
             return tokio::select! {
                 biased;
                 has_returned = poll_fn(poll) => end(has_returned, &context, &mut one_way),
-                // Nobody waits for the answer, so the handler is dropped.
+                // The caller has given up, so the handler is dropped.
                 () = wait_until_abandoned(&context) => true,
             };
         }

@@ -30,7 +30,7 @@ impl<C: Contract> TakenBatch<C> {
     }
 
     /// The method of the next call that should begin, if that method takes `&mut self` as `is_exclusive` says, and if the
-    /// call has its key. Calls before it that nobody waits for any more are refused.
+    /// call has its key. Refuses the calls before it that are cancelled or late, or whose answers have no room.
     #[inline]
     pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
         loop {
@@ -53,7 +53,7 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// Makes `context` and `inherited` those of the call that [`next_method`](Self::next_method) has found.
+    /// Sets `context` and `inherited` for the call that [`next_method`](Self::next_method) has found.
     /// They are changed where they are, since they are large. Returns the number of the method.
     #[inline]
     pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {

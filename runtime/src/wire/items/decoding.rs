@@ -48,7 +48,7 @@ pub(crate) struct Incoming {
 /// The program takes no further items.
 #[derive(Debug)]
 pub(in crate::wire) struct ReceiverGone {
-    /// What the sender is told.
+    /// The reset code for the sender.
     pub(in crate::wire) code: ResetCode,
     /// The failure of an item that could not be decoded, if that is why.
     pub(in crate::wire) unreadable: Option<Failure>,

@@ -97,7 +97,7 @@ pub(in crate::wire) async fn take_items(chunk: &mut Chunk, items: &mut Incoming)
     Some(match kind {
         kind::END => IncomingEnd::Ended(Ok(())),
         kind::CUT => match WireFailure::decode(&chunk.bytes[payload]) {
-            // This call has begun, whatever outcome the failure had at its source.
+            // This call has begun, so its outcome is always unknown.
             Ok(cut) => IncomingEnd::Ended(Err(failure_code::from_wire(cut).with_outcome(Outcome::Unknown))),
             Err(_bad) => protocol_broken(FrameError::Malformed(kind)),
         },

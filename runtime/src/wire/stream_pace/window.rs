@@ -14,8 +14,8 @@ const CALL_GAP_MAX: Duration = Duration::from_millis(10);
 pub(super) const WINDOW_BYTES_MIN: u64 = 16 * 1024;
 /// The largest window, in bytes. The window of a channel stops a stream long before.
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
-/// After this many pings the window begins at its smallest size again, to find the round trip without
-/// streams anew.
+/// After this many pings the window begins at its smallest size again, to measure the round trip without
+/// streams.
 const CYCLE_PINGS: u32 = 256;
 /// The window keeps its smallest size for this many pings of a cycle.
 const PROBE_PINGS: u32 = 8;
