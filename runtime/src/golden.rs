@@ -29,7 +29,7 @@ use crate::{
         questions,
     },
     node::peers::{
-        control_channel, gossip,
+        gossip,
         hello::{self, LocalHello},
     },
     service::{Never, OneWays, RawReply, Replies, Reply, Responder, form},
@@ -132,7 +132,7 @@ fn keys() -> Vec<Vector> {
 
 fn control(kind: Kind) -> Vec<u8> {
     let outbox = Outbox::new(1024);
-    control_channel::send(&outbox, kind);
+    crate::wire::control::send(&outbox, kind);
     outbox.end();
     let taken = futures_util::FutureExt::now_or_never(outbox.take());
     taken.flatten().expect("a message was sent").into()

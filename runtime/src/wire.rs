@@ -2,6 +2,7 @@
 //! open and control channels.
 
 pub(crate) mod channel_end;
+pub(crate) mod control;
 pub(crate) mod failure_code;
 pub(crate) mod frame;
 pub(crate) mod framed;

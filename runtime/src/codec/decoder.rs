@@ -17,10 +17,8 @@ use crate::codec::{
     extension::{I128, OCTETS, SOMES, U128},
     nothing::Nothing,
     octets::visit_octets,
-    unreadable::DecodeFailed,
+    unreadable::{DecodeFailed, Read},
 };
-
-type Read<T> = Result<T, DecodeFailed>;
 
 /// The markers of arrays of 0 and of 15 elements.
 const FIXARRAY: u8 = 0x90;

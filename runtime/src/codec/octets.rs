@@ -9,9 +9,10 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-use crate::codec::{depth::TOO_DEEP, unreadable::DecodeFailed};
-
-type Read<T> = Result<T, DecodeFailed>;
+use crate::codec::{
+    depth::TOO_DEEP,
+    unreadable::{DecodeFailed, Read},
+};
 
 /// The maximum number of options and newtypes around a `u8`. It stops a type that asks for them
 /// without end.

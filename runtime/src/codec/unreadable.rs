@@ -11,6 +11,9 @@ use serde::de;
 
 use crate::codec::BadArguments;
 
+/// A decoded value, or the error.
+pub(super) type Read<T> = Result<T, DecodeFailed>;
+
 thread_local! {
     /// Why the latest error was made. Of several errors, serde returns the latest one.
     static LATEST: RefCell<String> = const { RefCell::new(String::new()) };

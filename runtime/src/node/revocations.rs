@@ -21,8 +21,9 @@ use tokio::time::sleep;
 use crate::{
     call::Failure,
     events::{self, MeshEvent},
-    node::{NodeInner, peers::control_channel},
+    node::NodeInner,
     wire::{
+        control,
         link::{Link, ToldList},
         messages::{self, ListNumber, control::Kind},
     },
@@ -172,7 +173,7 @@ impl NodeInner {
         };
         let lists: Vec<_> = lists.into_iter().map(number).collect();
         if !lists.is_empty() {
-            control_channel::send(&link.control, Kind::Revocations(messages::Revocations { lists }));
+            control::send(&link.control, Kind::Revocations(messages::Revocations { lists }));
         }
     }
 

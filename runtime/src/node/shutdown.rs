@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::{
     call::{Cancel, Failure, Reason},
     events::{self, MeshEvent},
-    node::{NodeInner, peers::control_channel},
+    node::NodeInner,
     service::{Endpoint, counted},
     time::duration::millis,
-    wire::messages::control::Kind as ControlKind,
+    wire::{control, messages::control::Kind as ControlKind},
 };
 
 /// How far the shutdown of a node has come.
@@ -134,7 +134,7 @@ impl NodeInner {
         let _left = self.gopher_map().announce(|own| own.state = NodeState::Draining);
         let links = self.links();
         for link in &links {
-            control_channel::send(&link.control, ControlKind::GoAway(true));
+            control::send(&link.control, ControlKind::GoAway(true));
         }
         let endpoints = self.endpoints();
         let begun = Instant::now();

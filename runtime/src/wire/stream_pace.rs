@@ -17,7 +17,6 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
-use prost::Message as _;
 use qmesh_transport::{ChannelWriter, WriteError};
 use tokio::{
     sync::Notify,
@@ -25,11 +24,7 @@ use tokio::{
 };
 
 use self::window::{Room, StreamWindow};
-use crate::wire::{
-    frame::{self, kind},
-    messages::{Control, control::Kind},
-    outbox::Outbox,
-};
+use crate::wire::{control, messages::control::Kind, outbox::Outbox};
 
 /// Writes of at most this many bytes never wait: they delay a call no more than another call does.
 const FREE_BYTES_MAX: usize = 4096;
@@ -132,12 +127,9 @@ impl StreamPace {
     /// Sends a ping, if there is a number. The window is locked, so that pings leave in the order of their
     /// numbers.
     fn ping(&self, number: Option<u64>) {
-        let Some(number) = number else { return };
-        let message = Control { kind: Some(Kind::Ping(number)) };
-        // Fails if the session has ended, which the stream's next write reports.
-        let _ended = self.control.push(|buffer| {
-            frame::put(buffer, kind::CONTROL, |buffer| message.encode_raw(buffer));
-        });
+        if let Some(number) = number {
+            control::send(&self.control, Kind::Ping(number));
+        }
     }
 }
 

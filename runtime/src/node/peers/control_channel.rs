@@ -15,10 +15,10 @@ use crate::{
     report::Ended,
     supervisor::Work,
     wire::{
-        frame::{self, FrameError, Frames, RawFrame, kind},
+        control::send,
+        frame::{FrameError, Frames, RawFrame, kind},
         link::{Link, QUESTIONS_MAX},
         messages::{Control, Request, Response, control::Kind},
-        outbox::Outbox,
     },
 };
 
@@ -102,15 +102,6 @@ pub(crate) async fn run(
         },
         why = node.end_if_revoked(link) => why,
     }
-}
-
-/// Sends a message to the peer.
-pub(crate) fn send(outbox: &Outbox, kind: Kind) {
-    let message = Control { kind: Some(kind) };
-    // Fails if the channel has ended, and the session with it.
-    let _ended = outbox.push(|buffer| {
-        frame::put(buffer, kind::CONTROL, |buffer| message.encode_raw(buffer));
-    });
 }
 
 async fn read(

@@ -10,9 +10,12 @@ use qmesh_transport::{NodeId, is_deserted};
 use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
-    node::{NodeInner, peers::control_channel},
+    node::NodeInner,
     task,
-    wire::messages::{self, control::Kind},
+    wire::{
+        control,
+        messages::{self, control::Kind},
+    },
 };
 
 /// How many ends may be checked at a time. Gossip finds those that are left out.
@@ -96,7 +99,7 @@ impl NodeInner {
         for link in self.links() {
             let peer = link.session().peer().id();
             if Some(peer) != heard_from && peer != record.id {
-                control_channel::send(&link.control, Kind::Ended(ended.clone()));
+                control::send(&link.control, Kind::Ended(ended.clone()));
             }
         }
     }

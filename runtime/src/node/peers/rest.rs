@@ -8,8 +8,8 @@ use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    node::{NodeInner, Peer, peers::control_channel},
-    wire::{link::Link, messages::control::Kind, path_kind::PathKind},
+    node::{NodeInner, Peer},
+    wire::{control, link::Link, messages::control::Kind, path_kind::PathKind},
 };
 
 /// Up to this many members, each keeps a session with every other. In a larger mesh, a node keeps
@@ -76,11 +76,11 @@ pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
         if link.rest.take_offer() && !is_needed {
             // Retired first, so that nothing begins here after the answer.
             link.retire();
-            control_channel::send(&link.control, Kind::Rest(true));
+            control::send(&link.control, Kind::Rest(true));
             return;
         }
         if used_at.elapsed() >= REST_AFTER {
-            control_channel::send(&link.control, Kind::Rest(false));
+            control::send(&link.control, Kind::Rest(false));
             used_at = Instant::now();
         }
     }

@@ -12,7 +12,6 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::Stream;
-use qmesh_transport::ResetCode;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
@@ -48,8 +47,6 @@ pub(crate) struct Incoming {
 /// The program takes no further items.
 #[derive(Debug)]
 pub(in crate::wire) struct ReceiverGone {
-    /// The reset code for the sender.
-    pub(in crate::wire) code: ResetCode,
     /// The failure of an item that could not be decoded, if that is why.
     pub(in crate::wire) unreadable: Option<Failure>,
 }
@@ -99,9 +96,7 @@ impl Incoming {
     }
 
     fn gone(&self, why: Failure) -> ReceiverGone {
-        let unreadable = (why.reason() == self.unreadable).then_some(why);
-        let code = if unreadable.is_some() { ResetCode::PROTOCOL } else { ResetCode::DROPPED };
-        ReceiverGone { code, unreadable }
+        ReceiverGone { unreadable: (why.reason() == self.unreadable).then_some(why) }
     }
 
     /// Marks the stream as complete.

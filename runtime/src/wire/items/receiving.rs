@@ -129,6 +129,7 @@ pub(crate) async fn expect_end(mut chunk: Chunk, frames: &mut Frames) -> Result<
 
 impl From<ReceiverGone> for IncomingEnd {
     fn from(gone: ReceiverGone) -> Self {
-        Self::Stopped(gone.code, gone.unreadable)
+        let code = if gone.unreadable.is_some() { ResetCode::PROTOCOL } else { ResetCode::DROPPED };
+        Self::Stopped(code, gone.unreadable)
     }
 }

@@ -1,0 +1,18 @@
+//! Sends messages on the control channel of a session.
+
+use prost::Message as _;
+
+use crate::wire::{
+    frame::{self, kind},
+    messages::{Control, control::Kind},
+    outbox::Outbox,
+};
+
+/// Sends a message to the peer.
+pub(crate) fn send(outbox: &Outbox, kind: Kind) {
+    let message = Control { kind: Some(kind) };
+    // Fails if the channel has ended, and the session with it.
+    let _ended = outbox.push(|buffer| {
+        frame::put(buffer, kind::CONTROL, |buffer| message.encode_raw(buffer));
+    });
+}
