@@ -28,7 +28,7 @@ mod report;
 mod sample;
 pub mod scenarios;
 pub mod system;
-mod usage;
+pub mod usage;
 
 use anyhow::Result;
 use clap::Parser;

@@ -11,7 +11,7 @@ use nix::{
 
 /// A process whose usage can be read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Process {
+pub struct Process {
     pid: Pid,
     clock: ClockId,
 }
@@ -34,7 +34,10 @@ pub(crate) fn stay_on_one_core() -> Result<()> {
 
 impl Process {
     /// The running process with this id.
-    pub(crate) fn new(id: u32) -> Result<Self> {
+    ///
+    /// # Errors
+    /// There is no such process.
+    pub fn new(id: u32) -> Result<Self> {
         let pid = Pid::from_raw(id.try_into()?);
         Ok(Self { pid, clock: clock_getcpuclockid(pid)? })
     }
@@ -45,12 +48,18 @@ impl Process {
     }
 
     /// The processor time of all threads in user and kernel mode, in nanoseconds.
-    pub(crate) fn cpu(&self) -> Result<Duration> {
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn cpu(&self) -> Result<Duration> {
         Ok(self.clock.now()?.into())
     }
 
     /// The most resident memory that the process ever had.
-    pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn peak_resident_bytes(&self) -> Result<u64> {
         self.status("VmHWM:")
     }
 

@@ -1,0 +1,77 @@
+//! A further process of this program. It talks to its driver in lines of JSON, and ends with it.
+
+use std::{
+    env,
+    io::{self, Write},
+    path::PathBuf,
+    process::{self, Stdio},
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use qmesh_bench_harness::usage::Process;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader, Lines},
+    process::{ChildStdout, Command},
+};
+
+use crate::{block_on, mailbox, stores, topics};
+
+/// What a child does.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Role {
+    Mailbox { system: String, folder: PathBuf },
+    Subscribers { system: String, folder: PathBuf, load: topics::Load, port: u16 },
+    Store { system: String, folder: PathBuf, load: stores::Load, time: Duration },
+}
+
+/// A running child. It ends when this value is dropped.
+pub(crate) struct Child {
+    pub(crate) usage: Process,
+    lines: Lines<BufReader<ChildStdout>>,
+    _process: tokio::process::Child,
+}
+
+/// Does the work of a child, until its input is closed.
+pub(crate) fn play(role: Role) -> Result<()> {
+    thread::spawn(|| {
+        let _closed = io::copy(&mut io::stdin(), &mut io::sink());
+        process::exit(0)
+    });
+    match role {
+        Role::Mailbox { system, folder } => block_on(mailbox::serve(&system, &folder)),
+        Role::Subscribers { system, folder, load, port } => {
+            block_on(topics::subscribe(&system, &folder, load, port))
+        }
+        Role::Store { system, folder, load, time } => tell(&stores::work(&system, &folder, load, time)?),
+    }
+}
+
+/// Says something to the driver.
+pub(crate) fn tell(what: &impl Serialize) -> Result<()> {
+    Ok(writeln!(io::stdout(), "{}", serde_json::to_string(what)?)?)
+}
+
+// === impl Child ===
+
+impl Child {
+    pub(crate) fn start(role: &Role) -> Result<Self> {
+        let mut process = Command::new(env::current_exe()?)
+            .args(["--role", &serde_json::to_string(role)?])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let lines = BufReader::new(process.stdout.take().context("a child without output")?).lines();
+        let usage = Process::new(process.id().context("a child ended at once")?)?;
+        Ok(Self { usage, lines, _process: process })
+    }
+
+    /// The next thing that the child [`tell`]s.
+    pub(crate) async fn hear<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let line = self.lines.next_line().await?.context("a child has ended; see its error above")?;
+        Ok(serde_json::from_str(&line)?)
+    }
+}

@@ -1,0 +1,205 @@
+//! The comparison of mailboxes: the loads, and what a system has to do for them.
+
+mod disk;
+mod jetstream;
+mod qmesh;
+mod redis;
+
+use std::{
+    path::{Path, PathBuf},
+    rc::Rc,
+    time::Duration,
+};
+
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use qmesh_bench_harness::usage::Process;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, interval},
+    try_join,
+};
+
+pub(crate) use self::{qmesh::serve, redis::PROGRAM as REDIS};
+use crate::{
+    compare::Trial,
+    figures::{self, Figure, Figures},
+    payload::{self, Head, LARGE_BYTES, Payload, now_ns},
+};
+
+/// The name of the mailbox or stream.
+const NAME: &str = "bench";
+/// How many deliveries may be open at a time.
+const PREFETCH: u32 = 256;
+/// The time between two sends where latency is measured.
+const PERIOD: Duration = Duration::from_millis(4);
+/// How many connections take turns there, in systems that send one message at a time on each.
+const PACED_SENDERS: usize = 16;
+/// How long senders run before they are measured.
+const WARM_UP: Duration = Duration::from_millis(100);
+
+/// A load on one mailbox.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Load {
+    /// Each sender sends its next message when it has the receipt. Nobody receives.
+    Flat { senders: usize, bytes: usize },
+    /// A message is sent each [`PERIOD`], and one receiver acknowledges each.
+    Paced { bytes: usize },
+}
+
+/// A message at its receiver.
+struct Delivered {
+    payload: Bytes,
+    /// Acknowledges and deletes the message.
+    ack: LocalBoxFuture<'static, Result<()>>,
+}
+
+/// A running server with one mailbox.
+trait System: Sized {
+    type Sender: Sender;
+
+    async fn start(trial: Trial<'_>) -> Result<Self>;
+    fn usage(&self) -> Process;
+    async fn sender(&self) -> Result<Self::Sender>;
+    async fn receiver(&self) -> Result<impl Receiver>;
+    /// How many messages the server says that it holds.
+    async fn stored(&self) -> Result<u64>;
+}
+
+trait Sender: 'static {
+    /// Resolves when the server says that the message is synced.
+    async fn send(&self, payload: Bytes) -> Result<()>;
+}
+
+trait Receiver {
+    async fn next(&mut self) -> Result<Delivered>;
+}
+
+pub(crate) fn loads() -> impl Iterator<Item = Load> {
+    let sizes = [100, LARGE_BYTES].into_iter();
+    let flat = sizes.clone().flat_map(|bytes| [1, 64, 256].map(|senders| Load::Flat { senders, bytes }));
+    flat.chain(sizes.map(|bytes| Load::Paced { bytes }))
+}
+
+pub(crate) async fn measure(load: Load, trial: Trial<'_>) -> Result<Figures> {
+    match (trial.system, load) {
+        ("disk", Load::Flat { senders, bytes }) => disk::measure(senders, bytes, trial),
+        ("nats", _) => Box::pin(run::<jetstream::JetStream>(load, trial)).await,
+        ("redis", _) => Box::pin(run::<redis::Redis>(load, trial)).await,
+        _ => Box::pin(run::<qmesh::Qmesh>(load, trial)).await,
+    }
+}
+
+async fn run<S: System>(load: Load, trial: Trial<'_>) -> Result<Figures> {
+    let system = S::start(trial).await?;
+    match load {
+        Load::Flat { senders, bytes } => flat(&system, &connect(&system, senders).await?, bytes, trial).await,
+        Load::Paced { bytes } => paced(&system, bytes, trial.time).await,
+    }
+}
+
+async fn connect<S: System>(system: &S, count: usize) -> Result<Vec<Rc<S::Sender>>> {
+    let mut senders = Vec::new();
+    for _ in 0..count {
+        senders.push(Rc::new(system.sender().await?));
+    }
+    Ok(senders)
+}
+
+async fn flat<S: System>(
+    system: &S,
+    senders: &[Rc<S::Sender>],
+    bytes: usize,
+    trial: Trial<'_>,
+) -> Result<Figures> {
+    let payload = Bytes::copy_from_slice(Payload::new(bytes).with(Head::default()));
+    let before = send_for(WARM_UP, senders, &payload).await?;
+    let (begin, cpu) = (Instant::now(), system.usage().cpu()?);
+    let sent = send_for(trial.time, senders, &payload).await?;
+    let (time, cpu) = (begin.elapsed(), system.usage().cpu()? - cpu);
+    let (stored, disk) = (system.stored().await?, figures::disk_bytes(&data(trial.folder)));
+    ensure!(stored == before + sent, "{} receipts, but the server holds {stored} messages", before + sent);
+    ensure!(disk >= stored * bytes as u64, "{stored} messages cannot be in {disk} bytes of files");
+    Ok(Figures::from([
+        (Figure::SyncedPerS, figures::per_second(sent, time)),
+        (Figure::ServerCpuUs, figures::micros_each(sent, cpu)),
+        (Figure::RssMb, system.usage().peak_resident_bytes()? as f64 / 1e6),
+        (Figure::DiskBytesPerMessage, disk as f64 / stored as f64),
+    ]))
+}
+
+/// Returns the number of receipts, when the last one has come.
+async fn send_for(time: Duration, senders: &[Rc<impl Sender>], payload: &Bytes) -> Result<u64> {
+    let (until, mut tasks) = (Instant::now() + time, JoinSet::new());
+    for sender in senders {
+        let (sender, payload) = (Rc::clone(sender), payload.clone());
+        tasks.spawn_local(async move {
+            let mut sent = 0;
+            while Instant::now() < until {
+                sender.send(payload.clone()).await?;
+                sent += 1;
+            }
+            anyhow::Ok(sent)
+        });
+    }
+    tasks.join_all().await.into_iter().sum::<Result<u64>>()
+}
+
+async fn paced(system: &impl System, bytes: usize, time: Duration) -> Result<Figures> {
+    let (senders, mut receiver) = (connect(system, PACED_SENDERS).await?, system.receiver().await?);
+    let periods = |time: Duration| u64::try_from(time.as_micros() / PERIOD.as_micros());
+    let (untimed, count) = (periods(WARM_UP)?, periods(WARM_UP + time)?);
+    let send = async {
+        let (mut ticks, mut payload, mut sends) = (interval(PERIOD), Payload::new(bytes), JoinSet::new());
+        for (number, sender) in (0..count).zip(senders.iter().cycle().cloned()) {
+            ticks.tick().await;
+            let head = Head { sender: 0, number, sent_ns: if number < untimed { 0 } else { now_ns() } };
+            let payload = Bytes::copy_from_slice(payload.with(head));
+            // No send waits for an earlier one, so a slow server cannot slow the load.
+            sends.spawn_local(async move { sender.send(payload).await });
+        }
+        sends.join_all().await.into_iter().collect::<Result<()>>()
+    };
+    let receive = async {
+        let (mut missing, mut times_ns, mut acks) = (Vec::from_iter(0..count), Vec::new(), JoinSet::new());
+        while !missing.is_empty() {
+            let Delivered { payload, ack } = receiver.next().await?;
+            let head = Head::of(&payload, bytes)?;
+            times_ns.extend(head.age_ns());
+            let Ok(at) = missing.binary_search(&head.number) else {
+                bail!("message {} came twice", head.number)
+            };
+            missing.remove(at);
+            acks.spawn_local(ack);
+        }
+        acks.join_all().await.into_iter().collect::<Result<()>>().map(|()| times_ns)
+    };
+    figures::latencies(try_join!(send, receive)?.1)
+}
+
+/// The folder of a server's messages.
+fn data(folder: &Path) -> PathBuf {
+    folder.join("data")
+}
+
+// === impl Load ===
+
+impl Load {
+    pub(crate) fn name(self) -> String {
+        match self {
+            Self::Flat { senders: 1, bytes } => format!("1 sender, {}", payload::size(bytes)),
+            Self::Flat { senders, bytes } => format!("{senders} senders, {}", payload::size(bytes)),
+            Self::Paced { bytes } => {
+                format!("{} a second, {}", 1000 / PERIOD.as_millis(), payload::size(bytes))
+            }
+        }
+    }
+
+    pub(crate) const fn systems(self) -> &'static [&'static str] {
+        match self {
+            Self::Flat { .. } => &["qmesh", "qmesh-unix", "nats", "redis", "disk"],
+            Self::Paced { .. } => &["qmesh", "qmesh-unix", "nats", "redis"],
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! A Redis stream with `appendfsync always`, and as much of a client as that needs.
+
+use std::{
+    collections::VecDeque,
+    io::Write,
+    net::{Ipv4Addr, TcpListener},
+    rc::Rc,
+};
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use qmesh_bench_harness::usage::Process;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+    sync::Mutex,
+};
+
+use super::{Delivered, NAME, PREFETCH, Receiver, Sender, System};
+use crate::{
+    compare::Trial,
+    server::{Program, Server},
+};
+
+pub(crate) const PROGRAM: Program = Program {
+    name: "redis-server",
+    source: "`apt install redis-server`",
+    ready: "Ready to accept connections",
+};
+
+/// Snapshots and rewrites of the log are off: they would only cost Redis time.
+const SETTINGS: &str = "--bind 127.0.0.1 --appendonly yes --appendfsync always --appenddirname data --auto-aof-rewrite-percentage 0";
+const KEY: &[u8] = NAME.as_bytes();
+
+pub(super) struct Redis {
+    port: u16,
+    server: Server,
+}
+
+/// Each sender has its own. Redis syncs once for all connections that it has read in a turn, and
+/// reads only 16 KiB of each.
+pub(super) struct Connection(Mutex<BufReader<TcpStream>>);
+
+/// A member of a consumer group.
+struct Consumer {
+    reads: Connection,
+    acks: Rc<Connection>,
+    /// The id, field and value of each entry that was read ahead.
+    ahead: VecDeque<Bytes>,
+}
+
+impl Connection {
+    /// Sends commands in one write. Returns the strings and numbers of their answers, without the
+    /// nesting.
+    async fn ask(&self, commands: &[&[&[u8]]]) -> Result<VecDeque<Bytes>> {
+        let mut request = Vec::new();
+        for words in commands {
+            write!(request, "*{}\r\n", words.len())?;
+            for word in *words {
+                write!(request, "${}\r\n", word.len())?;
+                request.reserve(word.len() + 2);
+                request.extend_from_slice(word);
+                request.extend_from_slice(b"\r\n");
+            }
+        }
+        let mut stream = self.0.lock().await;
+        stream.write_all(&request).await?;
+        let (mut values, mut left) = (VecDeque::new(), commands.len());
+        while left > 0 {
+            let mut line = String::new();
+            stream.read_line(&mut line).await?;
+            left -= 1;
+            match line.trim_end().split_at_checked(1).context("Redis has closed the connection")? {
+                ("*", count) => left += count.parse::<usize>()?,
+                ("+" | ":", text) => values.push_back(Bytes::copy_from_slice(text.as_bytes())),
+                ("$", length) => {
+                    let mut value = vec![0; length.parse::<usize>()? + 2];
+                    stream.read_exact(&mut value).await?;
+                    value.truncate(value.len() - 2);
+                    values.push_back(value.into());
+                }
+                _ => bail!("Redis answers {line:?}"),
+            }
+        }
+        Ok(values)
+    }
+}
+
+// === impl Redis, Connection, Consumer ===
+
+impl System for Redis {
+    type Sender = Connection;
+
+    async fn start(trial: Trial<'_>) -> Result<Self> {
+        // Redis cannot choose a port. If another process takes this one first, Redis ends.
+        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+        let number = port.to_string();
+        let args: Vec<_> = SETTINGS.split(' ').chain(["--save", "", "--port", &number]).collect();
+        Ok(Self { port, server: PROGRAM.start(trial.folder, &args).await? })
+    }
+
+    fn usage(&self) -> Process {
+        self.server.usage
+    }
+
+    async fn sender(&self) -> Result<Connection> {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).await?;
+        stream.set_nodelay(true)?;
+        Ok(Connection(Mutex::new(BufReader::with_capacity(64 << 10, stream))))
+    }
+
+    async fn receiver(&self) -> Result<impl Receiver> {
+        let reads = self.sender().await?;
+        reads.ask(&[&[b"XGROUP", b"CREATE", KEY, KEY, b"0", b"MKSTREAM"]]).await?;
+        Ok(Consumer { reads, acks: Rc::new(self.sender().await?), ahead: VecDeque::new() })
+    }
+
+    async fn stored(&self) -> Result<u64> {
+        let length = self.sender().await?.ask(&[&[b"XLEN", KEY]]).await?;
+        Ok(str::from_utf8(&length[0])?.parse()?)
+    }
+}
+
+impl Sender for Connection {
+    async fn send(&self, payload: Bytes) -> Result<()> {
+        self.ask(&[&[b"XADD", KEY, b"*", b"p", &payload]]).await.map(drop)
+    }
+}
+
+impl Receiver for Consumer {
+    async fn next(&mut self) -> Result<Delivered> {
+        if self.ahead.is_empty() {
+            let read = format!("XREADGROUP GROUP {NAME} {NAME} COUNT {PREFETCH} BLOCK 0 STREAMS {NAME} >");
+            self.ahead = self.reads.ask(&[&read.split(' ').map(str::as_bytes).collect::<Vec<_>>()]).await?;
+            let _stream = self.ahead.pop_front();
+        }
+        let [Some(id), _field, Some(payload)] = [(); 3].map(|()| self.ahead.pop_front()) else {
+            bail!("Redis delivers a part of an entry")
+        };
+        let acks = Rc::clone(&self.acks);
+        let ack = async move { acks.ask(&[&[b"XACK", KEY, KEY, &id], &[b"XDEL", KEY, &id]]).await.map(drop) };
+        Ok(Delivered { payload, ack: Box::pin(ack) })
+    }
+}

@@ -1,0 +1,37 @@
+//! Measures mailboxes and topics beside NATS and Redis, and redb beside fjall.
+//!
+//! - [`args`], [`compare`], [`report`]: the command line, the rounds, and the tables;
+//! - [`mailbox`], [`topics`], [`stores`]: the three comparisons, each with a file for each system;
+//! - [`child`], [`server`]: further processes of this program, and the servers of others;
+//! - [`node`], [`nats`]: the settings of qmesh and of NATS;
+//! - [`payload`], [`figures`]: what is sent, and what is measured.
+
+mod args;
+mod child;
+mod compare;
+mod figures;
+mod mailbox;
+mod nats;
+mod node;
+mod payload;
+mod report;
+mod server;
+mod stores;
+mod topics;
+
+use anyhow::Result;
+use clap::Parser;
+use tokio::{runtime::Builder, task::LocalSet};
+
+fn main() -> Result<()> {
+    let args = args::Args::parse();
+    match &args.role {
+        Some(role) => child::play(serde_json::from_str(role)?),
+        None => compare::run(&args),
+    }
+}
+
+/// Runs a future on a new runtime with one thread. Its tasks end with it.
+fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    LocalSet::new().block_on(&Builder::new_current_thread().enable_all().build()?, Box::pin(future))
+}

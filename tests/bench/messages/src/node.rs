@@ -1,0 +1,36 @@
+//! The settings of qmesh's nodes: the defaults, but for the path between them.
+
+use std::{net::Ipv4Addr, path::Path, time::Duration};
+
+use anyhow::{Context, Result};
+use qmesh::{Address, Identity, Node, NodeBuilder};
+use tokio::time::sleep;
+
+/// The system whose nodes take their Unix sockets, as nodes of one host do by themselves. The
+/// others listen on QUIC alone. It is measured only if it is named.
+pub(crate) const UNIX: &str = "qmesh-unix";
+/// How often a node is asked whom it knows.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+pub(crate) fn builder(name: &str, system: &str, folder: &Path) -> Result<NodeBuilder> {
+    let builder = Node::builder(name).identity(Identity::dev(folder.join("qmesh"))?);
+    Ok(if system == UNIX { builder } else { builder.listen(address(0)) })
+}
+
+pub(crate) fn address(port: u16) -> Address {
+    Address::quic((Ipv4Addr::LOCALHOST, port).into())
+}
+
+pub(crate) fn port(node: &Node) -> Result<u16> {
+    node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1)).context("no socket")
+}
+
+/// Waits until a service has this many endpoints, and all sessions take the system's path.
+pub(crate) async fn wait_for(node: &Node, system: &str, service: &str, endpoints: usize) {
+    let path = if system == UNIX { "unix" } else { "quic" };
+    while node.directory().snapshot().endpoints(service).len() < endpoints
+        || node.nodes().into_iter().filter_map(|peer| peer.path).any(|taken| taken != path)
+    {
+        sleep(LOOK_EVERY).await;
+    }
+}

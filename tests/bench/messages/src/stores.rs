@@ -1,0 +1,103 @@
+//! The comparison of embedded stores, on the writes and reads that a mailbox makes.
+
+mod fjall;
+mod redb;
+
+use std::{ops::Range, path::Path, process, time::Duration};
+
+use anyhow::{Result, ensure};
+use qmesh_bench_harness::usage::Process;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{
+    child::{Child, Role},
+    compare::Trial,
+    figures::{self, Figure, Figures},
+    payload::{self, Head, LARGE_BYTES, Payload},
+};
+
+pub(crate) const SYSTEMS: &[&str] = &["redb", "fjall"];
+pub(crate) const LOADS: [Load; 4] = [
+    Load { batch: 1, bytes: 100 },
+    Load { batch: 64, bytes: 100 },
+    Load { batch: 1, bytes: LARGE_BYTES },
+    Load { batch: 64, bytes: LARGE_BYTES },
+];
+
+const MAILBOX: &str = "bench";
+/// As in the mailbox's embedded store.
+const CACHE_BYTES: usize = 32 << 20;
+/// About the size of the state of a message.
+const ENTRY_BYTES: usize = 96;
+/// How many messages wait in the store all the time.
+const BACKLOG: u64 = 1024;
+
+/// Messages of one size, in batches of one size.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Load {
+    batch: u64,
+    bytes: usize,
+}
+
+/// What a batch does to the bodies of its messages. It always writes their entries: the entry of
+/// a deleted message stays, so that a repeated id is noticed.
+enum Bodies<'a> {
+    Insert(&'a mut Payload),
+    Keep,
+    Remove,
+}
+
+/// Entries and bodies, by the number of their message.
+trait Store: Sized {
+    fn open(folder: &Path) -> Result<Self>;
+    /// Changes messages in one transaction, and syncs it.
+    fn commit(&self, numbers: Range<u64>, entry: &[u8], bodies: Bodies<'_>) -> Result<()>;
+    /// Reads the entries and bodies of messages, and returns the bodies.
+    fn read(&self, numbers: Range<u64>) -> Result<Vec<Vec<u8>>>;
+}
+
+/// Measures in a process of its own, so that the memory is the store's.
+pub(crate) async fn measure(load: Load, Trial { system, time, folder }: Trial<'_>) -> Result<Figures> {
+    Child::start(&Role::Store { system: system.into(), folder: folder.into(), load, time })?.hear().await
+}
+
+/// Does the work of that process.
+pub(crate) fn work(system: &str, folder: &Path, load: Load, time: Duration) -> Result<Figures> {
+    match system {
+        "redb" => run::<redb::Redb>(folder, load, time),
+        _ => run::<fjall::Fjall>(folder, load, time),
+    }
+}
+
+fn run<S: Store>(folder: &Path, Load { batch, bytes }: Load, time: Duration) -> Result<Figures> {
+    let (store, mut payload) = (S::open(folder)?, Payload::new(bytes));
+    let [sent, leased, done] = [(); 3].map(|()| Payload::new(ENTRY_BYTES).with(Head::default()).to_vec());
+    store.commit(0..BACKLOG, &sent, Bodies::Insert(&mut payload))?;
+    let (begin, mut first) = (Instant::now(), 0);
+    while begin.elapsed() < time {
+        let oldest = first..first + batch;
+        store.commit(oldest.start + BACKLOG..oldest.end + BACKLOG, &sent, Bodies::Insert(&mut payload))?;
+        store.commit(oldest.clone(), &leased, Bodies::Keep)?;
+        for (number, body) in oldest.clone().zip(store.read(oldest.clone())?) {
+            ensure!(Head::of(&body, bytes)?.number == number, "message {number} has another body");
+        }
+        store.commit(oldest, &done, Bodies::Remove)?;
+        first += batch;
+    }
+    let time = begin.elapsed();
+    ensure!(store.read(first - batch..first)?.iter().all(Vec::is_empty), "a deleted body is still there");
+    Ok(Figures::from([
+        (Figure::OpsPerS, figures::per_second(first * 3, time)),
+        (Figure::RssMb, Process::new(process::id())?.peak_resident_bytes()? as f64 / 1e6),
+        (Figure::DiskMb, figures::disk_bytes(folder) as f64 / 1e6),
+    ]))
+}
+
+// === impl Load ===
+
+impl Load {
+    pub(crate) fn name(self) -> String {
+        format!("batches of {}, {}", self.batch, payload::size(self.bytes))
+    }
+}

@@ -1,0 +1,81 @@
+//! A process of subscribers. Each checks that no message of any publisher is missing or out of order.
+
+use std::{cell::RefCell, future::pending, path::Path, rc::Rc};
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::{
+    LAST, Load, Subscription, nats, qmesh,
+    window::{self, Progress},
+};
+use crate::child::tell;
+
+/// What the process says to its driver.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Word {
+    Ready,
+    /// All subscribers have done this many further steps of the window.
+    Steps(usize),
+    Done(Vec<Tally>),
+}
+
+/// What one subscriber got.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Tally {
+    pub(super) received: u64,
+    pub(super) times_ns: Vec<u64>,
+}
+
+/// Does the work of the process.
+pub(crate) async fn subscribe(system: &str, folder: &Path, load: Load, port: u16) -> Result<()> {
+    if system == "nats" {
+        let client = crate::nats::connect(port).await?;
+        read_all(nats::subscribe(&client, load).await?, load).await
+    } else {
+        let member = qmesh::Qmesh::join(system, folder, port).await?;
+        read_all(member.subscribe(load).await?, load).await
+    }
+}
+
+async fn read_all(subscriptions: Vec<impl Subscription>, load: Load) -> Result<()> {
+    let (progress, mut tasks) = (Rc::new(RefCell::new(Progress::new(subscriptions.len()))), JoinSet::new());
+    for (reader, subscription) in subscriptions.into_iter().enumerate() {
+        tasks.spawn_local(read(subscription, load, reader, Rc::clone(&progress)));
+    }
+    tell(&Word::Ready)?;
+    let mut tallies = Vec::new();
+    while let Some(tally) = tasks.join_next().await {
+        tallies.push(tally??);
+    }
+    tell(&Word::Done(tallies))?;
+    // The driver still reads this process's clock.
+    pending().await
+}
+
+async fn read(
+    mut subscription: impl Subscription,
+    load: Load,
+    reader: usize,
+    progress: Rc<RefCell<Progress>>,
+) -> Result<Tally> {
+    let (mut tally, mut numbers) = (Tally::default(), vec![0; load.publishers]);
+    loop {
+        for _ in 0..window::step(load) {
+            let head = subscription.next(load.bytes).await?;
+            if head.sender == LAST {
+                return Ok(tally);
+            }
+            tally.times_ns.extend(head.age_ns());
+            let next = numbers.get_mut(usize::try_from(head.sender)?).context("an unknown publisher")?;
+            ensure!(head.number == *next, "message {} came in the place of {next}", head.number);
+            *next += 1;
+            tally.received += 1;
+        }
+        let steps = progress.borrow_mut().advance(reader, 1);
+        if steps > 0 {
+            tell(&Word::Steps(steps))?;
+        }
+    }
+}
