@@ -1,0 +1,290 @@
+#!/usr/bin/env python3
+"""Public clients of NATS get from two nodes of qmesh what they get from a real nats-server.
+
+    nats_clients.py QMESH [SEEDS [FIRST]]
+
+QMESH is the binary, and FIRST is the first seed. It needs `nats-server`, `openssl`, the Python packages nats-py and PyJWT, and
+`node` with the packages of package.json in NODE_PATH.
+
+Each seed is a random script, which the Python client and the JavaScript client play on both. Before that comes what only qmesh has:
+calls of services, and the names that tokens and certificates give.
+"""
+
+import asyncio
+import base64
+import contextlib
+import json
+import os
+import random
+import ssl
+import subprocess
+import time
+from collections import Counter
+from functools import partial
+from typing import Any
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from nats.aio.client import Client
+from nats.aio.msg import Msg
+from nats.aio.subscription import Subscription
+from nats.errors import Error, NoRespondersError
+from nodes import PATIENCE, Mesh, Node, agree, mesh, run, seeds, wait
+
+STEPS = 150
+CLIENTS = 4
+# The client that does not want its own messages.
+DEAF = 2
+TOKEN = "5f1c0e7a9b3d4e2f8a6c"
+
+Step = dict[str, Any]
+
+
+def script(seed: int) -> list[Step]:
+    """Messages go to `news.…` and requests to `ask.…`, where every subscriber answers."""
+    rng = random.Random(seed)
+    steps: list[Step] = []
+    subscribed: list[Step] = []
+    for number in range(STEPS):
+        tree, levels = rng.choice(["news", "news", "ask"]), rng.choices("ab", k=rng.randint(1, 3))
+        step: Step = {"client": rng.randrange(CLIENTS)}
+        roll = rng.random()
+        if roll < 0.2:
+            levels = [rng.choice([level, "*"]) for level in levels]
+            levels[-1] = rng.choice([levels[-1], levels[-1], ">"])
+            step |= {"kind": "subscribe", "name": f"plain-{number}", "subject": ".".join([tree, *levels]), "group": rng.choice(["", "", "red", "blue"])}
+            subscribed.append(step)
+        elif roll < 0.32 and subscribed:
+            ended = subscribed.pop(rng.randrange(len(subscribed)))
+            # How many messages a member of a group has had is up to the server. When a responder is used up, other nodes know it later.
+            is_counted = not ended["group"] and ended["subject"].startswith("news")
+            step = {"kind": "unsubscribe", "client": ended["client"], "name": ended["name"], "most": rng.randrange(8) if is_counted else 0}
+        else:
+            payload = rng.choice([b"", b"\r\nPING\r\n", rng.randbytes(20), rng.randbytes(20), rng.randbytes(rng.randrange(70_000))])
+            headers = rng.choice([{}, {"Step": str(number)}, {"Step": str(number), "lower-case": "a b: c"}])
+            step |= {"kind": "publish" if tree == "news" else "request", "subject": ".".join([tree, *levels]), "payload": payload.hex(), "headers": headers}
+        steps.append(step)
+    return steps
+
+
+async def connect(port: int, **options: Any) -> Client:
+    async def ignore(_error: Exception) -> None:
+        """Keeps the client from logging an error that it raises as well."""
+
+    client = Client()
+    await client.connect(f"nats://127.0.0.1:{port}", allow_reconnect=False, connect_timeout=PATIENCE, error_cb=ignore, **options)
+    return client
+
+
+async def confirm(client: Client) -> None:
+    """Returns when the server has handled all commands of the client."""
+    # The client writes a ping at once, ahead of the commands that it has buffered.
+    await client.flush(PATIENCE)
+    await client.flush(PATIENCE)
+
+
+async def play(ports: list[int], steps: list[Step]) -> Any:
+    """Each step ends before the next begins, so what is delivered does not depend on time. A group counts as one subscriber."""
+    delivered: dict[str, list[Any]] = {}
+    answers: list[str | None] = []
+    subscriptions: dict[str, Subscription] = {}
+
+    async def answer(message: Msg) -> None:
+        await message.respond(message.data[::-1])
+
+    async def note(name: str, message: Msg) -> None:
+        delivered.setdefault(name, []).append([message.subject, message.data.hex(), message.headers or {}])
+        if message.reply:
+            await answer(message)
+
+    async def barrier(sender: Client) -> None:
+        """A request arrives behind all that its client has published."""
+        await confirm(sender)
+        for number, client in enumerate(clients):
+            if client is not sender:
+                await sender.request(f"barrier.{number}", timeout=PATIENCE)
+
+    clients = [await connect(port, no_echo=number == DEAF, verbose=number == 0) for number, port in enumerate(ports)]
+    for number, client in enumerate(clients):
+        await client.subscribe(f"barrier.{number}", cb=answer)
+        await confirm(client)
+    for step in steps:
+        client = clients[step["client"]]
+        if step["kind"] == "subscribe":
+            subscriptions[step["name"]] = await client.subscribe(step["subject"], step["group"], partial(note, step["group"] or step["name"]))
+            await confirm(client)
+        elif step["kind"] == "unsubscribe":
+            await subscriptions[step["name"]].unsubscribe(step["most"])
+            # The other node confirms a subscription, and by then knows of the end of the one before.
+            await (await client.subscribe("barrier.unused")).unsubscribe()
+            await confirm(client)
+        else:
+            payload, headers = bytes.fromhex(step["payload"]), step["headers"] or None
+            if step["kind"] == "publish":
+                await client.publish(step["subject"], payload, headers=headers)
+            else:
+                try:
+                    answers.append((await client.request(step["subject"], payload, PATIENCE, headers=headers)).data.hex())
+                except NoRespondersError:
+                    answers.append(None)
+            await barrier(client)
+    for client in clients:
+        await barrier(client)
+    # This counts what a client drops by itself, too: messages beyond the maximum of a subscription.
+    arrived = sum(client.stats["in_msgs"] for client in clients)
+    for client in clients:
+        agree("the last error of a client", client.last_error, None)
+        await client.close()
+    return {"delivered": delivered, "answers": answers, "arrived": arrived}
+
+
+def play_in_python(ports: list[int], steps: list[Step]) -> Any:
+    return asyncio.run(play(ports, steps))
+
+
+def play_in_javascript(ports: list[int], steps: list[Step]) -> Any:
+    player = os.path.join(os.path.dirname(os.path.abspath(__file__)), "nats_player.cjs")
+    return json.loads(run("node", player, stdin=json.dumps({"ports": ports, "steps": steps, "deaf": DEAF, "patience": PATIENCE}).encode()))
+
+
+def check_scripts(here: Mesh, nodes: list[Node]) -> None:
+    real = here.reference("nats-server", "nats-server", "--addr", "127.0.0.1", "--port")
+    ours = [nodes[number % len(nodes)].ports["nats"] for number in range(CLIENTS)]
+    seen: Counter[str] = Counter()
+    for seed in seeds(3):
+        for player in (play_in_python, play_in_javascript):
+            what = f"seed {seed}, {player.__name__}"
+            expected, found = player([real] * CLIENTS, script(seed)), player(ours, script(seed))
+            for name in sorted({*found["delivered"], *expected["delivered"]}):
+                agree(f"{what}: deliveries to {name}", found["delivered"].get(name), expected["delivered"].get(name))
+            agree(f"{what}: answers", found["answers"], expected["answers"])
+            agree(f"{what}: messages that arrived", found["arrived"], expected["arrived"])
+            for name, messages in found["delivered"].items():
+                seen["plain" if name.startswith("plain") else "in groups"] += len(messages)
+                seen["with headers"] += sum(bool(headers) for _, _, headers in messages)
+            seen.update("no responders" if answer is None else "answers" for answer in found["answers"])
+    agree("what the scripts have tested", sorted(+seen), ["answers", "in groups", "no responders", "plain", "with headers"])
+    print("deliveries agree:", dict(seen))
+
+
+async def call(client: Client, method: str, arguments: bytes = b"") -> tuple[str | None, Any]:
+    """The code of the error, if there is one, and the answer."""
+    answer = await client.request(f"echo.Echo.{method}", arguments, PATIENCE)
+    return (answer.headers or {}).get("Nats-Service-Error-Code"), json.loads(answer.data)
+
+
+async def check_calls(node: Node) -> None:
+    client = await connect(node.ports["nats"])
+    agree("a call", await call(client, "say", b'{"text":"hello"}'), (None, "hello"))
+    code, error = await call(client, "fail", b'{"reason":"no pears"}')
+    agree("the service's own error", (code, "no pears" in json.dumps(error)), ("422", True))
+    for method, arguments, code in [("say", b"hello", "400"), ("say", b'{"text":7}', "400"), ("sing", b"{}", "404")]:
+        agree(f"{method} with {arguments!r}", (await call(client, method, arguments))[0], code)
+    await client.close()
+
+
+async def check_used_up(nodes: list[Node]) -> None:
+    """Until a node hears that a subscription is used up, it sends messages there that another member of the group should get."""
+    asker, taker = [await connect(node.ports["nats"]) for node in nodes]
+    began, rounds = time.monotonic(), 10
+    for _ in range(rounds):
+        subscription = await taker.subscribe("once")
+        await subscription.unsubscribe(1)
+        await confirm(taker)
+        await asker.publish("once")
+        await subscription.next_msg(PATIENCE)
+        with contextlib.suppress(NoRespondersError):
+            while time.monotonic() < began + PATIENCE:
+                with contextlib.suppress(TimeoutError):
+                    await asker.request("once", timeout=0.05)
+    # A listener that noticed it only at its check of each second would take twice as long.
+    agree("the other node soon knows that a subscription is used up", time.monotonic() - began < rounds / 2, True)
+    await asker.close()
+    await taker.close()
+
+
+async def name_of(here: Mesh, node: Node, **options: Any) -> str:
+    """The name under which the node lists a subscription of this client, or why the client did not get in."""
+    try:
+        client = await connect(node.ports["nats"], **options)
+    except Error as error:
+        return str(error)
+    subject = client.new_inbox()
+    await client.subscribe(subject)
+    await confirm(client)
+    [reports] = here.ask(node, "topic", "list")
+    await client.close()
+    return ", ".join(row["owner"] for report in reports for row in report["subscribers"] if row["filter"] == subject)
+
+
+async def check_tokens(here: Mesh) -> None:
+    key, other = (rsa.generate_private_key(65537, 2048) for _ in range(2))
+    keys = here.file("keys.json", json.dumps({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)]}))
+    by_jwt = ["--jwt-keys", keys, "--jwt-issuer", "login", "--jwt-audience", "mesh"]
+    node = here.serve("topic", "serve", "--nats", "0", "--tokens", here.file("tokens", f"billing {TOKEN}\n"), *by_jwt)
+
+    def signed(by: rsa.RSAPrivateKey = key, **claims: object) -> str:
+        return jwt.encode({"sub": "ada", "iss": "login", "aud": "mesh", "exp": int(time.time()) + 600, **claims}, by, "RS256")
+
+    agree("a token", await name_of(here, node, token=TOKEN), "client/billing")
+    agree("a token as the password", await name_of(here, node, user="whoever", password=TOKEN), "client/billing")
+    agree("a JWT", await name_of(here, node, token=signed()), "client/ada")
+    wrong = {"no token": None, "a wrong token": TOKEN[::-1], "another key": signed(other), "an old JWT": signed(exp=1), "another audience": signed(aud="x")}
+    for what, token in wrong.items():
+        agree(what, await name_of(here, node, token=token), "nats: 'Authorization Violation'")
+
+
+def for_openssl(here: Mesh, path: str) -> str:
+    """A key of the mesh is version 2 of PKCS #8, and OpenSSL 3.0 reads only version 1. Both have the secret behind 16 bytes."""
+    with open(path) as file:
+        secret = base64.b64decode("".join(line for line in file if not line.startswith("-----")))[16:48]
+    key = ed25519.Ed25519PrivateKey.from_private_bytes(secret)
+    return here.file("version-1.key.pem", key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode())
+
+
+async def check_tls(here: Mesh) -> None:
+    certificate, key = f"{here.folder}/port.pem", f"{here.folder}/port.key.pem"
+    names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
+    run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-out", certificate, "-keyout", key, *names)
+    tokens = ["--tokens", here.file("tokens", f"billing {TOKEN}\n")]
+    node = here.serve("topic", "serve", "--nats", "0", "--nats-cert", certificate, "--nats-key", key, *tokens)
+    tls = ssl.create_default_context(cafile=certificate)
+    agree("a token inside of TLS", await name_of(here, node, tls=tls, token=TOKEN), "client/billing")
+    agree("TLS alone", await name_of(here, node, tls=tls), "nats: 'Authorization Violation'")
+    run(*here.command("ca", "issue", "ops", "--client", "--out", f"{here.folder}/ops"))
+    tls.load_cert_chain(f"{here.folder}/ops/ops.pem", for_openssl(here, f"{here.folder}/ops/ops.key.pem"))
+    agree("a certificate of the mesh", await name_of(here, node, tls=tls), "client/ops")
+
+    reader, writer = await asyncio.open_connection("127.0.0.1", node.ports["nats"])
+    writer.write(f'CONNECT {{"auth_token":"{TOKEN}"}}\r\nPING\r\n'.encode())
+    writer.write_eof()
+    said = await asyncio.wait_for(reader.read(), PATIENCE)
+    writer.close()
+    agree("plain text at a port with TLS", (b'"tls_required":true' in said, b"PONG" in said), (True, False))
+
+    ended = subprocess.run(here.command("topic", "serve", "--nats", "0.0.0.0:0", *tokens), capture_output=True, text=True, timeout=PATIENCE)
+    agree("a port for other hosts without TLS", (ended.returncode, "without TLS" in ended.stdout + ended.stderr), (2, True))
+
+
+def main() -> None:
+    with mesh() as here:
+        asyncio.run(check_tokens(here))
+        asyncio.run(check_tls(here))
+        print("tokens and certificates give names")
+    with mesh() as here:
+        here.serve("serve", "echo.Echo")
+        nodes = [here.serve("topic", "serve", "--name", name, "--nats", "0", "--without-proof", "anonymous") for name in ("one", "two")]
+
+        def knows_all(node: Node) -> bool:
+            return len(here.ask(node, "nodes")[0]) == 3 and len(here.ask(node, "topic", "list")[0]) == 2
+
+        wait("the nodes know each other", lambda: all(map(knows_all, nodes)))
+        asyncio.run(check_calls(nodes[0]))
+        print("requests call services")
+        check_scripts(here, nodes)
+        asyncio.run(check_used_up(nodes))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""What the tests of messages share: nodes with ports for outside clients, and commands to them."""
+
+import contextlib
+import json
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tunnels"))
+from programs import PATIENCE, Stage, accepts, free_port, run, wait
+
+__all__ = ["PATIENCE", "Mesh", "Node", "agree", "mesh", "run", "seeds", "wait"]
+
+
+@dataclass
+class Node:
+    """Where commands reach a node, and its ports by their protocol."""
+
+    address: str
+    ports: dict[str, int]
+
+
+class Mesh(Stage):
+    """A stage that needs no PostgreSQL."""
+
+    def __init__(self, qmesh: str, folder: str) -> None:
+        self.qmesh, self.folder, self.running = os.path.abspath(qmesh), folder, []
+
+    def command(self, *words: str) -> list[str]:
+        return [self.qmesh, *words, "--data-dir", f"{self.folder}/mesh", "-o", "json"]
+
+    def serve(self, *words: str) -> Node:
+        """Starts a node, and waits until its ports are open."""
+        # On a busy machine, the default preset takes a slow node for a dead one.
+        said = self.node(*words, "--preset", "lan")
+        output = self.running[-1].stdout
+        assert output
+        ports = [json.loads(output.readline()) for word in words if word in ("--nats", "--qight")]
+        return Node(said["addresses"][0], {port["protocol"]: int(port["address"].rsplit(":", 1)[1]) for port in ports})
+
+    def ask(self, node: Node, *words: str, stdin: bytes = b"") -> list[Any]:
+        """Runs a command, and returns the values that it prints."""
+        return [json.loads(line) for line in run(*self.command(*words, "--node", node.address), stdin=stdin).splitlines()]
+
+    def reference(self, name: str, *command: str) -> int:
+        """Starts a server of others, whose command ends with the flag for its port. Returns the port."""
+        port = free_port()
+        self.start(name, *command, str(port))
+        wait(name, lambda: accepts(port))
+        return port
+
+    def file(self, name: str, text: str) -> str:
+        with open(f"{self.folder}/{name}", "w") as file:
+            file.write(text)
+            return file.name
+
+
+@contextlib.contextmanager
+def mesh() -> Iterator[Mesh]:
+    """A mesh of the binary that is the first argument. Its logs are shown if the test fails."""
+    with tempfile.TemporaryDirectory(prefix="qmesh-messages-") as folder:
+        here = Mesh(sys.argv[1], folder)
+        try:
+            yield here
+        except BaseException:
+            here.show_logs()
+            raise
+        finally:
+            here.end()
+
+
+def seeds(default: int) -> range:
+    """As many seeds as the second argument says, from the third one on."""
+    first = int(sys.argv[3]) if len(sys.argv) > 3 else 1
+    return range(first, first + (int(sys.argv[2]) if len(sys.argv) > 2 else default))
+
+
+def agree(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        raise AssertionError(f"{what}:\n  found    {found!r:.2000}\n  expected {expected!r:.2000}")

@@ -1,0 +1,179 @@
+#!/usr/bin/env python3
+"""A mailbox delivers what a queue of SQS delivers, and gives up on the same messages.
+
+    sqs_model.py QMESH [SEEDS [FIRST]]
+
+QMESH is the binary, and FIRST is the first seed. The Python package moto serves SQS on the loopback interface, and boto3 calls it.
+
+Each seed is a random script of what both have: send, delay, fetch, ack, fail, dead letters and purge. SQS promises no order, so a fetch
+takes all messages that are ready. A receiver may hold a message over many steps.
+"""
+
+import json
+import os
+import random
+import sys
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any
+
+import boto3
+from botocore.config import Config
+from nodes import Mesh, Node, agree, mesh, seeds
+
+ATTEMPTS = 3
+STEPS = 40
+# Longer than a script takes: no lease ends by itself, and no delayed message becomes ready.
+LONG_SECONDS = 900
+
+
+@dataclass
+class Delivery:
+    attempt: int
+    lease: Any
+
+
+@dataclass
+class Outcome:
+    """Messages are named by their payloads."""
+
+    # For each fetch, its messages with the number of their attempt.
+    fetches: list[list[tuple[str, int]]] = field(default_factory=list)
+    acknowledged: set[str] = field(default_factory=set)
+    dead: list[str] = field(default_factory=list)
+    # How many messages are left at the end: the delayed ones.
+    left: int = 0
+
+
+class Queue:
+    """A queue of SQS, with another one for its dead letters."""
+
+    def __init__(self, port: int, name: str) -> None:
+        keys = boto3.Session(aws_access_key_id="dummy", aws_secret_access_key="dummy", region_name="us-east-1")
+        self.sqs = keys.client("sqs", endpoint_url=f"http://127.0.0.1:{port}", config=Config(proxies={}))
+        self.dead_url = self.sqs.create_queue(QueueName=f"{name}-dead")["QueueUrl"]
+        target = self.sqs.get_queue_attributes(QueueUrl=self.dead_url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+        policy = json.dumps({"deadLetterTargetArn": target, "maxReceiveCount": ATTEMPTS})
+        self.url = self.sqs.create_queue(QueueName=name, Attributes={"RedrivePolicy": policy})["QueueUrl"]
+
+    def send(self, text: str, delay_seconds: int) -> None:
+        self.sqs.send_message(QueueUrl=self.url, MessageBody=text, DelaySeconds=delay_seconds)
+
+    def fetch(self) -> list[tuple[str, Delivery]]:
+        return self.take_all(self.url)
+
+    def settle(self, deliveries: list[Delivery], acks: list[bool]) -> None:
+        for delivery, is_ack in zip(deliveries, acks, strict=True):
+            if is_ack:
+                self.sqs.delete_message(QueueUrl=self.url, ReceiptHandle=delivery.lease)
+            else:
+                self.sqs.change_message_visibility(QueueUrl=self.url, ReceiptHandle=delivery.lease, VisibilityTimeout=0)
+
+    def purge(self) -> None:
+        self.sqs.purge_queue(QueueUrl=self.url)
+
+    def dead(self) -> list[str]:
+        return [text for text, _ in self.take_all(self.dead_url)]
+
+    def left(self) -> int:
+        numbers = self.sqs.get_queue_attributes(QueueUrl=self.url, AttributeNames=["All"])["Attributes"]
+        return sum(int(number) for name, number in numbers.items() if name.startswith("ApproximateNumberOfMessages"))
+
+    def take_all(self, url: str) -> list[tuple[str, Delivery]]:
+        taken = []
+        while batch := self.sqs.receive_message(
+            QueueUrl=url, MaxNumberOfMessages=10, VisibilityTimeout=LONG_SECONDS, MessageSystemAttributeNames=["ApproximateReceiveCount"]
+        ).get("Messages"):
+            taken += [(one["Body"], Delivery(int(one["Attributes"]["ApproximateReceiveCount"]), one["ReceiptHandle"])) for one in batch]
+        return taken
+
+
+class Mailbox:
+    """A mailbox of the command line. `qmesh mailbox fetch` ends its leases itself, so fetches are plain calls."""
+
+    def __init__(self, here: Mesh, node: Node, name: str) -> None:
+        self.here, self.node, self.name = here, node, f"cli/{name}"
+
+    def call(self, method: str, **arguments: object) -> list[Any]:
+        return self.here.ask(self.node, "call", f"mailbox.Mailbox/{method}", json.dumps(arguments))
+
+    def send(self, text: str, delay_seconds: int) -> None:
+        self.here.ask(self.node, "mailbox", "send", self.name, text, "--delay", f"{delay_seconds}s")
+
+    def fetch(self) -> list[tuple[str, Delivery]]:
+        request = {"mailbox": self.name, "prefetch": STEPS, "lease_ms": LONG_SECONDS * 1000}
+        parts = self.call("fetch", request=request, receiver=random.getrandbits(53), wait_ms=0)
+        leased = [part["message"] for part in parts]
+        return [(bytes(one["envelope"]["message"]["payload"]).decode(), Delivery(one["envelope"]["attempts"], one["lease"])) for one in leased]
+
+    def settle(self, deliveries: list[Delivery], acks: list[bool]) -> None:
+        settlements = [{"lease": one.lease, "ending": "ack" if is_ack else {"fail": "by the script"}} for one, is_ack in zip(deliveries, acks, strict=True)]
+        agree("the leases are valid", self.call("settle", mailbox=self.name, settlements=settlements), [[True] * len(acks)])
+
+    def purge(self) -> None:
+        self.here.ask(self.node, "mailbox", "purge", self.name)
+
+    def dead(self) -> list[str]:
+        return [shown["payload"]["text"] for shown in self.here.ask(self.node, "mailbox", "dead", self.name)]
+
+    def left(self) -> int:
+        return len(self.here.ask(self.node, "mailbox", "peek", self.name))
+
+
+def play(seed: int, queue: Queue | Mailbox) -> Outcome:
+    rng, outcome = random.Random(seed), Outcome()
+    held: dict[str, Delivery] = {}
+
+    def fetch() -> None:
+        batch = queue.fetch()
+        outcome.fetches.append(sorted((text, delivery.attempt) for text, delivery in batch))
+        held.update(batch)
+
+    def settle(share: float) -> None:
+        texts = [text for text in sorted(held) if rng.random() < share]
+        acks = [rng.random() < 0.25 for _ in texts]
+        if texts:
+            queue.settle([held.pop(text) for text in texts], acks)
+        outcome.acknowledged.update(text for text, is_ack in zip(texts, acks, strict=True) if is_ack)
+
+    # SQS allows one purge in a minute.
+    purge_at = rng.randrange(STEPS // 4, STEPS * 3 // 4)
+    for step in range(STEPS):
+        roll = rng.random()
+        if step == purge_at:
+            # SQS moves a message to the dead letters at the fetch after its last attempt, and a mailbox as that attempt fails.
+            fetch()
+            queue.send("purged", 0)
+            queue.purge()
+            held.clear()
+        elif roll < 0.45:
+            queue.send(f"message {step}", LONG_SECONDS if roll < 0.07 else 0)
+        elif roll < 0.75:
+            fetch()
+        else:
+            settle(0.7)
+    # Each round costs every message an attempt.
+    for _ in range(ATTEMPTS + 1):
+        settle(1)
+        fetch()
+    outcome.dead, outcome.left = sorted(queue.dead()), queue.left()
+    return outcome
+
+
+def main() -> None:
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+    seen: Counter[str] = Counter()
+    with mesh() as here:
+        node = here.serve("mailbox", "serve", "--attempts", str(ATTEMPTS), "--first-pause", "0s")
+        port = here.reference("moto", sys.executable, "-m", "moto.server", "--host", "127.0.0.1", "--port")
+        for seed in seeds(3):
+            expected, found = play(seed, Queue(port, f"seed-{seed}")), play(seed, Mailbox(here, node, f"seed-{seed}"))
+            for part in ("fetches", "acknowledged", "dead", "left"):
+                agree(f"seed {seed}: {part}", getattr(found, part), getattr(expected, part))
+            seen.update(deliveries=sum(map(len, found.fetches)), acknowledged=len(found.acknowledged), dead=len(found.dead), delayed=found.left)
+    agree(f"the scripts have acknowledged messages and dead ones: {seen}", seen["acknowledged"] > 0 and seen["dead"] > 0, True)
+    print("a mailbox and SQS agree:", dict(seen))
+
+
+if __name__ == "__main__":
+    main()
