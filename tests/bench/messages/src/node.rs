@@ -17,7 +17,14 @@ pub(crate) fn builder(name: &str, system: &str, folder: &Path) -> Result<NodeBui
     Ok(if system == UNIX { builder } else { builder.listen(address(0)) })
 }
 
-pub(crate) fn address(port: u16) -> Address {
+/// As [`builder`], for a node that joins the one at this port.
+pub(crate) fn joining(name: &str, system: &str, folder: &Path, port: u16) -> Result<NodeBuilder> {
+    let builder = builder(name, system, folder)?;
+    // A stream that begins on a seed's QUIC session stays there. The shared folder needs no seed.
+    Ok(if system == UNIX { builder } else { builder.seed(address(port)) })
+}
+
+fn address(port: u16) -> Address {
     Address::quic((Ipv4Addr::LOCALHOST, port).into())
 }
 

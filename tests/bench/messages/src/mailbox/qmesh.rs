@@ -26,7 +26,7 @@ pub(super) struct Qmesh {
 /// Serves mailboxes, and tells the driver the port.
 pub(crate) async fn serve(system: &str, folder: &Path) -> Result<()> {
     fs::create_dir(data(folder))?;
-    let service = MailboxService::new(Embedded::file(data(folder).join("mailboxes.redb"))).limits(|limits| {
+    let service = MailboxService::new(Embedded::file(data(folder).join("mailboxes.db"))).limits(|limits| {
         (limits.messages, limits.sender_messages, limits.rows) = (1 << 30, 1 << 30, 1 << 30);
         (limits.bytes, limits.sender_bytes) = (1 << 40, 1 << 40);
     });
@@ -42,9 +42,9 @@ impl System for Qmesh {
 
     async fn start(Trial { system, folder, .. }: Trial<'_>) -> Result<Self> {
         let mut server = Child::start(&Role::Mailbox { system: system.into(), folder: folder.into() })?;
-        let seed = node::address(server.hear().await?);
+        let port = server.hear().await?;
         // A mailbox belongs to the node of its name.
-        let node = node::builder(NAME, system, folder)?.seed(seed).start().await?;
+        let node = node::joining(NAME, system, folder, port)?.start().await?;
         node::wait_for(&node, system, SERVICE, 1).await;
         Ok(Self { mailboxes: Mailboxes::new(&node), _node: node, server })
     }

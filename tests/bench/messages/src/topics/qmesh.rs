@@ -19,8 +19,8 @@ impl Qmesh {
     /// A node that knows the driver's.
     pub(super) async fn join(system: &str, folder: &Path, port: u16) -> Result<Self> {
         let topics = Topics::new();
-        let builder = node::builder(&format!("subscribers-{}", process::id()), system, folder)?;
-        let node = builder.seed(node::address(port)).serve(topics.server()).start().await?;
+        let builder = node::joining(&format!("subscribers-{}", process::id()), system, folder, port)?;
+        let node = builder.serve(topics.server()).start().await?;
         node::wait_for(&node, system, SERVICE, 2).await;
         Ok(Self { topics, node })
     }
