@@ -21,17 +21,19 @@ import urllib.request
 from collections.abc import Callable, Mapping
 from email.message import Message
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, Literal, NoReturn, TypeVar
 
 from playwright.sync_api import Browser, Route, sync_playwright
 
 Found = TypeVar("Found")
 
 CALLS_PER_SECOND = 20
-PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "traces", "events"]
+PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "traces", "events"]
 # Such a sign is no escape of an address.
 TOKEN = "a-token-that-nobody-guesses-100%"
 CONTRAST = 4.5
+# What users write has to stay text.
+MARKUP = "<b>pear</b><img/src=x>"
 # The browser talks to the console alone.
 BROWSER = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
 # The texts of a page with too little contrast: what is painted behind a text is painted on a canvas, and then the text's colour.
@@ -151,14 +153,24 @@ class Mesh:
 
     def serve(self, service: str, name: str, *more: str) -> str | None:
         """Starts a node, and returns the address of its console, if it has one."""
+        return self.start(["serve", service], name, *more)
+
+    def start(self, words: list[str], name: str, *more: str) -> str | None:
+        """As `serve`, with any command that runs a node."""
         patient = ["--preset", "lan"]
-        command = [self.qmesh, "serve", service, "--name", name, "--data-dir", self.data, "-o", "json", *patient, *more]
+        command = [self.qmesh, *words, "--name", name, "--data-dir", self.data, "-o", "json", *patient, *more]
         node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         self.nodes[name] = node
         line = node.stdout.readline() if node.stdout else ""
         check(line, f"{name} did not start")
         console: str | None = json.loads(line).get("console")
         return console
+
+    def run(self, *words: str) -> str:
+        """What a command prints, as JSON. It has to succeed."""
+        ended = subprocess.run([self.qmesh, *words, "--data-dir", self.data, "-o", "json"], capture_output=True, text=True, timeout=60)
+        check(ended.returncode == 0, str(ended))
+        return ended.stdout
 
     def kill(self, name: str) -> None:
         node = self.nodes.pop(name)
@@ -285,6 +297,33 @@ class Tab:
         faint = self.page.evaluate(TOO_FAINT, CONTRAST)
         check(not faint, f"too little contrast: {what}: {faint}")
 
+    def fits_a_phone(self, what: str) -> None:
+        self.page.set_viewport_size({"width": 360, "height": 700})
+        self.page.wait_for_timeout(100)
+        width = self.page.evaluate("document.documentElement.scrollWidth")
+        check(width <= 360, f"{what} is {width} wide")
+        cut = self.page.evaluate(CUT)
+        check(not cut, f"{what} is cut without a sign: {cut}")
+        self.page.set_viewport_size({"width": 1280, "height": 860})
+
+    def looks_right(self, name: str) -> None:
+        """In light and dark, wide and narrow. Leaves pictures, if they are asked for."""
+        check(not self.page.locator("main b, main img").count(), f"{name}: a user's text became elements")
+        schemes: list[Literal["light", "dark"]] = ["dark", "light"]
+        for scheme in schemes:
+            self.page.emulate_media(color_scheme=scheme)
+            self.is_legible(f"{name} in {scheme}")
+            if len(sys.argv) > 2:
+                self.page.screenshot(path=os.path.join(sys.argv[2], f"{name}-{scheme}.png"), full_page=True)
+        self.fits_a_phone(name)
+
+    def shows_row(self, table: str, cells: Mapping[str, str]) -> dict[str, str]:
+        """Waits for a row with these cells, by the names of their columns, and returns all of its cells."""
+        read = "rows => rows.map((row) => Object.fromEntries([...row.cells].map((cell) => [cell.dataset.label, cell.textContent])))"
+        rows = self.page.get_by_role("table", name=table).locator("tbody tr")
+        found: list[dict[str, str]] = wait(f"{cells} in {table}", lambda: [row for row in rows.evaluate_all(read) if cells.items() <= row.items()])
+        return found[0]
+
     def figure(self, label: str) -> str:
         return self.page.locator(f".figure:has(.label:text-is('{label}')) .value").inner_text()
 
@@ -309,13 +348,7 @@ def pages_load(browser: Browser, url: str) -> None:
             tab.page.wait_for_timeout(700)
             check(tab.page.locator("h1").count() == 1, f"{route} has no title")
             tab.is_legible(f"{route} in {scheme}")
-            tab.page.set_viewport_size({"width": 360, "height": 700})
-            tab.page.wait_for_timeout(100)
-            width = tab.page.evaluate("document.documentElement.scrollWidth")
-            check(width <= 360, f"{route} is {width} wide")
-            cut = tab.page.evaluate(CUT)
-            check(not cut, f"{route} is cut without a sign: {cut}")
-            tab.page.set_viewport_size({"width": 1280, "height": 860})
+            tab.fits_a_phone(route)
         tab.page.evaluate("""for (const tone of ["", "good", "warn", "bad", "info"]) {
             const chip = Object.assign(document.createElement("span"), { className: `chip ${tone}`, textContent: `a chip ${tone}` });
             document.querySelector(".panel").append(chip);
@@ -737,6 +770,150 @@ def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
     tab.close()
 
 
+# --- mailboxes and topics ---
+
+
+def call(url: str, service: str, method: str, **arguments: object) -> None:
+    answer = ask(url, {"call": {"service": service, "method": method, "arguments": arguments, "timeout_ms": 5000}})[2]
+    check("value" in json.loads(answer), f"{service}/{method}: {answer}")
+
+
+def says_why_there_are_no_messages(browser: Browser, mesh: Mesh, url: str) -> None:
+    """No node serves the services; then one does, and its rules keep the console out."""
+    tab = Tab(browser, url)
+    pages = [("mailboxes", "mailbox.Mailbox", "qmesh mailbox serve"), ("topics", "topics.Topics", "qmesh topic serve")]
+    for route, service, command in pages:
+        tab.open(route)
+        tab.says(f"No node serves {service}.")
+        tab.says(command)
+    tab.looks_right("topics-absent")
+    rules = os.path.join(mesh.data, "rules.toml")
+    with open(rules, "w") as written:
+        written.write('[[allow]]\ncallers = ["node/*"]\ncalls = ["*"]\n')
+    mesh.start(["mailbox", "serve"], "strict", "--authorize", rules)
+    for route, service, _ in pages:
+        tab.open(route)
+        tab.says(f"This console may not call {service}.")
+        check(not tab.page.locator("main .figure:visible, main form:visible").count(), f"{route} shows what it does not know")
+    tab.looks_right("topics-refused")
+    strict = mesh.nodes.pop("strict")
+    strict.terminate()
+    strict.wait(30)
+    tab.says("No node serves topics.Topics.")
+    tab.close()
+
+
+def mailboxes_are_counted(browser: Browser, mesh: Mesh, url: str) -> None:
+    tab = Tab(browser, url)
+    tab.open("mailboxes")
+    mesh.start(["mailbox", "serve"], "post", "--dead-max", "1")
+    tab.says("No mailbox has messages")
+    for mailbox in ("billing", "billing", "billing", "shipping"):
+        mesh.run("mailbox", "send", mailbox, "invoice 7")
+    mesh.run("mailbox", "fetch", "billing", "--as", "billing", "--max", "1", "--then", "reject")
+    billing = {"Mailbox": "billing", "Node": "post", "Messages": "2", "Dead letters": "1"}
+    age = tab.shows_row("Mailboxes", billing)["Oldest"]
+    wait("an age that grows", lambda: tab.shows_row("Mailboxes", billing)["Oldest"] != age)
+    tab.shows_row("Mailboxes", {"Mailbox": "shipping", "Messages": "1", "Dead letters": "0"})
+    check((tab.figure("messages"), tab.figure("dead letters")) == ("3", "1"), "the figures are not the sums of the rows")
+    tab.says("qmesh mailbox retry")
+    check(not tab.page.get_by_role("alert").count(), "an alarm without a cause")
+
+    def flows(label: str, *command: str) -> bool:
+        mesh.run("mailbox", "send", "shipping", "parcel")
+        if command:
+            mesh.run("mailbox", *command)
+        check(command or tab.figure("acknowledged per second") == "0", "messages that wait count as acknowledged")
+        return tab.rate(label) > 0
+
+    wait("a rate of sends", partial(flows, "sent per second"))
+    wait("a rate of acknowledgements", partial(flows, "acknowledged per second", "fetch", "shipping", "--as", "shipping"))
+    mesh.run("mailbox", "fetch", "billing", "--as", "billing", "--max", "1", "--then", "reject")
+    tab.says("No room for more dead letters in billing.dead: 1 message")
+    tab.looks_right("mailboxes-in-use")
+    tab.page.get_by_label("Filter by name or node").fill("bill")
+    check(tab.page.locator("tbody td:first-child").all_inner_texts() == ["billing"], "the filter does not filter")
+    tab.close()
+
+
+def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -> None:
+    """Two nodes serve topics, so a page that subscribed at both would show each message twice."""
+    mesh.start(["topic", "serve"], "hub")
+    tab = Tab(browser, url)
+    tab.open("topics")
+    tab.says("on 2 nodes")
+    topic, payload, wanted = (tab.page.get_by_label(label) for label in ("Topic to publish to", "Payload", "Topics to subscribe to"))
+    topic.fill("orders.*")
+    payload.press("Control+Enter")
+    tab.says("Not published")
+    wanted.fill("orders..")
+    wanted.press("Enter")
+    tab.says("Not subscribed")
+
+    command = [mesh.qmesh, "topic", "sub", "orders.>", "--count", "1", "--data-dir", mesh.data, "-o", "json"]
+    terminal = mesh.nodes["terminal"] = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    tab.shows_row("Subscribers", {"Filter": "orders.>", "When slow": "drop oldest", "Dropped": "0"})
+    check(terminal.stdout and "subscribed" in terminal.stdout.readline(), "the terminal has not subscribed")
+    topic.fill(f"orders.{MARKUP}")
+    payload.fill('a "pear"\nfor Zoë')
+    tab.page.get_by_label("Keep as the last value").check()
+    tab.page.get_by_role("button", name="Publish", exact=True).click()
+    tab.says("to 1 subscriber on 1 node")
+    terminal.wait(30)
+    heard = json.loads(terminal.stdout.readline() if terminal.stdout else "")["message"]
+    check((heard["topic"], heard["payload"]) == (f"orders.{MARKUP}", {"text": 'a "pear"\nfor Zoë'}), f"the terminal got {heard}")
+    tab.shows_row("Publishers", {"Topic": f"orders.{MARKUP}", "Publisher": heard["publisher"], "Published": "1", "Last value": "kept"})
+
+    wanted.fill("stock.*")
+    tab.page.get_by_role("button", name="Subscribe", exact=True).click()
+    tab.says("Subscribed to stock.*")
+    payloads = tab.page.locator(".messages .payload")
+    sent: list[str] = []
+    for number in range(8):
+        sent.insert(0, f"{MARKUP} {number}")
+        mesh.run("topic", "pub", "stock.pears", sent[0], "--header", f"shop={MARKUP}")
+        tab.says(sent[0])
+    check(payloads.all_inner_texts() == sent, f"not each once, the newest first: {payloads.all_inner_texts()}")
+    check("Subscribed again" not in tab.page.inner_text("main"), "the page subscribes at several nodes")
+    tab.says(f"shop: {MARKUP}")
+    tab.shows_row("Subscribers", {"Filter": "stock.*", "Read": "8"})
+
+    # A hidden page does not ask, and the node keeps 100 messages for it.
+    turn = "(value) => { Object.defineProperty(document, 'hidden', { value, configurable: true }); document.dispatchEvent(new Event('visibilitychange')); }"
+    tab.page.evaluate(turn, True)
+    for _ in range(150):
+        call(url, "topics.Topics", "publish", topic="stock.plums", payload={"base64": "/wA="}, headers=None, retain=None)
+    tab.page.evaluate(turn, False)
+    tab.says("Missed ")
+    missed = wait("the drops in the figure", lambda: int(tab.rate("dropped")))
+    tab.says(f"Missed {missed} messages.")
+    tab.shows_row("Subscribers", {"Filter": "stock.*", "Dropped": str(missed)})
+    wait("each message shown or counted", lambda: payloads.filter(has_text="/wA=").count() + missed == 150)
+    mesh.run("topic", "pub", "stock.pears", MARKUP + "x" * 300)
+    tab.says("x" * 300)
+    tab.looks_right("topics-in-use")
+
+    tab.page.get_by_role("button", name="Stop").click()
+    mesh.run("topic", "pub", "stock.pears", "too late")
+    wait("the end of the subscription", lambda: tab.figure("subscribers") == "0")
+    check("too late" not in tab.page.inner_text("main"), "a stopped subscription goes on")
+    tab.close()
+
+
+def messages_are_shown(browser: Browser, qmesh: str) -> None:
+    """In a mesh of their own, since the other checks count nodes and failed calls."""
+    with tempfile.TemporaryDirectory() as data:
+        mesh = Mesh(qmesh, data)
+        try:
+            url = mesh.serve("clock.Clock", "asked", "--console", str(port())) or ""
+            for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back):
+                began = time.monotonic()
+                shows(browser, mesh, url)
+                print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)
+        finally:
+            mesh.end()
+
+
 def pictures(browser: Browser, url: str, folder: str) -> None:
     os.makedirs(folder, exist_ok=True)
     for scheme in ("light", "dark"):
@@ -776,6 +953,7 @@ def main() -> None:
             check(load.failed == 0, f"{load.failed} of {load.calls} calls failed")
             survives_deaths(browser, mesh, url, at)
             wants_its_token(browser, mesh, data)
+            messages_are_shown(browser, qmesh)
         finally:
             browser.close()
             mesh.end()

@@ -247,6 +247,85 @@ export interface Waterfall {
   left_out: number;
 }
 
+/** What a node of `mailbox.Mailbox` reports. `full` says why it refuses all sends. */
+export interface MailboxReport {
+  node: string;
+  silent: string | null;
+  mailboxes: MailboxRow[];
+  unlisted: number;
+  full: string | null;
+  away: string[];
+}
+
+/** `stuck` messages wait for room among the dead letters. */
+export interface MailboxRow {
+  name: string;
+  messages: number;
+  bytes: number;
+  leased: number;
+  receivers: number;
+  oldest_ms: number;
+  oldest_text: string;
+  sent_per_second: number;
+  acked_per_second: number;
+  dead: number;
+  stuck: number;
+}
+
+/** What a node of `topics.Topics` reports. It may have more `subscriptions` than it lists. */
+export interface TopicsReport {
+  node: string;
+  silent: string | null;
+  published: number;
+  delivered: number;
+  dropped: number;
+  subscriptions: number;
+  topics: TopicRow[];
+  subscribers: SubscriberRow[];
+}
+
+export interface TopicRow {
+  topic: string;
+  published: number;
+  per_second: number;
+  subscribers: number;
+  is_retained: boolean;
+}
+
+export interface SubscriberRow {
+  id: number;
+  owner: string;
+  filter: string;
+  group: string | null;
+  when_slow: string;
+  waiting: number;
+  delivered: number;
+  dropped: number;
+}
+
+export interface Published {
+  nodes: number;
+  subscribers: number;
+}
+
+export interface TopicMessage {
+  topic: string;
+  publisher: string;
+  headers: { name: string; value: string }[];
+  payload: { text?: string; base64?: string };
+}
+
+/** What a subscription gets: one of these fields. */
+export interface TopicEvent {
+  subscribed?: { unconfirmed: string[] };
+  message?: TopicMessage;
+  missed?: number;
+  interrupted?: string;
+}
+
+/** The name of the error, or an object with that name and its detail. */
+export type TopicError = string | Record<string, string>;
+
 export interface Failure {
   outcome: string;
   reason: string;

@@ -26,13 +26,15 @@ export function setToken(token) {
 /**
  * Calls a method with arguments that are JSON already. Returns the kind of the answer, its content,
  * the content as JSON, and the id of the call's trace. A failed call is an answer, too.
- * @param {{ service: string, method: string, timeout_ms: number }} query
+ * Calls with the same `poll` go to the same endpoint, and their traces are not kept.
+ * @param {{ service: string, method: string, timeout_ms: number, poll?: string }} query
  * @param {string} given
  * @param {number} timeoutMs
+ * @param {AbortSignal | null} [signal]
  */
-export async function call(query, given, timeoutMs) {
+export async function call(query, given, timeoutMs, signal) {
   const body = withRaw({}, "call", withRaw(query, "arguments", given));
-  const { answer, json, trace } = await post("/api/ask", body, null, timeoutMs);
+  const { answer, json, trace } = await post("/api/ask", body, signal, timeoutMs);
   const [[kind, content]] = Object.entries(answer);
   return { kind, content, json: only(json, kind), trace };
 }

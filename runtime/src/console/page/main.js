@@ -7,11 +7,13 @@ import { parts, takeToken } from "./address.js";
 import { attr, fill, h, text } from "./dom.js";
 import { eventsPage } from "./events.js";
 import { things } from "./format.js";
+import { mailboxesPage } from "./mailboxes.js";
 import { meshPage } from "./mesh.js";
 import { nodePage } from "./node.js";
 import { servicePage } from "./service.js";
 import { servicesPage } from "./services.js";
 import { hold, isHeld } from "./steady.js";
+import { topicsPage } from "./topics.js";
 import { tracePage } from "./trace.js";
 import { tracesPage } from "./traces.js";
 import { Traffic } from "./traffic.js";
@@ -28,12 +30,13 @@ const PAUSE_MS = 1000;
 /** Nodes without an answer that a notice names. */
 const NAMED_MAX = 5;
 const PAGES = [
-  ["mesh", "Mesh"], ["services", "Services"], ["actors", "Actors"], ["traces", "Traces"], ["events", "Events"],
+  ["mesh", "Mesh"], ["services", "Services"], ["actors", "Actors"], ["mailboxes", "Mailboxes"], ["topics", "Topics"],
+  ["traces", "Traces"], ["events", "Events"],
 ];
 /** @type {Record<string, (opened: Opened) => Page>} */
 const ROUTES = {
   mesh: meshPage, node: nodePage, services: servicesPage, service: servicePage, actors: actorsPage, traces: tracesPage,
-  trace: tracePage, events: eventsPage,
+  trace: tracePage, events: eventsPage, mailboxes: mailboxesPage, topics: topicsPage,
 };
 /**
  * The link that is marked while a page without a link of its own is open.
@@ -92,7 +95,7 @@ function refreshNow() {
  */
 async function refresh(asking) {
   const began = performance.now();
-  // Only pages that ask for traffic have numbers, from which nodes can be missing.
+  // Only pages that ask for traffic or reports have numbers, from which nodes can be missing.
   traffic.silent = new Map();
   try {
     await asking.refresh(asking.controller.signal);
