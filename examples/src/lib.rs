@@ -8,5 +8,7 @@
 //! - `file_copy`: a stream in each direction, a checksum on both sides, and a copy that breaks off
 //! - `chat`: a room in another process, and a member that stops reading. To try it by hand, use
 //!   `-- serve` and `-- join NAME`
+//! - `notifications`: messages wait in a mailbox for a receiver that is offline at first
+//! - `topic_chat`: a chat over topics, and a mailbox that subscribes and keeps its history
 //! - `incident`: a slow service, two services that wait for each other, and a pulled cable, and how
 //!   a guest finds each of them. To try it by hand, use `-- --stay`

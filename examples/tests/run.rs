@@ -40,7 +40,7 @@ fn every_example_shows_what_it_says() -> Result<()> {
         ensure!(ran.status.success(), "{}: {}", source.display(), String::from_utf8_lossy(&ran.stderr));
         examples += 1;
     }
-    ensure!(examples >= 6, "only {examples} examples");
+    ensure!(examples >= 10, "only {examples} examples");
     Ok(())
 }
 

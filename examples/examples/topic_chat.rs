@@ -1,0 +1,96 @@
+//! A chat over topics, without a room that passes the lines on. A mailbox subscribes too, and keeps
+//! the history for members that come later.
+
+#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use qmesh::prelude::*;
+use qmesh_services::{
+    mailbox::{Embedded, MailboxService, Mailboxes, Settings},
+    topics::{Item, Subscription, Topics},
+};
+use tokio::time::{sleep, timeout};
+
+/// The mailboxes `archive/…` belong to the node `archive`.
+const HISTORY: &str = "archive/lobby";
+const LOBBY: &str = "chat.lobby";
+
+/// The next line, behind the name of its author. The name comes from the author's certificate.
+async fn hear(room: &mut Subscription) -> Result<String> {
+    match room.next().await? {
+        Item::Message(line) => Ok(format!("{}: {}", line.publisher(), str::from_utf8(line.payload())?)),
+        // A gap is an item, too. A real chat would show it and go on.
+        gap => bail!("lines are missing: {gap:?}"),
+    }
+}
+
+/// The history, once it has this many lines: publishing does not wait for the archive's disk.
+async fn history(node: &Node, lines: usize) -> Result<Vec<String>> {
+    let mailboxes = Mailboxes::new(node);
+    loop {
+        // `peek` takes nothing away, so every member reads the same history.
+        let stored = mailboxes.peek(HISTORY, 100).await?;
+        if stored.len() >= lines {
+            let lines = stored.iter().map(|line| {
+                let author = line.sender.trim_start_matches("node/");
+                Ok(format!("{author}: {}", str::from_utf8(&line.payload)?))
+            });
+            return lines.collect();
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let identity = Identity::dev(directory.path())?;
+    // Each node that publishes or subscribes serves its own topics.
+    let builder = |name: &str, topics: &Topics| {
+        Node::builder(name).identity(identity.clone()).config(Config::local()).serve(topics.server())
+    };
+    let [at_archive, at_ada, at_grace, at_edsger] = [(); 4].map(|()| Topics::new());
+
+    let store = Embedded::file(directory.path().join("history.redb"));
+    let service = MailboxService::new(store).topics(&at_archive);
+    let archive = builder("archive", &at_archive).serve(service.server()).start().await?;
+    let settings = Settings::default().topic(LOBBY).receiver("node/*");
+    Mailboxes::new(&archive).configure(HISTORY, settings).await?;
+
+    let (ada, grace) = (builder("ada", &at_ada).start().await?, builder("grace", &at_grace).start().await?);
+    let (mut ada_hears, mut grace_hears) = (at_ada.subscribe(LOBBY).await?, at_grace.subscribe(LOBBY).await?);
+    let mut heard = Vec::new();
+    for (author, text) in [(&at_ada, "is the engine running?"), (&at_grace, "it has a moth in it")] {
+        let published = author.publish(LOBBY, text.as_bytes()).await?;
+        ensure!(published.subscribers == 3, "two members and the mailbox take a line: {published:?}");
+        let line = hear(&mut ada_hears).await?;
+        ensure!(hear(&mut grace_hears).await? == line, "both members hear {line}");
+        println!("live     {line}");
+        heard.push(line);
+    }
+    let elsewhere = at_ada.publish("chat.attic", b"is anybody here?").await?;
+    ensure!(elsewhere.nodes == 0, "nothing goes where nobody listens: {elsewhere:?}");
+
+    // A latecomer subscribes first and reads the history then, so that no line falls between the two.
+    let edsger = builder("edsger", &at_edsger).start().await?;
+    let mut edsger_hears = at_edsger.subscribe(LOBBY).await?;
+    let mut earlier = timeout(Duration::from_secs(30), history(&edsger, heard.len())).await??;
+    for line in &earlier {
+        println!("history  {line}");
+    }
+    // Topics keep the order of each publisher, and promise none between two publishers.
+    earlier.sort();
+    ensure!(earlier == heard, "the history has what was said: {earlier:?}");
+
+    // The chat does not depend on the archive.
+    archive.shutdown().await;
+    at_grace.publish(LOBBY, b"welcome, edsger").await?;
+    let line = hear(&mut edsger_hears).await?;
+    println!("live     {line}");
+    ensure!(line == "grace: welcome, edsger", "a latecomer hears only new lines live: {line}");
+
+    tokio::join!(ada.shutdown(), grace.shutdown(), edsger.shutdown());
+    Ok(())
+}
