@@ -37,6 +37,8 @@ impl Customer for Buyer {
     }
 
     async fn order(&mut self, cx: &Context, number: u32) -> Answer<Order> {
+        // While the mesh was cut, this customer may have filled the basket on another node.
+        self.load(cx).await?;
         let (id, basket) = (order_id(cx.key(), number), self.basket.clone());
         let orders: OrdersClient = cx.client();
         if basket.is_empty() {

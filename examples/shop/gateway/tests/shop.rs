@@ -87,7 +87,8 @@ async fn the_shop_takes_back_what_nobody_pays_for() {
 
 #[test]
 fn every_order_is_kept_while_the_parts_of_the_shop_fail() {
-    each_seed(seeds(0..10, env::var("QMESH_SEED").ok()), |seed| async move {
+    // With seed 41, a customer lives on two nodes for a moment.
+    each_seed(seeds((0..10).chain([41]), env::var("QMESH_SEED").ok()), |seed| async move {
         let folder = tempfile::tempdir().unwrap();
         let mesh = open(seed, folder.path(), QUARTER).await;
         let mut customers = JoinSet::new();
