@@ -43,7 +43,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-#[cfg(feature = "websocket")]
+pub use self::name::is_name;
 pub(crate) use self::pem::{certificates as pem_certificates, private_key as pem_private_key};
 pub use self::{
     authority::Authority,

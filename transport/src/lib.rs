@@ -17,8 +17,8 @@
 //!
 //! This crate knows no membership, services, messages or retries. A session that ended stays ended;
 //! the layers above decide whether to dial again. The crate reads no environment variables and
-//! installs no process-wide state (no crypto provider, no subscriber, no signal handler). It never
-//! talks to a peer whose certificate it has not verified: a host without one can only ask for one.
+//! installs no process-wide state (no crypto provider, no subscriber, no signal handler). It has
+//! no session with a peer whose certificate it has not verified: a host without one can only ask for one.
 //!
 //! ```
 //! use bytes::{Bytes, BytesMut};
@@ -62,6 +62,7 @@
 //! - `tls`: TLS 1.3 with certificates from both sides, as all transports speak it.
 //! - `door`: what comes to a port for byte streams, and the protocols that programs add.
 //! - `quic`: sessions over quinn. The only module that names it.
+//! - `outside`: ports with TLS or QUIC for programs that are no members, and need no certificate.
 //! - `stream`: sessions over TCP and Unix sockets.
 //! - `stdio`: sessions between a process and its child.
 //! - `websocket`: WebSocket connections as byte streams, through HTTP proxies.
@@ -94,6 +95,7 @@ mod tls;
 mod door;
 mod memory;
 mod mux;
+pub mod outside;
 mod quic;
 #[cfg(all(unix, feature = "stdio"))]
 mod stdio;
@@ -131,7 +133,7 @@ pub use self::{
         Certified, Credentials, INTERMEDIATE_LIFETIME, INVITATION_LIFETIME, Identity, IdentityError,
         Invitation, InvitationError, IssueOptions, Issued, Issuer, JoinError, JoinRequest, NAME_CHARS_MAX,
         PeerIdentity, PrivateKey, RETURN_LIFETIME, REVOCATIONS_BYTES_MAX, RevocationError, RevocationList,
-        Revocations, RevokedOwner, Role,
+        Revocations, RevokedOwner, Role, is_name,
     },
     listener::{Arrival, HandshakeError, Incoming, Listener},
     memory::{Link, MemoryConfig, MemoryEndpoint, MemoryNetwork},

@@ -29,6 +29,7 @@ mod endpoint;
 mod knock;
 mod listen;
 mod newcomer;
+pub(crate) mod port;
 mod reason;
 mod session;
 mod socket;

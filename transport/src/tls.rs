@@ -129,11 +129,19 @@ impl Tls {
     /// The configuration for one visitor of a program's own protocol, and where the verdict will be.
     /// There is none if the visitor presents no certificate.
     pub(crate) fn visitor_acceptor(&self, protocol: &[u8]) -> Result<HandshakeSetup<ServerConfig>, Error> {
-        let credentials = self.credentials();
-        let verifier = self.verifier(&credentials, None);
+        self.acceptor_with(presented(&self.credentials()), Some(protocol))
+    }
+
+    /// As [`visitor_acceptor`](Self::visitor_acceptor), with any certificate on this side.
+    pub(crate) fn acceptor_with(
+        &self,
+        presented: Arc<SingleCertAndKey>,
+        protocol: Option<&[u8]>,
+    ) -> Result<HandshakeSetup<ServerConfig>, Error> {
+        let verifier = self.verifier(&self.credentials(), None);
         let verdict = Arc::clone(&verifier.verdict);
-        let mut config = self.server(Arc::new(VisitorVerifier(verifier)), presented(&credentials))?;
-        config.alpn_protocols = vec![protocol.to_vec()];
+        let mut config = self.server(Arc::new(VisitorVerifier(verifier)), presented)?;
+        config.alpn_protocols = protocol.map(<[u8]>::to_vec).into_iter().collect();
         Ok(HandshakeSetup { config, verdict })
     }
 

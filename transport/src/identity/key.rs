@@ -7,7 +7,10 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use super::{IdentityError, pem};
-use crate::{NodeId, crypto::any_supported_type};
+use crate::{
+    NodeId,
+    crypto::{any_supported_type, default_provider},
+};
 
 /// The private key of a node or client. Its id derives from this key. Cheap to clone; `Debug` shows
 /// only the id.
@@ -20,7 +23,9 @@ impl PrivateKey {
     /// # Errors
     /// [`IdentityError::Issue`] if the system provides no random numbers.
     pub fn generate() -> Result<Self, IdentityError> {
-        Ok(Self(Arc::new(KeyPair::generate_for(&PKCS_ED25519)?)))
+        let mut secret = [0; 32];
+        default_provider().secure_random.fill(&mut secret).map_err(rustls::Error::from)?;
+        Self::of_secret(&secret)
     }
 
     /// Derives an Ed25519 key from `seed`: the key is the SHA-256 of the text.
@@ -28,11 +33,15 @@ impl PrivateKey {
     pub(super) fn seeded(seed: &str) -> Result<Self, IdentityError> {
         use crate::crypto::digest;
 
+        Self::of_secret(digest::digest(&digest::SHA256, seed.as_bytes()).as_ref())
+    }
+
+    /// The Ed25519 key of these 32 bytes, in version 1 of PKCS #8. OpenSSL 3.0 does not read version 2.
+    fn of_secret(secret: &[u8]) -> Result<Self, IdentityError> {
         /// The part of a PKCS #8 Ed25519 key (version 1) that precedes its 32 bytes (RFC 8410,
         /// section 7).
         const HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-        let secret = digest::digest(&digest::SHA256, seed.as_bytes());
-        let der = PrivatePkcs8KeyDer::from([&HEAD[..], secret.as_ref()].concat());
+        let der = PrivatePkcs8KeyDer::from([&HEAD[..], secret].concat());
         Ok(Self(Arc::new(KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519)?)))
     }
 

@@ -70,7 +70,8 @@ pub(super) fn mesh_of_uri(uri: &str) -> Option<&str> {
 
 /// Whether a text is a valid name. Names are also used as directories and in URIs, so `..` is not
 /// allowed, and no character needs to be escaped.
-pub(super) fn is_name(text: &str) -> bool {
+#[must_use]
+pub fn is_name(text: &str) -> bool {
     let legal =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_' | b'.');
     (1..=NAME_CHARS_MAX).contains(&text.len())

@@ -1,0 +1,171 @@
+//! A QUIC port for programs outside of the mesh.
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig, TransportConfig};
+
+use super::crypto;
+use crate::{
+    Credentials, PeerIdentity,
+    outside::certificate::{PortCertificate, proven},
+    tls::{HandshakeSetup, Verdict},
+};
+
+/// How many streams a visitor may have open.
+const STREAMS: u32 = 100;
+/// How many bytes of a visitor may be unread, and how many may wait for the visitor.
+const WINDOW: u32 = 2 << 20;
+/// How many visitors may wait for their handshake.
+const WAITING: usize = 256;
+
+/// A UDP port that speaks one protocol over QUIC. Dropping it closes all its connections.
+#[derive(Debug)]
+pub struct QuicPort {
+    endpoint: Endpoint,
+    offer: Arc<Offer>,
+}
+
+/// What a port presents in each handshake.
+#[derive(Debug)]
+struct Offer {
+    protocol: Vec<u8>,
+    certificate: PortCertificate,
+}
+
+/// A visitor before its handshake. Dropping it refuses the visitor.
+#[derive(Debug)]
+pub struct QuicArrival {
+    incoming: Incoming,
+    offer: Arc<Offer>,
+}
+
+/// A connection of a visitor.
+#[derive(Debug)]
+pub struct QuicVisitor {
+    connection: Connection,
+    peer: Option<PeerIdentity>,
+}
+
+/// A bidirectional stream that a visitor has opened. Dropping it finishes the stream.
+#[derive(Debug)]
+pub struct QuicStream {
+    send: SendStream,
+    receive: RecvStream,
+}
+
+impl QuicPort {
+    /// Opens the port for the protocol of this name (ALPN).
+    ///
+    /// # Errors
+    /// The system refuses the address.
+    pub fn bind(
+        address: SocketAddr,
+        protocol: &str,
+        certificate: PortCertificate,
+        mesh: Credentials,
+    ) -> io::Result<Self> {
+        let offer = Arc::new(Offer { protocol: protocol.into(), certificate });
+        Ok(Self { endpoint: Endpoint::server(offer.setup(mesh)?.config, address)?, offer })
+    }
+
+    /// The address of the port.
+    ///
+    /// # Errors
+    /// The system does not tell it.
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.endpoint.local_addr()
+    }
+
+    /// The next visitor that has proven its address. `None` if the port is closed.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn accept(&self) -> Option<QuicArrival> {
+        loop {
+            let incoming = self.endpoint.accept().await?;
+            if incoming.remote_address_validated() {
+                return Some(QuicArrival { incoming, offer: Arc::clone(&self.offer) });
+            }
+            // Fails only for a visitor that has proven its address.
+            drop(incoming.retry());
+        }
+    }
+}
+
+impl Offer {
+    fn setup(&self, mesh: Credentials) -> io::Result<HandshakeSetup<ServerConfig>> {
+        let HandshakeSetup { config, verdict } = self.certificate.setup(mesh, Some(&self.protocol))?;
+        let mut transport = TransportConfig::default();
+        transport.max_concurrent_bidi_streams(STREAMS.into()).max_concurrent_uni_streams(0_u8.into());
+        transport.receive_window(WINDOW.into()).send_window(WINDOW.into()).datagram_receive_buffer_size(None);
+        let mut config = ServerConfig::with_crypto(crypto::server(config).map_err(io::Error::other)?);
+        config.transport_config(Arc::new(transport)).max_incoming(WAITING);
+        Ok(HandshakeSetup { config, verdict })
+    }
+}
+
+impl QuicArrival {
+    /// Makes the handshake. `mesh` verifies the visitor's certificate, if the visitor has one.
+    ///
+    /// # Errors
+    /// The handshake failed.
+    ///
+    /// # Cancel safety
+    /// Cancelling closes the connection.
+    pub async fn handshake(self, mesh: Credentials) -> io::Result<QuicVisitor> {
+        let HandshakeSetup { config, verdict } = self.offer.setup(mesh)?;
+        Ok(QuicVisitor::new(self.incoming.accept_with(Arc::new(config))?.await?, &verdict))
+    }
+}
+
+impl QuicVisitor {
+    fn new(connection: Connection, verdict: &Verdict) -> Self {
+        Self { connection, peer: proven(verdict) }
+    }
+
+    /// Who the visitor is, if it has presented a certificate of the mesh.
+    #[must_use]
+    pub const fn peer(&self) -> Option<&PeerIdentity> {
+        self.peer.as_ref()
+    }
+
+    /// The next stream. `None` if the connection has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn accept(&self) -> Option<QuicStream> {
+        let (send, receive) = self.connection.accept_bi().await.ok()?;
+        Some(QuicStream { send, receive })
+    }
+}
+
+impl QuicStream {
+    /// Reads until the visitor has finished its half.
+    ///
+    /// # Errors
+    /// The stream was cut, or has more than `limit` bytes.
+    pub async fn read_to_end(&mut self, limit: usize) -> io::Result<Vec<u8>> {
+        self.receive.read_to_end(limit).await.map_err(io::Error::other)
+    }
+
+    /// Writes a part of the answer.
+    ///
+    /// # Errors
+    /// The visitor does not read any more.
+    pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        Ok(self.send.write_all(bytes).await?)
+    }
+
+    /// Finishes the answer. Returns whether QUIC has confirmed that the visitor received all of it.
+    pub async fn finish(mut self) -> bool {
+        self.send.finish().is_ok() && matches!(self.send.stopped().await, Ok(None))
+    }
+}
+
+// === impl QuicPort ===
+
+impl Drop for QuicPort {
+    fn drop(&mut self) {
+        self.endpoint.close(0_u8.into(), b"the port is closed");
+    }
+}
