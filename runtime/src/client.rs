@@ -43,6 +43,7 @@ use std::{fmt, sync::Arc};
 pub(crate) use attempts::DedicatedChannel;
 pub use call::{Call, Make};
 pub(crate) use choice::Choice;
+pub(crate) use context::node_of;
 pub use dynamic::{DynamicCall, DynamicClient, DynamicError, ServiceError, StreamAnswer};
 pub(crate) use dynamic::{
     JsonCall, JsonStreamCall, JsonStreams, attempts_by_name, call_json, methods, read_answer, terms_by_name,

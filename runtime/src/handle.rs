@@ -1,5 +1,6 @@
 //! The handle of a running node.
 
+pub(crate) mod node_ref;
 mod streams;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -209,9 +210,7 @@ impl Node {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
-        let task = self.inner().shards().next().start(work);
-        self.inner().entrusted().keep(task.abort_handle());
-        task
+        self.inner().spawn(work)
     }
 
     /// The directory: the live nodes of the mesh and their services, as snapshots, lookups and

@@ -198,7 +198,7 @@ pub use crate::{
     config::{Config, ConfigError, Limits},
     control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
     events::{Events, Happened, MeshEvent, Severity},
-    handle::Node,
+    handle::{Node, node_ref::NodeRef},
     layer::{CallLayer, Next, Request, Response},
     node::DataDirError,
     report::{
@@ -249,6 +249,20 @@ pub use telemetry::{Export, ExportError, Metrics, Unreadable};
 #[cfg(feature = "node")]
 pub mod trace {
     pub use crate::telemetry::{TraceParent, Within, within};
+}
+
+/// Metrics of a service's own: see [`NodeRef::observe`].
+#[cfg(feature = "opentelemetry")]
+pub mod metrics {
+    pub use crate::telemetry::observe::{Metric, MetricKind, Reading};
+}
+
+/// Ports for programs outside of the mesh, which speak protocols of their own.
+#[cfg(feature = "node")]
+pub mod outside {
+    pub use qmesh_transport::outside::{
+        PortCertificate, QuicArrival, QuicPort, QuicStream, QuicVisitor, SecuredStream,
+    };
 }
 
 /// What most programs import: `use qmesh::prelude::*;`.

@@ -35,6 +35,7 @@ mod state;
 mod stream_reply;
 mod streams;
 mod streams_by_name;
+mod vital;
 mod warm_up;
 mod withdrawal;
 

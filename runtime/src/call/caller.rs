@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use qmesh_transport::{NodeId, PeerIdentity, Role};
+use qmesh_transport::{NodeId, PeerIdentity, Role, is_name};
 
 /// The caller: a node, or a guest such as a command line. Cheap to clone.
 ///
@@ -41,6 +41,14 @@ impl Caller {
         Self(Arc::new(Who { id: node, role: Role::Client, name: "console".to_owned(), proven: None }))
     }
 
+    /// The caller `client/NAME`, which a listener for programs outside of the mesh has named, by a token for
+    /// example. Its id is made of the name. `None` if a certificate could not have that name.
+    #[must_use]
+    pub fn outside(name: &str) -> Option<Self> {
+        let id = NodeId::of_public_key(format!("outside/{name}").as_bytes());
+        Self::guest_elsewhere(id, name.to_owned()).filter(|_| is_name(name))
+    }
+
     /// The caller's id, derived from its public key.
     #[must_use]
     pub fn id(&self) -> NodeId {
@@ -68,6 +76,12 @@ impl Caller {
 }
 
 // === impl Caller ===
+
+impl From<PeerIdentity> for Caller {
+    fn from(identity: PeerIdentity) -> Self {
+        Self::proven(identity)
+    }
+}
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

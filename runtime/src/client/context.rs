@@ -40,6 +40,10 @@ impl WarmUp {
 }
 
 fn client_of<T: ServiceClient>(host: &Arc<dyn Host>, service: &str) -> T {
-    let node = Arc::clone(host).as_any().downcast::<NodeInner>().expect("services run on nodes");
-    T::from_client(Client::named(node, service))
+    T::from_client(Client::named(node_of(host), service))
+}
+
+/// The node behind the host of a service.
+pub(crate) fn node_of(host: &Arc<dyn Host>) -> Arc<NodeInner> {
+    Arc::clone(host).as_any().downcast().expect("services run on nodes")
 }

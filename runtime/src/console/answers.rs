@@ -56,12 +56,16 @@ pub(super) struct JsonAnswer {
 /// The answer to a question of the control API.
 pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     let guest = Caller::console(node.id());
-    let Query::Call { service, method, arguments, timeout_ms, .. } = query else {
+    let Query::Call { service, method, arguments, timeout_ms, poll, .. } = query else {
         let answer = server::answer_to(node, &guest, query).await;
         return Shown::of(&answer).map_or_else(|error| Err(error).into(), |shown| JsonAnswer::of(&shown));
     };
     let timeout = query::timeout(timeout_ms).min(CALL_MAX);
-    let call = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key: None };
+    let key = poll.as_deref();
+    let call = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
+    if poll.is_some() {
+        return JsonAnswer::of(&server::call(node, &guest, call, Trace::Undecided).await);
+    }
     // The page shows the trace of the call below its answer.
     let MarkedTrace { trace, id } = Trace::Undecided.into_kept(node.random());
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &guest, call, trace).await) }

@@ -348,6 +348,7 @@ impl ControlClient {
             arguments,
             timeout_ms: millis(patience),
             head: head.encode_to_vec(),
+            poll: None,
         };
         let answer = match self.ask(&query, patience.saturating_add(ANSWER_MAX)).await? {
             Answer::Value(value) => Ok(Ok(value)),

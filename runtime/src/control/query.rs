@@ -46,6 +46,10 @@ pub(crate) enum Query {
         /// The head that the call would have on a channel. It carries the trace.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         head: Vec<u8>,
+        /// Set by a page of the console that repeats the call to stay up to date: calls with the same
+        /// value go to the same endpoint, and their traces are not kept.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        poll: Option<String>,
     },
     Traffic,
     Tap(TapQuestion),

@@ -106,7 +106,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
                 Err(failure) => Answer::Failed(failure.of(&service, "")),
             }
         }
-        Query::Call { service, method, arguments, timeout_ms, head } => {
+        Query::Call { service, method, arguments, timeout_ms, head, .. } => {
             let timeout = query::timeout(timeout_ms);
             // Unreadable questions are ignored, like unknown messages.
             let mut head = CallHead::decode(&head[..]).unwrap_or_default();

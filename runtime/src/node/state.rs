@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use qmesh_discovery::{Directory, GopherMap, Snapshot};
 use qmesh_transport::{Address, Credentials, Issuer, NodeId};
-use tokio::{sync::mpsc, time::Instant};
+use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
 
 use crate::{
     call::Caller,
@@ -235,6 +235,16 @@ impl NodeInner {
         &self.entrusted
     }
 
+    /// Spawns a task of the program that ends with the node.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let task = self.shards().next().start(work);
+        self.entrusted.keep(task.abort_handle());
+        task
+    }
+
     pub(crate) const fn since(&self) -> Instant {
         self.since
     }
@@ -294,6 +304,11 @@ impl NodeInner {
     /// The data directory, by which the nodes on a host find each other, if this node has one.
     pub(crate) fn data_dir(&self) -> Option<&Path> {
         self.parts.data_dir.as_ref().map(DataDir::root)
+    }
+
+    /// The node's own folder in the data directory.
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.parts.data_dir.as_ref().map(DataDir::folder)
     }
 
     /// Writes the node's addresses, for other processes on this host.

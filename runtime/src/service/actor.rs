@@ -157,6 +157,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             // `handle` runs the calls.
             ServiceMessage::Work => Ok(()),
             ServiceMessage::Panicked => Err(panicked()),
+            ServiceMessage::Failed(why) => Err(why.into()),
             ServiceMessage::Claimed(key, claimed) => {
                 self.runner.end_wait_for_key(&key, claimed);
                 Ok(())

@@ -25,7 +25,7 @@ use crate::{
     },
     events::MeshEvent,
     service::{
-        Host, OneWays, Replies,
+        Host, Mailbox, OneWays, Replies,
         authorize::{self, Policies},
         keys::Keys,
     },
@@ -90,6 +90,8 @@ pub(crate) struct ServiceCore {
     pub(crate) calls: Tasks,
     /// Tasks that handlers started. They end when the service stops or restarts.
     pub(crate) tasks: Tasks,
+    /// Where the messages for the present state go.
+    pub(crate) actor: Mutex<Option<Mailbox>>,
     /// Whether a job has to run when the node shuts down.
     pub(crate) has_last_job: bool,
     /// Limits the events about jobs that failed.
@@ -421,6 +423,7 @@ impl ServiceCore {
             blocking_call: Mutex::default(),
             calls: self.calls.below(),
             tasks: self.tasks.below(),
+            actor: Mutex::default(),
             has_last_job: false,
             job_log: Arc::clone(&self.job_log),
             keys: OnceLock::new(),

@@ -528,6 +528,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             blocking_call: Mutex::default(),
             calls: Tasks::default(),
             tasks: Tasks::default(),
+            actor: Mutex::default(),
             has_last_job: has_entities || self.lifecycle.stopping.is_some(),
             job_log: Arc::new(RateLimit::new(JOB_EVENTS, TELL_EVERY)),
             keys: OnceLock::new(),

@@ -8,17 +8,25 @@ use opentelemetry::{KeyValue, metrics::AsyncInstrument};
 use crate::telemetry::{meter::Meter, names};
 
 /// A metric that is read on demand.
-pub(crate) struct Metric {
-    pub(crate) name: &'static str,
-    pub(crate) unit: &'static str,
-    pub(crate) kind: MetricKind,
-    pub(crate) description: &'static str,
+#[derive(Clone, Copy, Debug)]
+pub struct Metric {
+    /// The name, with dots: `shop.orders.open`.
+    pub name: &'static str,
+    /// The unit, as OpenTelemetry writes it: `By`, `s`, `{order}`.
+    pub unit: &'static str,
+    /// How its values behave.
+    pub kind: MetricKind,
+    /// One sentence for people.
+    pub description: &'static str,
 }
 
+/// How the values of a metric behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MetricKind {
+#[non_exhaustive]
+pub enum MetricKind {
     /// A value that only grows.
     Counter,
+    /// A value that rises and falls.
     Gauge,
     /// A value that is read in milliseconds and exported in seconds.
     Seconds,
@@ -26,18 +34,20 @@ pub(crate) enum MetricKind {
 
 /// One value of a metric.
 #[derive(Debug)]
-pub(crate) struct Reading {
+pub struct Reading {
     value: u64,
     label: Option<KeyValue>,
 }
 
 impl Reading {
     /// The only value of its metric.
-    pub(crate) const fn alone(value: u64) -> Self {
+    #[must_use]
+    pub const fn alone(value: u64) -> Self {
         Self { value, label: None }
     }
 
-    pub(crate) fn labelled(value: u64, key: &'static str, label: impl Into<String>) -> Self {
+    /// The value for one of a few, fixed labels.
+    pub fn labelled(value: u64, key: &'static str, label: impl Into<String>) -> Self {
         Self { value, label: Some(KeyValue::new(key, label.into())) }
     }
 }

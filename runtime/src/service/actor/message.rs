@@ -12,6 +12,8 @@ pub(crate) enum ServiceMessage {
     Work,
     /// A `&self` handler panicked that runs in a task of its own.
     Panicked,
+    /// A vital task has failed.
+    Failed(String),
     /// The warm-up has ended.
     Warmed(Result<(), String>),
     /// This instance has a key for which calls wait, or cannot have it. None if they wait no more.

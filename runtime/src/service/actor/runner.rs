@@ -79,6 +79,7 @@ impl<C: Contract> ExclusiveTurn<'_, '_, C> {
 
 impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     pub(super) fn new(service: S, inbox: Arc<Inbox<C>>, core: Arc<ServiceCore>, actor: Mailbox) -> Self {
+        *core.actor.lock() = Some(actor.clone());
         let life = ServiceLife {
             handler_ended: Notify::new(),
             has_panicked: AtomicBool::new(false),

@@ -1,0 +1,161 @@
+//! A reference to a node, for services and tasks that run on that node.
+
+use std::{
+    fmt,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use qmesh_discovery::Directory;
+use qmesh_transport::{Credentials, NodeId};
+
+#[cfg(feature = "opentelemetry")]
+use crate::telemetry::observe::{Metric, Reading};
+use crate::{
+    call::Caller,
+    client::{self, Client, DynamicError, JsonCall, ServiceClient},
+    codec::Json,
+    handle::Node,
+    node::NodeInner,
+    service::{
+        Context, KeyHost,
+        authorize::{Decision, Policies},
+    },
+    telemetry::Trace,
+};
+
+/// A reference to a node that does not keep the node running, as a [`Node`] would. So a service can keep
+/// it: [`Context::node_ref`]. Cheap to clone.
+#[derive(Clone)]
+pub struct NodeRef(Arc<NodeInner>);
+
+impl Context {
+    /// The node that serves the call.
+    #[must_use]
+    pub fn node_ref(&self) -> NodeRef {
+        NodeRef(client::node_of(self.host()))
+    }
+}
+
+impl NodeRef {
+    /// The node's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    /// The node's id.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.0.id()
+    }
+
+    /// As [`Node::directory`].
+    #[must_use]
+    pub fn directory(&self) -> &Directory {
+        self.0.directory()
+    }
+
+    /// As [`Node::client`].
+    #[must_use]
+    pub fn client<T: ServiceClient>(&self) -> T {
+        T::from_client(Client::new(Arc::clone(&self.0)))
+    }
+
+    /// As [`Node::spawn`].
+    ///
+    /// # Panics
+    /// Outside a tokio runtime, if the node has no shards.
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> tokio::task::JoinHandle<T> {
+        self.0.spawn(work)
+    }
+
+    /// The date by the node's clock, which a simulation can move.
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.0.clock().now_ms())
+    }
+
+    /// A random number, which a simulation takes from its seed. Not for secrets.
+    #[must_use]
+    pub fn random(&self) -> u64 {
+        self.0.random().next()
+    }
+
+    /// The node's own folder in the data directory, if it has one. No other process uses the folder while
+    /// the node runs.
+    #[must_use]
+    pub fn folder(&self) -> Option<&Path> {
+        self.0.folder()
+    }
+
+    /// The node's present certificate and key, which sign messages and verify the certificates of others.
+    #[must_use]
+    pub fn credentials(&self) -> Credentials {
+        self.0.current_credentials()
+    }
+
+    /// Resolves when the directory has the other nodes: 2 gossip intervals after this node has found
+    /// another node, or 5 after its start if it finds none.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn knows_mesh(&self) {
+        Arc::clone(&self.0).knows_mesh().await;
+    }
+
+    /// What the policies in front of all services of this node decide about a call.
+    #[must_use]
+    pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
+        let is_admitted = Policies::new(self.0.policies().to_vec()).admits(caller, service, method);
+        if is_admitted { Decision::Allow } else { Decision::Deny }
+    }
+
+    /// As [`Node::call_text`], for a caller from [outside](Caller::outside) of the mesh, and within the
+    /// node's [`call_timeout`](crate::Config::call_timeout). The service's policies are asked about that
+    /// caller, so the caller cannot use the rights of this node.
+    ///
+    /// # Errors
+    /// The service's own error as JSON, or the failure of the call.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the call.
+    pub async fn call_for(
+        &self,
+        caller: &Caller,
+        service: &str,
+        method: &str,
+        arguments: &Json,
+    ) -> Result<Json, DynamicError<Json>> {
+        let call = JsonCall { service, method, arguments, timeout: self.0.config().call_timeout, key: None };
+        client::call_json(&self.0, Some(caller.clone()), call, Trace::Undecided).await
+    }
+
+    /// Exports a metric with those of the node, until the node ends. `read` is called whenever the
+    /// program's reader asks. Call this once for each metric. Needs the feature `opentelemetry`.
+    #[cfg(feature = "opentelemetry")]
+    pub fn observe(&self, metric: &Metric, read: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
+        let Some(meter) = self.0.telemetry().meter() else { return };
+        let node = Arc::downgrade(&self.0);
+        let runs = move || node.upgrade().is_some_and(|node| !node.has_ended());
+        meter.observe(metric, move || if runs() { read() } else { Vec::new() });
+    }
+}
+
+// === impl NodeRef ===
+
+impl From<&Node> for NodeRef {
+    fn from(node: &Node) -> Self {
+        Self(Arc::clone(node.inner()))
+    }
+}
+
+impl fmt::Debug for NodeRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("NodeRef").field(&self.name()).finish()
+    }
+}
