@@ -4,7 +4,13 @@
 //! Each function takes any bytes. It panics if a decoder reads them differently when they come in
 //! other pieces.
 
-pub use crate::tunnel::fuzzing::{services_postgres, services_socks};
+pub use crate::{
+    mailbox::store::services_journal,
+    nats::fuzzing::services_nats,
+    qight::fuzzing::services_qight,
+    topics::fuzzing::services_topic_frames,
+    tunnel::fuzzing::{services_postgres, services_socks},
+};
 
 #[cfg(test)]
 mod tests {
@@ -18,6 +24,10 @@ mod tests {
         try_all(
             "services_",
             &[
+                target("services_journal", services_journal, 4 << 20),
+                target("services_nats", services_nats, 1 << 10),
+                target("services_qight", services_qight, 16 << 10),
+                target("services_topic_frames", services_topic_frames, 4 << 10),
                 target("services_postgres", services_postgres, 4 << 10),
                 target("services_socks", services_socks, 2 << 10),
             ],

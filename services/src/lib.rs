@@ -1,4 +1,4 @@
-//! The built-in services of qmesh: small services to try a mesh with, and examples for your own.
+//! The built-in services of qmesh: mailboxes, topics, tunnels, and small services to try a mesh with.
 //!
 //! Each is an ordinary service that uses only qmesh's public API. Your services can do the same.
 //!
@@ -23,13 +23,27 @@
 //! - [`clock`]: returns the time of its node
 //! - [`Stock`]: the services by name, for programs whose users choose the services
 //! - [`tunnel`]: servers that know nothing of qmesh, by a name of the mesh
+//! - [`mailbox`]: messages that wait on disk for their recipient
+//! - [`topics`]: publish and subscribe
+//! - [`outside`]: names for callers from outside of the mesh; [`nats`] and [`qight`] are listeners for them
 
 pub mod clock;
+mod content;
 pub mod echo;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod mailbox;
+pub mod nats;
+pub mod outside;
+mod pattern;
+mod port;
+pub mod qight;
+mod rate;
 mod stock;
+pub mod topics;
 pub mod tunnel;
 
+pub use content::Content;
+pub use port::Port;
 pub use stock::{Stock, UnknownService};

@@ -11,7 +11,6 @@ calls of services, and the names that tokens and certificates give.
 """
 
 import asyncio
-import base64
 import contextlib
 import json
 import os
@@ -24,8 +23,7 @@ from functools import partial
 from typing import Any
 
 import jwt
-from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.asymmetric import rsa
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
@@ -235,14 +233,6 @@ async def check_tokens(here: Mesh) -> None:
         agree(what, await name_of(here, node, token=token), "nats: 'Authorization Violation'")
 
 
-def for_openssl(here: Mesh, path: str) -> str:
-    """A key of the mesh is version 2 of PKCS #8, and OpenSSL 3.0 reads only version 1. Both have the secret behind 16 bytes."""
-    with open(path) as file:
-        secret = base64.b64decode("".join(line for line in file if not line.startswith("-----")))[16:48]
-    key = ed25519.Ed25519PrivateKey.from_private_bytes(secret)
-    return here.file("version-1.key.pem", key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode())
-
-
 async def check_tls(here: Mesh) -> None:
     certificate, key = f"{here.folder}/port.pem", f"{here.folder}/port.key.pem"
     names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
@@ -253,7 +243,7 @@ async def check_tls(here: Mesh) -> None:
     agree("a token inside of TLS", await name_of(here, node, tls=tls, token=TOKEN), "client/billing")
     agree("TLS alone", await name_of(here, node, tls=tls), "nats: 'Authorization Violation'")
     run(*here.command("ca", "issue", "ops", "--client", "--out", f"{here.folder}/ops"))
-    tls.load_cert_chain(f"{here.folder}/ops/ops.pem", for_openssl(here, f"{here.folder}/ops/ops.key.pem"))
+    tls.load_cert_chain(f"{here.folder}/ops/ops.pem", f"{here.folder}/ops/ops.key.pem")
     agree("a certificate of the mesh", await name_of(here, node, tls=tls), "client/ops")
 
     reader, writer = await asyncio.open_connection("127.0.0.1", node.ports["nats"])

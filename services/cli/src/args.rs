@@ -7,7 +7,13 @@ use clap::{
 use indicatif::MultiProgress;
 use qmesh::__cli::{args::NodeArgs, logs::LogFormat};
 
-use crate::{commands, connect::Target, demo, exit, output::OutputFormat, parse::addresses::HttpAddress};
+use crate::{
+    commands::{self, mailbox, topic},
+    connect::Target,
+    demo, exit,
+    output::OutputFormat,
+    parse::addresses::HttpAddress,
+};
 
 /// How help looks on a terminal.
 const STYLES: Styles = Styles::styled()
@@ -55,6 +61,10 @@ pub(crate) enum Command {
     Expose(commands::expose::Args),
     /// Open a port of this host that leads to an exposed server.
     Forward(commands::forward::Args),
+    /// Send messages that wait for their recipient, read them, or run a node that keeps them.
+    Mailbox(mailbox::Args),
+    /// Publish and subscribe, or run a node for topics.
+    Topic(topic::Args),
     /// Call a method of any service of the mesh.
     Call(commands::call::Args),
     /// List the nodes of the mesh.
@@ -109,6 +119,8 @@ impl Command {
             Self::Serve(serve) => Some(&serve.node),
             Self::Expose(expose) => Some(&expose.node),
             Self::Forward(forward) => Some(&forward.node),
+            Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => Some(&serve.node),
+            Self::Topic(topic::Args { action: topic::Action::Serve(serve) }) => Some(&serve.node),
             _ => None,
         }
     }
@@ -136,6 +148,12 @@ impl Command {
             Self::Expose(expose) => expose.node.hosting.metrics = address,
             Self::Forward(forward) => forward.node.hosting.metrics = address,
             Self::Load(load) => load.hosting.metrics = address,
+            Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => {
+                serve.node.hosting.metrics = address
+            }
+            Self::Topic(topic::Args { action: topic::Action::Serve(serve) }) => {
+                serve.node.hosting.metrics = address
+            }
             _ => {}
         }
     }
@@ -148,6 +166,10 @@ impl Command {
             Self::Expose(expose) => Some(expose.node.hosting.metrics),
             Self::Forward(forward) => Some(forward.node.hosting.metrics),
             Self::Load(load) => Some(load.hosting.metrics),
+            Self::Mailbox(_) | Self::Topic(_) => match self.node_args() {
+                Some(node) => Some(node.hosting.metrics),
+                None => None,
+            },
             Self::Call(_) | Self::Demo(_) | Self::DemoWorker(_) => Some(None),
             Self::Nodes(_)
             | Self::Services(_)

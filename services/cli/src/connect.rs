@@ -170,17 +170,37 @@ impl Target {
             let others = "a node that runs is refused by others: qmesh doctor says why";
             return Err(if is_refusing { problem.more(others) } else { problem }.into());
         };
-        let addresses = node.addresses.iter().filter_map(|address| address.parse().ok());
-        let candidates =
-            addresses.map(|address| Candidate { name: Some(node.name.clone()), address }).collect();
-        let silent = || Problem::new(Exit::NoNode, format!("node `{name}` does not answer"));
-        match race::connect(guest.clone(), candidates, NAMED_MAX).await {
-            Ok(client) if client.node() == node.name => Ok(client),
-            Ok(other) => Err(silent().hint(format!("{} answers at its address", other.node())).into()),
-            Err(tried) => {
-                Err(refusal(&tried, "runs at").unwrap_or_else(|| with_tried(silent(), &tried)).into())
-            }
-        }
+        connect_to_known(guest, node, name).await
+    }
+}
+
+/// Connects to a node that a connected node knows by this name.
+///
+/// # Errors
+/// The node is unknown, or does not answer.
+pub(crate) async fn through(
+    client: &mut ControlClient,
+    guest: &NamedIdentity,
+    name: &str,
+) -> anyhow::Result<ControlClient> {
+    let nodes = client.nodes().await?;
+    let node = find_node(&nodes, name).ok_or_else(|| unknown_node(name, client.node(), &nodes))?;
+    connect_to_known(guest, node, name).await
+}
+
+/// Connects to a node of the directory, which the user knows as `name`.
+async fn connect_to_known(
+    guest: &NamedIdentity,
+    node: &NodeInfo,
+    name: &str,
+) -> anyhow::Result<ControlClient> {
+    let addresses = node.addresses.iter().filter_map(|address| address.parse().ok());
+    let candidates = addresses.map(|address| Candidate { name: Some(node.name.clone()), address }).collect();
+    let silent = || Problem::new(Exit::NoNode, format!("node `{name}` does not answer"));
+    match race::connect(guest.clone(), candidates, NAMED_MAX).await {
+        Ok(client) if client.node() == node.name => Ok(client),
+        Ok(other) => Err(silent().hint(format!("{} answers at its address", other.node())).into()),
+        Err(tried) => Err(refusal(&tried, "runs at").unwrap_or_else(|| with_tried(silent(), &tried)).into()),
     }
 }
 

@@ -101,7 +101,7 @@ pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
             }
             let service_error = problem.and_then(|problem| problem.service_error.as_ref());
             let error = BTreeMap::from([("error", ErrorJson { facts: json, service_error })]);
-            output::error_line(harmless(&serde_json::to_string(&error).unwrap_or_default()));
+            output::error_line(harmless(&output::json_text(&error).unwrap_or_default()));
         }
     }
     ExitCode::from(exit as u8)
@@ -140,6 +140,24 @@ impl Problem {
     /// Adds the service's own error.
     pub(crate) fn service_error(mut self, error: Json) -> Self {
         self.service_error = Some(error);
+        self
+    }
+
+    /// Whether the call may have run.
+    pub(crate) fn may_have_run(&self) -> bool {
+        self.exit == Exit::Unknown
+    }
+
+    /// Whether the same call would fail again, however long the command waits.
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.exit == Exit::Usage
+            || self.facts["mailbox"]["refused"].is_string()
+            || self.facts["failure"]["reason"] == "Refused"
+    }
+
+    /// If no node runs, advises this command, because `qmesh dev` does not serve what is needed.
+    pub(crate) fn started_by(mut self, command: &str) -> Self {
+        self.hint = self.hint.map(|hint| hint.replace("qmesh dev", command));
         self
     }
 

@@ -6,8 +6,8 @@
 //! # Modules
 //! - The command line: `args` has the commands and flags, `command_line` parses them with `parse`,
 //!   and `commands` has a file for each command
-//! - Commands that ask a node: `connect`
-//! - Commands that run a node: `hosting`, `hosted_node`, `rules`, `signals`, `health`. Most of their work is done by
+//! - Commands that ask a node: `connect`; for mailboxes and topics, `stock_calls` and `payload`
+//! - Commands that run a node: `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
 //! - What people see: `output`, `text`, `pretty`, `branches`, `next_steps`, `local_time`, `logs`,
 //!   `held_log`, `exit`, and `top` for the screen of `qmesh top`
@@ -24,14 +24,17 @@ mod health;
 mod held_log;
 mod hosted_node;
 mod hosting;
+mod listeners;
 mod logs;
 mod next_steps;
 mod output;
 mod parse;
+mod payload;
 mod pretty;
 mod rules;
 mod session_path;
 mod signals;
+mod stock_calls;
 mod text;
 mod top;
 
@@ -98,6 +101,8 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Serve(serve) => Box::pin(commands::serve::run(serve, process, output)).await,
         Command::Expose(expose) => Box::pin(commands::expose::run(expose, process, output)).await,
         Command::Forward(forward) => Box::pin(commands::forward::run(forward, process, output)).await,
+        Command::Mailbox(mailbox) => Box::pin(commands::mailbox::run(mailbox, process, output)).await,
+        Command::Topic(topic) => Box::pin(commands::topic::run(topic, process, output)).await,
         Command::Load(load) => Box::pin(commands::load::run(load, process, output)).await,
         Command::Call(call) => {
             Box::pin(signals::run_until_interrupted(commands::call::run(call, telemetry, output))).await

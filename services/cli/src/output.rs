@@ -117,7 +117,18 @@ pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
 /// # Errors
 /// As [`line`].
 pub(crate) fn json(value: &impl Serialize) -> io::Result<()> {
-    line(serde_json::to_string(value)?)
+    line(json_text(value)?)
+}
+
+/// A value as JSON. All control characters in its texts are escaped, so [`harmless`] removes none.
+pub(crate) fn json_text(value: &impl Serialize) -> io::Result<String> {
+    let mut text = serde_json::to_string(value)?;
+    if text.contains(|c| ('\u{7f}'..='\u{9f}').contains(&c)) {
+        for c in '\u{7f}'..='\u{9f}' {
+            text = text.replace(c, &format!("\\u{:04x}", u32::from(c)));
+        }
+    }
+    Ok(text)
 }
 
 /// Prints bytes as they are.
@@ -183,7 +194,7 @@ impl Printer {
     /// # Cancel safety
     /// Part of the line may be printed.
     pub(crate) async fn json(&mut self, value: &impl Serialize) -> io::Result<bool> {
-        self.line(&serde_json::to_string(value)?).await
+        self.line(&json_text(value)?).await
     }
 
     /// Prints a line. Returns `false` if the reader went away.
@@ -194,8 +205,16 @@ impl Printer {
     /// # Cancel safety
     /// Part of the line may be printed.
     pub(crate) async fn line(&mut self, line: &str) -> io::Result<bool> {
+        self.bytes(format!("{}\n", harmless(line)).as_bytes()).await
+    }
+
+    /// Prints bytes as they are. Returns `false` if the reader went away.
+    ///
+    /// # Errors
+    /// As [`json`](Self::json).
+    pub(crate) async fn bytes(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let printed = async {
-            self.0.write_all(format!("{}\n", harmless(line)).as_bytes()).await?;
+            self.0.write_all(bytes).await?;
             self.0.flush().await
         };
         match printed.await {
@@ -211,6 +230,7 @@ mod tests {
 
     #[test]
     fn texts_of_others_can_only_colour_a_terminal() {
+        assert_eq!(harmless(&json_text(&"a\u{7f}\u{9b}").unwrap()), r#""a\u007f\u009b""#);
         assert_eq!(harmless("a\tb\nc"), "a\tb\nc");
         assert_eq!(harmless("\u{1b}[1;31mred\u{1b}[0m"), "\u{1b}[1;31mred\u{1b}[0m");
         assert_eq!(harmless("\u{1b}]0;title\u{7}x\u{1b}[2Jy\u{9b}z\r\u{1b}"), "]0;titlex[2Jyz");

@@ -5,6 +5,7 @@ mod findings;
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::{ControlClient, Severity};
+use qmesh_services::mailbox;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -31,6 +32,9 @@ pub(crate) struct Args {
 /// The time until a second look. Findings that are gone by then came from a change that was under
 /// way.
 const SECOND_LOOK: Duration = Duration::from_secs(2);
+
+/// How long the mailboxes may take for their reports.
+const MAILBOXES_MAX: Duration = Duration::from_secs(4);
 
 /// How far the text of a finding is indented, behind `warning`.
 const INDENT: usize = 9;
@@ -79,6 +83,17 @@ async fn look(client: &mut ControlClient) -> anyhow::Result<Seen> {
         }
     }
     seen.took_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
+    if seen
+        .abouts
+        .values()
+        .flat_map(|about| &about.queues)
+        .any(|queue| queue.service == mailbox::SERVICE && queue.ready)
+    {
+        match client.call(mailbox::SERVICE, "overview", json!({}), MAILBOXES_MAX).await? {
+            Ok(reports) => seen.mailboxes = serde_json::from_value(reports)?,
+            Err(error) => tracing::warn!(target: "qmesh::cli", %error, "the mailboxes are not checked"),
+        }
+    }
     Ok(seen)
 }
 

@@ -10,7 +10,8 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    net::TcpStream,
     process::{Child, ChildStdin, ChildStdout, Command},
     time::{Instant, sleep, timeout},
 };
@@ -113,10 +114,24 @@ impl Host {
     pub(crate) async fn start_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Running {
         let mut command = self.command(&[args, &PATIENT, &["-o", "json"]].concat());
         command.envs(variables.iter().copied());
+        Self::until_it_runs(command).await
+    }
+
+    /// Starts a node as `start` does, under strace with these options.
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn start_traced(&self, args: &[&str], options: &[&str]) -> Running {
+        let mut command = self.environment(Command::new("strace"));
+        // With `-D` the node is the child, so signals and the kill at the end reach the node.
+        command.arg("-D").args(options).arg(env!("CARGO_BIN_EXE_qmesh"));
+        command.args(args).args(PATIENT).args(["-o", "json"]);
+        Self::until_it_runs(command).await
+    }
+
+    async fn until_it_runs(mut command: Command) -> Running {
         let mut child = command.stdin(Stdio::null()).spawn().unwrap();
         let mut stdout = BufReader::new(child.stdout.take().unwrap()).lines();
         let first = timeout(PATIENCE, stdout.next_line()).await.unwrap().unwrap();
-        let first = first.unwrap_or_else(|| panic!("{args:?} ended and printed nothing"));
+        let first = first.unwrap_or_else(|| panic!("{command:?} ended and printed nothing"));
         Running { child, stdout, about: serde_json::from_str(&first).unwrap() }
     }
 
@@ -258,6 +273,17 @@ impl Running {
     /// Sends a signal, for example `TERM`.
     pub(crate) async fn signal(&self, signal: &str) {
         self::signal(&self.child, signal).await;
+    }
+
+    /// Reads its metrics as Prometheus does.
+    pub(crate) async fn metrics(&self) -> String {
+        let url = self.about["metrics"].as_str().unwrap();
+        let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n").await.unwrap();
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.unwrap();
+        text
     }
 
     /// The next value that it prints.

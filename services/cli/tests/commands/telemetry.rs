@@ -1,11 +1,6 @@
 //! Telemetry: the variables `OTEL_*`, which may be meant for other programs, and the metrics of a
 //! node.
 
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
-
 use crate::host::{Host, Running};
 
 /// Variables of each kind that are meant for other programs.
@@ -23,20 +18,9 @@ const FOR_OTHERS: [(&str, &str); 11] = [
     ("OTEL_SDK_DISABLED", "no"),
 ];
 
-/// Reads the metrics of a node as Prometheus does.
-async fn metrics(node: &Running) -> String {
-    let url = node.about["metrics"].as_str().unwrap();
-    let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n").await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
-    text
-}
-
 /// The metric that describes the node's program.
 async fn about(node: &Running) -> String {
-    let text = metrics(node).await;
+    let text = node.metrics().await;
     text.lines().find(|line| line.starts_with("target_info{")).unwrap_or_else(|| panic!("{text}")).to_owned()
 }
 
@@ -81,7 +65,7 @@ async fn nodes_can_be_told_apart_and_are_called_what_their_user_says() {
 async fn what_a_member_may_be_caught_at_is_counted_from_zero() {
     let host = Host::new();
     let node = host.start(&["serve", "echo.Echo", "--metrics", "0"]).await;
-    let text = metrics(&node).await;
+    let text = node.metrics().await;
     let lies = text.lines().filter(|line| line.starts_with("qmesh_gossip_rejected_total{"));
     assert!(lies.clone().count() > 10 && lies.clone().all(|line| line.ends_with(" 0")), "{text}");
 }

@@ -1,11 +1,13 @@
 //! Finds what is wrong from the reports of all nodes. Pure: no clock, no network.
 
 mod certificates;
+mod mailboxes;
 mod revocations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use qmesh::{About, NodeInfo, RefusedInfo, ServiceLoad, Severity, UnreachableInfo, UnsavedEntities};
+use qmesh_services::mailbox::NodeReport;
 use serde::Serialize;
 
 use self::certificates::{certificates, issuers};
@@ -19,6 +21,8 @@ pub(super) struct Seen {
     pub(super) silent: BTreeMap<String, String>,
     /// How long it took to collect the reports. Clocks may seem to differ by as much.
     pub(super) took_ms: u64,
+    /// The reports of the nodes that serve mailboxes.
+    pub(super) mailboxes: Vec<NodeReport>,
 }
 
 impl Seen {
@@ -64,7 +68,7 @@ const OLDEST_MS: u64 = 1000;
 
 /// Finds all that is wrong, errors first.
 pub(super) fn find(seen: &Seen) -> Vec<Finding> {
-    let parts: [fn(&Seen) -> Vec<Finding>; 18] = [
+    let parts: [fn(&Seen) -> Vec<Finding>; 19] = [
         silent,
         gone,
         shut_out,
@@ -81,6 +85,7 @@ pub(super) fn find(seen: &Seen) -> Vec<Finding> {
         versions,
         services,
         unsaved,
+        mailboxes::find,
         unserved,
         rejections,
     ];

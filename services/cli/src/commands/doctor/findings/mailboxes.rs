@@ -1,0 +1,41 @@
+//! Findings about mailboxes: messages that are stuck, full disks, and nodes that are away.
+
+use std::collections::BTreeSet;
+
+use qmesh::Severity;
+
+use super::{Finding, Seen, warning};
+use crate::text;
+
+pub(super) fn find(seen: &Seen) -> Vec<Finding> {
+    let error = |finding| Finding { severity: Severity::Error, ..finding };
+    let mut found = Vec::new();
+    for report in &seen.mailboxes {
+        for row in report.mailboxes.iter().filter(|row| row.stuck > 0) {
+            let (name, stuck) =
+                (&row.name, text::count(usize::try_from(row.stuck).unwrap_or(usize::MAX), "message"));
+            let what = format!("{name}.dead is full, so {name} holds {stuck} that will not be delivered");
+            let owner = name.split('/').next().unwrap_or(name);
+            let advice = format!(
+                "see why by `qmesh mailbox dead {name} --as {owner}`; then `qmesh mailbox retry {name} --as {owner}` \
+                 or `qmesh mailbox purge {name}.dead --as {owner}`"
+            );
+            found.push(error(warning("dead_letters_full", name, what, advice)));
+        }
+        found.extend(report.full.as_ref().map(|why| {
+            let what = format!("the mailboxes of {} refuse all messages ({why})", report.node);
+            error(warning(
+                "mailboxes_full",
+                &report.node,
+                what,
+                "receive or purge messages, or make room on the disk",
+            ))
+        }));
+    }
+    let away: BTreeSet<_> = seen.mailboxes.iter().flat_map(|report| &report.away).collect();
+    found.extend(away.into_iter().map(|node| {
+        let advice = format!("start it again; if it is lost for good: `qmesh mailbox forget {node}`");
+        error(warning("mailboxes_away", node, format!("{node} has mailboxes, and is away"), advice))
+    }));
+    found
+}

@@ -1,0 +1,197 @@
+//! `qmesh mailbox`: sends to mailboxes, reads them, and runs a node that keeps them.
+
+mod counter;
+mod list;
+mod read;
+mod send;
+mod serve;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use qmesh_services::mailbox::Settings;
+use serde_json::json;
+
+use self::counter::{Counter, MailboxTarget};
+use crate::{
+    Process,
+    output::{self, OutputFormat},
+    signals::run_until_interrupted,
+    text,
+};
+
+/// What to do.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  qmesh mailbox serve
+  qmesh mailbox send billing 'invoice 7'
+  qmesh mailbox receive billing --as billing
+
+The mailboxes billing and billing/... belong to the node or client whose name is billing.")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    pub(crate) action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Run a node that keeps mailboxes. It also serves topics.
+    Serve(Box<serve::Args>),
+    /// Send a message.
+    Send(send::Args),
+    /// Print messages as they come, and acknowledge each after it is printed.
+    Receive(read::ReceiveArgs),
+    /// Print the messages that are ready, and acknowledge them.
+    Fetch(read::FetchArgs),
+    /// Print the first messages, and change nothing.
+    Peek(read::PeekArgs),
+    /// Print the dead letters of a mailbox with their reasons, and change nothing.
+    Dead(read::PeekArgs),
+    /// Send the dead letters of a mailbox again.
+    Retry(Retry),
+    /// Delete all messages of a mailbox. NAME.dead names its dead letters.
+    Purge(Named),
+    /// Show or replace who may receive and send, and the topics whose messages the mailbox stores.
+    Set(Set),
+    /// List the mailboxes of all nodes.
+    List(MailboxTarget),
+    /// Give up on a node that is away, so that its mailboxes begin empty at the other nodes.
+    Forget(Forget),
+}
+
+/// A mailbox, and the node to ask.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Named {
+    /// The name of the mailbox.
+    mailbox: String,
+    #[command(flatten)]
+    target: MailboxTarget,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Retry {
+    /// Only the dead letter with this id.
+    #[arg(long)]
+    id: Option<String>,
+    #[command(flatten)]
+    named: Named,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "A flag replaces its own list, and may be repeated. An empty value, '', empties the list."
+)]
+pub(crate) struct Set {
+    /// Who may receive beside the owner, for example 'node/worker-*'.
+    #[arg(long, value_name = "CALLERS")]
+    receiver: Vec<String>,
+    /// Who may send beside the owner (default: everybody).
+    #[arg(long, value_name = "CALLERS")]
+    sender: Vec<String>,
+    /// A filter of topics, for example 'orders.>'.
+    #[arg(long, value_name = "FILTER")]
+    topic: Vec<String>,
+    #[command(flatten)]
+    named: Named,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Forget {
+    /// The name of the node that is away.
+    #[arg(value_name = "NODE")]
+    away: String,
+    #[command(flatten)]
+    target: MailboxTarget,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// A [`Problem`](crate::exit::Problem) with the exit code of what became of the call.
+pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    if let Action::Serve(args) = args.action {
+        return Box::pin(serve::run(*args, process, output)).await;
+    }
+    run_until_interrupted(async { ask(args.action, output).await.map(|()| ExitCode::SUCCESS) }).await
+}
+
+async fn ask(action: Action, output: OutputFormat) -> anyhow::Result<()> {
+    match action {
+        Action::Serve(_) => unreachable!("`run` runs the node"),
+        Action::Send(args) => Box::pin(send::run(args, output)).await,
+        Action::Receive(args) => Box::pin(read::receive(args, output)).await,
+        Action::Fetch(args) => Box::pin(read::fetch(args, output)).await,
+        Action::Peek(args) => Box::pin(read::peek(args, "", output)).await,
+        Action::Dead(args) => Box::pin(read::peek(args, ".dead", output)).await,
+        Action::Retry(Retry { id, named }) => {
+            let arguments = json!({ "mailbox": named.mailbox, "id": id });
+            match (Box::pin(once(named.target, "retry", arguments)).await?, id) {
+                (0, Some(id)) => anyhow::bail!("{} has no dead letter with the id {id}", named.mailbox),
+                (count, _) => print_count(count, "sent again", output),
+            }
+        }
+        Action::Purge(Named { mailbox, target }) => print_count(
+            Box::pin(once(target, "purge", json!({ "mailbox": mailbox }))).await?,
+            "deleted",
+            output,
+        ),
+        Action::Set(args) => Box::pin(set(args, output)).await,
+        Action::List(target) => {
+            list::print(&Box::pin(once::<Vec<_>>(target, "overview", json!({}))).await?, output)
+        }
+        Action::Forget(Forget { away, target }) => {
+            Box::pin(once::<()>(target, "forget", json!({ "node": away }))).await?;
+            output::notice(&format!("the other nodes serve the mailboxes of {away} now"), output);
+            Ok(())
+        }
+    }
+}
+
+/// Makes one call.
+async fn once<T: serde::de::DeserializeOwned>(
+    target: MailboxTarget,
+    method: &str,
+    arguments: serde_json::Value,
+) -> anyhow::Result<T> {
+    let mut counter = Counter::open(target).await?;
+    let answer = counter.call(method, &arguments).await;
+    counter.close().await;
+    answer
+}
+
+fn print_count(count: usize, done: &str, output: OutputFormat) -> anyhow::Result<()> {
+    match output {
+        OutputFormat::Json => output::json(&json!({ "messages": count }))?,
+        OutputFormat::Table => output::line(format!("{} {done}", text::count(count, "message")))?,
+    }
+    Ok(())
+}
+
+async fn set(Set { receiver, sender, topic, named }: Set, output: OutputFormat) -> anyhow::Result<()> {
+    let mut counter = Counter::open(named.target).await?;
+    let mut settings: Settings =
+        counter.call("configure", &json!({ "mailbox": named.mailbox, "settings": null })).await?;
+    let before = settings.clone();
+    for (list, typed) in
+        [(&mut settings.receivers, receiver), (&mut settings.senders, sender), (&mut settings.topics, topic)]
+    {
+        if !typed.is_empty() {
+            *list = typed.into_iter().filter(|entry| !entry.is_empty()).collect();
+        }
+    }
+    if settings != before {
+        settings =
+            counter.call("configure", &json!({ "mailbox": named.mailbox, "settings": settings })).await?;
+    }
+    counter.close().await;
+    if output == OutputFormat::Json {
+        return Ok(output::json(&settings)?);
+    }
+    let or = |list: &[String], none: &str| if list.is_empty() { none.to_owned() } else { list.join(", ") };
+    let (receivers, senders) =
+        (or(&settings.receivers, "only the owner"), or(&settings.senders, "everybody"));
+    Ok(output::line(format!(
+        "receivers  {receivers}\nsenders    {senders}\ntopics     {}",
+        or(&settings.topics, "none")
+    ))?)
+}

@@ -1,0 +1,174 @@
+//! The connection to the node that has a mailbox. A mailbox only believes a caller that is connected to its node.
+
+use std::time::Duration;
+
+use qmesh::{
+    CallError, ControlClient, Credentials, DynamicError, Outcome, Receiver, ServiceError, StreamAnswer,
+};
+use qmesh_services::mailbox::{MailboxError, SERVICE};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    connect::{
+        self, Target,
+        identity::{NamedIdentity, of_client},
+    },
+    exit::{Exit, Problem},
+    stock_calls::{TIMES, advise, describe, open_stream, serving_nodes},
+};
+
+/// The command that runs a node with mailboxes.
+const START: &str = "qmesh mailbox serve";
+/// How long a command follows a mailbox that moves.
+const PATIENCE: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Which node to ask first, and as whom.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MailboxTarget {
+    /// Act as client/NAME, with a certificate from the authority in the data directory (default: cli).
+    #[arg(long = "as", value_name = "NAME", conflicts_with = "cert")]
+    client: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// A connection to a node that serves mailboxes.
+pub(super) struct Counter {
+    target: Target,
+    guest: NamedIdentity,
+    client: ControlClient,
+}
+
+impl Counter {
+    pub(super) async fn open(MailboxTarget { client, target }: MailboxTarget) -> anyhow::Result<Self> {
+        let mut guest = of_client(&target.identity).map_err(|error| advise(error, START))?;
+        if let Some(name) = client {
+            guest.name = name.strip_prefix("client/").unwrap_or(&name).to_owned();
+            guest
+                .identity
+                .client_credentials(&guest.name)
+                .map_err(|why| Problem::usage(format!("--as {name}: {why}")))?;
+        }
+        let client = Box::pin(connect(&target, &guest)).await?;
+        Ok(Self { target, guest, client })
+    }
+
+    /// Connects anew, after the node was lost.
+    pub(super) async fn reopen(&mut self) -> anyhow::Result<()> {
+        self.client = Box::pin(connect(&self.target, &self.guest)).await?;
+        Ok(())
+    }
+
+    pub(super) fn credentials(&self) -> anyhow::Result<Credentials> {
+        Ok(self.guest.identity.client_credentials(&self.guest.name)?)
+    }
+
+    pub(super) async fn call<T: DeserializeOwned>(
+        &mut self,
+        method: &str,
+        arguments: &Value,
+    ) -> anyhow::Result<T> {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            match self.client.call(SERVICE, method, arguments.clone(), PATIENCE).await? {
+                Ok(answer) => return Ok(serde_json::from_value(answer)?),
+                Err(error) => self.follow(error, until).await?,
+            }
+        }
+    }
+
+    /// Calls a method that takes a stream.
+    pub(super) async fn upload<T: DeserializeOwned>(
+        &mut self,
+        method: &str,
+        arguments: &Value,
+        items: impl Fn() -> Receiver<Value>,
+    ) -> anyhow::Result<T> {
+        let (described, until) =
+            (describe(&mut self.client, SERVICE, method).await?, Instant::now() + PATIENCE);
+        loop {
+            match self.client.call_with_streams(&described, arguments, Some(items()), TIMES).await {
+                Ok(StreamAnswer::Value(answer)) => return Ok(serde_json::from_value(answer)?),
+                Ok(StreamAnswer::Items(_)) => anyhow::bail!("{SERVICE}/{method} returns a stream"),
+                Err(error) => self.follow(error, until).await?,
+            }
+        }
+    }
+
+    /// Calls a method that returns a stream.
+    pub(super) async fn download(
+        &mut self,
+        method: &str,
+        arguments: &Value,
+    ) -> anyhow::Result<Receiver<Value>> {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            match open_stream(&mut self.client, SERVICE, method, arguments).await? {
+                Ok(items) => return Ok(items),
+                Err(error) => self.follow(error, until).await?,
+            }
+        }
+    }
+
+    /// Goes to where the mailbox is. Returns every other error.
+    async fn follow(&mut self, error: DynamicError, until: Instant) -> anyhow::Result<()> {
+        let error = match error {
+            CallError::Failed(failure) => MailboxError::Failed(failure),
+            CallError::Service(ServiceError(own)) => serde_json::from_value(own)?,
+        };
+        match error {
+            MailboxError::Elsewhere(node) if Instant::now() < until => {
+                let next = Box::pin(connect::through(&mut self.client, &self.guest, &node)).await?;
+                std::mem::replace(&mut self.client, next).close().await;
+            }
+            MailboxError::Moving if Instant::now() < until => sleep(PAUSE).await,
+            error => return Err(problem(error).into()),
+        }
+        Ok(())
+    }
+
+    pub(super) async fn close(self) {
+        self.client.close().await;
+    }
+}
+
+async fn connect(target: &Target, guest: &NamedIdentity) -> anyhow::Result<ControlClient> {
+    let mut client = target.connect_as(guest).await.map_err(|error| advise(error, START))?;
+    let nodes = serving_nodes(&mut client, SERVICE, START).await?;
+    let Some(node) = nodes.first().filter(|_| !nodes.iter().any(|node| node == client.node())) else {
+        return Ok(client);
+    };
+    let serving = connect::through(&mut client, guest, node).await;
+    client.close().await;
+    serving
+}
+
+pub(super) fn problem(error: MailboxError) -> Problem {
+    let (exit, hint) = match &error {
+        MailboxError::Failed(failure) => return failure.clone().into(),
+        MailboxError::Invalid(why) => return Problem::usage(why),
+        MailboxError::Refused(why) if why.contains("may not send") => {
+            (Exit::NotExecuted, "its owner names the senders by `qmesh mailbox set MAILBOX --sender CALLERS`")
+        }
+        MailboxError::Refused(_) => (
+            Exit::NotExecuted,
+            "a mailbox belongs to the node or client of its name: act as that client by --as NAME or --cert FILE\n\
+             its owner allows others by `qmesh mailbox set`",
+        ),
+        MailboxError::Full(_) => {
+            (Exit::NotExecuted, "nothing was stored; `qmesh mailbox list` shows the mailboxes")
+        }
+        MailboxError::Away(_) => (
+            Exit::NotExecuted,
+            "start that node, or send with --or-second-node\nif it is lost for good: qmesh mailbox forget NODE",
+        ),
+        _ if error.outcome() == Outcome::Unknown => {
+            (Exit::Unknown, "a send is safe to repeat with the same --id")
+        }
+        _ => (Exit::NotExecuted, "nothing has changed: a retry is safe"),
+    };
+    Problem::new(exit, error.to_string()).hint(hint).facts(json!({ "mailbox": error }))
+}

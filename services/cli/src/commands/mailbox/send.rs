@@ -1,0 +1,98 @@
+//! `qmesh mailbox send`: sends one message.
+
+use std::time::Duration;
+
+use qmesh::{Caller, Receiver};
+use qmesh_services::mailbox::{Durability, Message, Receipt, pieces};
+use serde_json::json;
+
+use super::counter::{Counter, MailboxTarget, problem};
+use crate::{
+    exit::Problem,
+    output::{self, OutputFormat},
+    parse::durations,
+    payload::PayloadArgs,
+};
+
+/// What to send.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The name of the mailbox.
+    mailbox: String,
+    #[command(flatten)]
+    payload: PayloadArgs,
+    /// The id of the message (default: a random one). The same id is accepted once within ten minutes.
+    #[arg(long)]
+    id: Option<String>,
+    /// After this time the message is a dead letter (default: 14 days).
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse_nonzero_seconds)]
+    ttl: Option<Duration>,
+    /// Hold the message back for this time.
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
+    delay: Option<Duration>,
+    /// Messages with the same key are delivered one at a time, in order.
+    #[arg(long, value_name = "KEY")]
+    by_key: Option<String>,
+    /// What the payload is, for example application/json.
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// Sign the message with the key of this client.
+    #[arg(long)]
+    sign: bool,
+    /// Do not wait until the message is on disk.
+    #[arg(long)]
+    buffered: bool,
+    /// If the node of the mailbox is away, let a second node keep the message.
+    #[arg(long)]
+    or_second_node: bool,
+    #[command(flatten)]
+    target: MailboxTarget,
+}
+
+/// Sends the message, and prints the receipt.
+pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> {
+    let mut message = Message::to(args.mailbox, args.payload.read().await?);
+    message = args.id.into_iter().fold(message, Message::id);
+    message = args.ttl.into_iter().fold(message, Message::ttl);
+    message = args.delay.into_iter().fold(message, Message::delay);
+    message.headers = args.payload.headers.into_iter().map(|header| (header.name, header.value)).collect();
+    (message.key, message.content_type) = (args.by_key, args.content_type);
+    (message.is_buffered, message.allows_second_node) = (args.buffered, args.or_second_node);
+    message.check().map_err(problem)?;
+    let owner = message.recipient.split('/').next().unwrap_or_default();
+    if Caller::outside(owner).is_none() {
+        let notice =
+            format!("no node or client can be named {owner}: only an --owner or Qight's port reads this");
+        output::notice(&notice, output);
+    }
+    let mut counter = Counter::open(args.target).await?;
+    if args.sign {
+        let now = u64::try_from(jiff::Timestamp::now().as_millisecond())?;
+        message = message.signed_by(&counter.credentials()?, now);
+    }
+    let payload = std::mem::take(&mut message.payload);
+    let items = || Receiver::of(pieces(payload.clone()).map(|piece| json!(piece)));
+    let receipt = counter.upload::<Receipt>("send_large", &json!({ "message": message }), items).await;
+    counter.close().await;
+    let again = format!("the id of the message is {}", message.id);
+    let receipt = receipt.map_err(|error| match error.downcast::<Problem>() {
+        Ok(problem) if problem.may_have_run() => problem.more(again).into(),
+        Ok(problem) => problem.into(),
+        Err(error) => error.context(again),
+    })?;
+    match output {
+        OutputFormat::Json => output::json(&receipt)?,
+        OutputFormat::Table => output::prose(sentence(&receipt))?,
+    }
+    Ok(())
+}
+
+fn sentence(Receipt { id, durability, node, is_repeat, is_on_second_node, .. }: &Receipt) -> String {
+    let what = match durability {
+        _ if *is_repeat => "was accepted before",
+        Durability::Synced => "is stored and synced",
+        _ => "is buffered",
+    };
+    let until = if *is_on_second_node { ", until the node of its mailbox is back" } else { "" };
+    format!("{id} {what} on {node}{until}")
+}

@@ -1,0 +1,160 @@
+//! `qmesh mailbox serve`: runs a node that keeps mailboxes.
+
+use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
+
+use qmesh::{__cli::args::NodeArgs, ActorInfo, Node, NodeBuilder, outside::PortCertificate};
+use qmesh_services::{
+    mailbox::{self, Embedded, MailboxService, Postgres},
+    outside::Callers,
+    qight::QightListener,
+    topics::{self, Topics},
+};
+use tokio::time::sleep;
+
+use crate::{
+    Process,
+    exit::{Exit, Problem},
+    hosted_node::{HostedNode, Offer},
+    listeners::{self, ListenerArgs, OpenPort, parse_address},
+    output::OutputFormat,
+    parse::{durations, paths},
+};
+
+/// Where the mailboxes are, and their bounds.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The file of the mailboxes (default: mailboxes.db in the node's folder of the data directory).
+    #[arg(long, value_name = "FILE", value_parser = paths::parser())]
+    file: Option<PathBuf>,
+    /// Keep the mailboxes in this PostgreSQL database, which all such nodes share, for example
+    /// postgres://qmesh@localhost/mail.
+    #[arg(long, value_name = "URL", env = "QMESH_POSTGRES", hide_env_values = true, conflicts_with = "file")]
+    postgres: Option<String>,
+    /// Make callers owners of mailboxes that do not have their name, for example 'client/ops=*'. May be repeated.
+    #[arg(long, value_name = "CALLERS=MAILBOXES", value_parser = parse_owners)]
+    owner: Vec<Owners>,
+    /// Share mailboxes only with these nodes, for example 'node/post-*' (default: every node that serves
+    /// mailboxes). May be repeated.
+    #[arg(long, value_name = "NODES")]
+    instance: Vec<String>,
+    /// After how many failed attempts a message is a dead letter (default: 5).
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    attempts: Option<u32>,
+    /// The pause after the first failed attempt (default: 1s). It doubles with each attempt, up to 5 minutes.
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
+    first_pause: Option<Duration>,
+    /// How many messages a mailbox holds (default: 1000000). One sender may fill half of it.
+    #[arg(long, value_name = "NUMBER")]
+    messages_max: Option<u64>,
+    /// How many MiB a mailbox holds (default: 1024).
+    #[arg(long, value_name = "MIB")]
+    mib_max: Option<u32>,
+    /// How many dead letters a mailbox holds (default: 1000000).
+    #[arg(long, value_name = "NUMBER")]
+    dead_max: Option<u64>,
+    /// Refuse sends while the disk has fewer MiB free (default: 64).
+    #[arg(long, value_name = "MIB")]
+    disk_reserve: Option<u32>,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    listeners: ListenerArgs,
+    /// Open a port for clients of Qight: PORT on 127.0.0.1, or IP:PORT.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+    qight: Option<SocketAddr>,
+    /// Let every client of that port take the messages of these mailboxes: a name, or the beginning of names
+    /// and a *. May be repeated.
+    #[arg(long, value_name = "MAILBOXES", requires = "qight")]
+    qight_reads: Vec<String>,
+    /// The directory with server_cert, which clients of Qight trust, and server_key. Both are made if they
+    /// are missing.
+    #[arg(long, value_name = "DIR", default_value = ".", value_parser = paths::parser())]
+    qight_dir: PathBuf,
+}
+
+#[derive(Clone, Debug)]
+struct Owners {
+    callers: String,
+    mailboxes: String,
+}
+
+fn parse_owners(typed: &str) -> Result<Owners, String> {
+    let (callers, mailboxes) =
+        typed.split_once('=').ok_or("write CALLERS=MAILBOXES, for example client/ops=*")?;
+    Ok(Owners { callers: callers.trim().to_owned(), mailboxes: mailboxes.trim().to_owned() })
+}
+
+/// Runs the node until a signal comes.
+pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let (callers, topics) = (args.listeners.callers(args.qight.is_some())?, Topics::new());
+    let service = args.service()?.topics(&topics);
+    let serve = |node: NodeBuilder| node.serve(topics.server()).serve(service.server());
+    let offer = Offer { name: "mailbox", services: &[mailbox::SERVICE, topics::SERVICE] };
+    let node = Box::pin(HostedNode::start(args.node.clone(), process, offer, output, serve)).await?;
+    let ports = async {
+        wait_for_store(&node.node).await?;
+        let nats = args.listeners.open_nats(callers.clone(), &node.node, &topics).await?;
+        Ok(nats.into_iter().chain(args.open_qight(callers, &node.node)?).collect())
+    };
+    let ports = ports.await;
+    listeners::run(node, ports, output).await
+}
+
+/// Waits until the store is open.
+async fn wait_for_store(node: &Node) -> Result<(), Problem> {
+    while !node.directory().snapshot().endpoints(mailbox::SERVICE).iter().any(|record| record.id == node.id())
+    {
+        let is_service = |actor: &ActorInfo| actor.path.ends_with(mailbox::SERVICE);
+        if let Some(why) = node.tree().into_iter().filter(is_service).find_map(|actor| actor.last_failure) {
+            let why = why.split_once("at the start failed: ").map_or(&*why, |(_, own)| own);
+            return Err(Problem::new(Exit::Failed, format!("the mailboxes cannot be opened: {why}")));
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
+
+impl Args {
+    fn service(&self) -> Result<MailboxService, Problem> {
+        let service = match (&self.postgres, &self.file) {
+            (Some(url), _) => {
+                MailboxService::new(Postgres::at(url).map_err(|why| Problem::usage(why.to_string()))?)
+            }
+            (None, Some(file)) => MailboxService::new(Embedded::file(file)),
+            (None, None) => MailboxService::new(Embedded::in_data_dir()),
+        };
+        let service = self
+            .owner
+            .iter()
+            .fold(service, |service, owners| service.owners(&owners.callers, &owners.mailboxes));
+        let service = self.instance.iter().fold(service, MailboxService::instances);
+        Ok(service.limits(|limits| {
+            let bytes = |mib: Option<u32>, default| mib.map_or(default, |mib| u64::from(mib) << 20);
+            limits.attempts = self.attempts.unwrap_or(limits.attempts);
+            limits.first_pause = self.first_pause.unwrap_or(limits.first_pause);
+            limits.messages = self.messages_max.unwrap_or(limits.messages);
+            limits.bytes = bytes(self.mib_max, limits.bytes);
+            limits.sender_messages = self.messages_max.map_or(limits.sender_messages, |all| all.div_ceil(2));
+            limits.sender_bytes = self.mib_max.map_or(limits.sender_bytes, |_| limits.bytes / 2);
+            limits.dead_messages = self.dead_max.unwrap_or(limits.dead_messages);
+            limits.disk_reserve = bytes(self.disk_reserve, limits.disk_reserve);
+        }))
+    }
+
+    fn open_qight(&self, callers: Callers, node: &Node) -> Result<Option<OpenPort>, Problem> {
+        let Some(address) = self.qight else { return Ok(None) };
+        let (certificate, key) = (self.qight_dir.join("server_cert"), self.qight_dir.join("server_key"));
+        let read = PortCertificate::self_signed(&certificate, &key);
+        let read = read.map_err(|why| {
+            Problem::usage(format!("{} with {}: {why}", certificate.display(), key.display()))
+        })?;
+        let port = self
+            .qight_reads
+            .iter()
+            .fold(QightListener::new(callers, read), QightListener::reads)
+            .listen(node, address);
+        let port =
+            port.map_err(|why| Problem::usage(format!("the port {address} cannot be opened: {why}")))?;
+        Ok(Some(OpenPort { protocol: "qight", port }))
+    }
+}

@@ -1,0 +1,278 @@
+//! `qmesh topic`: publishes and subscribes, and runs a node for topics.
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::{Subcommand, ValueEnum};
+use qmesh::{
+    __cli::args::NodeArgs, CallError, ControlClient, DynamicError, Failure, NodeBuilder, ServiceError,
+};
+use qmesh_services::{
+    Content,
+    topics::{Event, NodeReport, Published, SERVICE, Subscribe, TopicError, Topics, WhenSlow},
+};
+use serde_json::json;
+
+use crate::{
+    Process,
+    connect::Target,
+    exit::{Exit, Problem},
+    hosted_node::{HostedNode, Offer},
+    listeners::{self, ListenerArgs},
+    output::{self, OutputFormat, Printer, Shade, Table, TableCell},
+    payload::{PayloadArgs, one_line},
+    signals::run_until_interrupted,
+    stock_calls::{advise, open_stream, serving_nodes},
+    text,
+};
+
+/// How long a call may take. A publisher waits ten seconds for a slow subscriber.
+const PATIENCE: Duration = Duration::from_secs(25);
+
+/// What to do.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  qmesh topic serve
+  qmesh topic sub 'orders.>'
+  qmesh topic pub orders.eu.created 'a pear'")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    pub(crate) action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Run a node through which commands, the console and clients of NATS publish and subscribe.
+    Serve(Box<Serve>),
+    /// Publish a message.
+    #[command(name = "pub")]
+    Publish(Publish),
+    /// Print the messages of the topics that match a filter.
+    #[command(name = "sub")]
+    Subscribe(Sub),
+    /// List the topics and the subscribers of all nodes.
+    List(Target),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Serve {
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    listeners: ListenerArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Publish {
+    /// The topic, for example orders.eu.created.
+    topic: String,
+    #[command(flatten)]
+    payload: PayloadArgs,
+    /// Keep the message as the last value of its topic, for subscribers that come later.
+    #[arg(long)]
+    retain: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Sub {
+    /// The topics: `*` stands for one level, and `>` for all further ones. Put it in quotes.
+    filter: String,
+    /// Join this queue group: one of its members takes each message.
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    /// What happens when this command does not keep up.
+    #[arg(long, value_enum, default_value = "drop-oldest", value_name = "POLICY", ignore_case = true)]
+    when_slow: Policy,
+    /// End after this many messages.
+    #[arg(long, value_name = "NUMBER")]
+    count: Option<u64>,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Policy {
+    /// Drop the oldest message, and count it.
+    DropOldest,
+    /// Keep only the newest message of each topic.
+    Newest,
+    /// Make publishers wait.
+    Wait,
+    /// End the command.
+    End,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// No node serves topics, or a name is not valid.
+pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    match args.action {
+        Action::Serve(args) => Box::pin(serve(*args, process, output)).await,
+        Action::Publish(args) => Box::pin(run_until_interrupted(publish(args, output))).await,
+        Action::Subscribe(args) => Box::pin(run_until_interrupted(subscribe(args, output))).await,
+        Action::List(target) => Box::pin(run_until_interrupted(list(target, output))).await,
+    }
+}
+
+async fn serve(
+    Serve { node, listeners }: Serve,
+    process: Process,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
+    let (callers, topics) = (listeners.callers(false)?, Topics::new());
+    let (offer, serve) =
+        (Offer { name: "topics", services: &[SERVICE] }, |node: NodeBuilder| node.serve(topics.server()));
+    let node = Box::pin(HostedNode::start(node, process, offer, output, serve)).await?;
+    let ports = listeners.open_nats(callers, &node.node, &topics).await.map(Vec::from_iter);
+    listeners::run(node, ports, output).await
+}
+
+async fn connect(target: &Target) -> anyhow::Result<ControlClient> {
+    let start = "qmesh topic serve";
+    let mut client = target.connect().await.map_err(|error| advise(error, start))?;
+    serving_nodes(&mut client, SERVICE, start).await?;
+    Ok(client)
+}
+
+fn problem(error: DynamicError) -> Problem {
+    match error {
+        CallError::Failed(failure) => failure.into(),
+        CallError::Service(ServiceError(own)) => match serde_json::from_value(own.clone()) {
+            Ok(TopicError::Invalid(why)) => Problem::usage(why),
+            Ok(error) => Problem::new(Exit::NotExecuted, error.to_string()),
+            Err(_later_version) => Problem::new(Exit::ServiceError, own.to_string()),
+        },
+    }
+}
+
+async fn publish(args: Publish, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let payload = args.payload.read().await?;
+    if payload.len() > 1 << 20 {
+        return Err(Problem::usage("the payload has more than 1 MiB").hint("a mailbox takes 4 MiB").into());
+    }
+    let mut client = connect(&args.target).await?;
+    let arguments = json!({ "topic": args.topic, "payload": Content::of(&payload), "headers": args.payload.headers, "retain": args.retain });
+    let answer = client.call(SERVICE, "publish", arguments, PATIENCE).await;
+    client.close().await;
+    let published: Published = serde_json::from_value(answer?.map_err(problem)?)?;
+    let count = |number: u32, one| text::count(number as usize, one);
+    match output {
+        OutputFormat::Json => output::json(&published)?,
+        OutputFormat::Table if published.subscribers == 0 => output::line("published; nobody subscribes")?,
+        OutputFormat::Table => {
+            output::line(format!(
+                "published to {} on {}",
+                count(published.subscribers, "subscriber"),
+                count(published.nodes, "node")
+            ))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let request = Subscribe::to(&args.filter).when_slow(match args.when_slow {
+        Policy::DropOldest => WhenSlow::DropOldest,
+        Policy::Newest => WhenSlow::Newest,
+        Policy::Wait => WhenSlow::Wait,
+        Policy::End => WhenSlow::End,
+    });
+    if args.filter.split('.').any(|level| level.len() > 1 && level.contains(['*', '>', '#', '+'])) {
+        output::notice(
+            "only `*` and `>` as a whole level are wildcards, as in `orders.*` or `orders.>`",
+            output,
+        );
+    }
+    let request = json!({ "request": args.group.iter().fold(request, Subscribe::group) });
+    let mut client = connect(&args.target).await?;
+    let mut events = open_stream(&mut client, SERVICE, "subscribe", &request).await?.map_err(problem)?;
+    let (mut printer, mut left) = (Printer::new(), args.count.unwrap_or(u64::MAX));
+    while left > 0
+        && let Some(value) = events.recv().await.map_err(ended)?
+    {
+        let event = serde_json::from_value(value)?;
+        left -= u64::from(matches!(event, Event::Message { .. }));
+        let is_read = match (output, &event) {
+            (OutputFormat::Json, _) => printer.json(&event).await?,
+            (_, Event::Message { topic, payload, .. }) => {
+                printer.line(&format!("{} {}", output::bold(topic), one_line(payload))).await?
+            }
+            (_, other) => {
+                output::notice(&remark(other, &args.filter), output);
+                true
+            }
+        };
+        if !is_read {
+            break;
+        }
+    }
+    drop(events);
+    client.close().await;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn ended(failure: Failure) -> Problem {
+    Problem::new(Exit::Failed, format!("the subscription has ended: {}", failure.detail())).hint(
+        "subscribe again; a mailbox keeps what comes meanwhile: `qmesh mailbox set NAME --topic FILTER`",
+    )
+}
+
+fn remark(event: &Event, filter: &str) -> String {
+    match event {
+        Event::Subscribed { unconfirmed } if !unconfirmed.is_empty() => {
+            format!("subscribed to {filter}; not confirmed by {}", unconfirmed.join(", "))
+        }
+        Event::Missed(count) => format!("missed {count}"),
+        Event::Interrupted(node) => format!("{node} was out of reach: messages of it may be missing"),
+        Event::Subscribed { .. } | Event::Message { .. } => format!("subscribed to {filter}"),
+    }
+}
+
+async fn list(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let mut client = connect(&target).await?;
+    let answer = client.call(SERVICE, "overview", json!({}), PATIENCE).await;
+    client.close().await;
+    let reports: Vec<NodeReport> = serde_json::from_value(answer?.map_err(problem)?)?;
+    if output == OutputFormat::Json {
+        output::json(&reports)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if reports
+        .iter()
+        .all(|report| report.topics.is_empty() && report.subscribers.is_empty() && report.silent.is_none())
+    {
+        output::line("nobody has published, and nobody subscribes")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let plain = |text: String| TableCell::new(text, Shade::Plain);
+    let mut topics = Table::new(["TOPIC", "PUBLISHER", "MESSAGES", "PER SECOND", "SUBSCRIBERS"]);
+    let mut subscribers = Table::new(["FILTER", "NODE", "SUBSCRIBER", "GROUP", "WAITING", "READ", "DROPPED"]);
+    for report in reports {
+        report
+            .silent
+            .iter()
+            .for_each(|why| output::notice(&format!("{} gave no report: {why}", report.node), output));
+        for row in report.topics {
+            let numbers =
+                [row.published, row.per_second, row.subscribers].map(|number| plain(number.to_string()));
+            topics.row(
+                [TableCell::new(row.topic, Shade::Name), plain(report.node.clone())]
+                    .into_iter()
+                    .chain(numbers),
+            );
+        }
+        for row in report.subscribers {
+            let texts = [report.node.clone(), row.owner, row.group.unwrap_or_default()];
+            let texts = texts
+                .into_iter()
+                .chain([row.waiting, row.delivered, row.dropped].map(|number| number.to_string()));
+            subscribers.row([TableCell::new(row.filter, Shade::Name)].into_iter().chain(texts.map(plain)));
+        }
+    }
+    topics.print()?;
+    output::line("")?;
+    subscribers.print()?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,150 @@
+//! Ports for programs outside of the mesh: who gets in, and the port for clients of NATS.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use qmesh::{Node, outside::PortCertificate};
+use qmesh_services::{Port, nats::NatsListener, outside::Callers, topics::Topics};
+use serde_json::json;
+
+use crate::{
+    exit::Problem,
+    hosted_node::HostedNode,
+    output::{self, OutputFormat, bold},
+    parse::{encoding, paths},
+};
+
+/// The ports for programs outside of the mesh, and who gets in.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Clients outside of the mesh")]
+pub(crate) struct ListenerArgs {
+    /// Open a port for clients of NATS: PORT on 127.0.0.1, or IP:PORT.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+    nats: Option<SocketAddr>,
+    /// The certificate of that port, as PEM. Clients have to use TLS then. Only a port on loopback may do without.
+    #[arg(long, value_name = "FILE", requires_all = ["nats", "nats_key"], value_parser = paths::parser())]
+    nats_cert: Option<PathBuf>,
+    /// The private key of that certificate, as PEM.
+    #[arg(long, value_name = "FILE", requires = "nats_cert", value_parser = paths::parser())]
+    nats_key: Option<PathBuf>,
+    /// A file of bearer tokens. Each line has a name and a token; its bearer is client/NAME.
+    #[arg(long, value_name = "FILE", value_parser = paths::parser())]
+    tokens: Option<PathBuf>,
+    /// A file with a key set (JWKS). The bearer of a JWT that one of its keys has signed is client/SUB.
+    #[arg(long, value_name = "FILE", requires_all = ["jwt_issuer", "jwt_audience"], value_parser = paths::parser())]
+    jwt_keys: Option<PathBuf>,
+    /// The issuer that a JWT has to name.
+    #[arg(long, value_name = "ISSUER", requires = "jwt_keys")]
+    jwt_issuer: Option<String>,
+    /// The audience that a JWT has to name.
+    #[arg(long, value_name = "AUDIENCE", requires = "jwt_keys")]
+    jwt_audience: Option<String>,
+    /// Let clients in that have neither a certificate of the mesh nor a token, as client/NAME, for example
+    /// anonymous.
+    #[arg(long, value_name = "NAME")]
+    without_proof: Option<String>,
+}
+
+/// A port that is open.
+pub(crate) struct OpenPort {
+    /// Its protocol, as a scheme.
+    pub(crate) protocol: &'static str,
+    pub(crate) port: Port,
+}
+
+/// A port of 127.0.0.1, or an address with its port.
+pub(crate) fn parse_address(typed: &str) -> Result<SocketAddr, String> {
+    let port = typed.strip_prefix("localhost:").unwrap_or(typed).parse::<u16>();
+    let address = port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_no_port| typed.parse());
+    address.map_err(|_no_address| "write a port, or IP:PORT".to_owned())
+}
+
+fn wrong_file(path: &Path, why: impl std::fmt::Display) -> Problem {
+    Problem::usage(format!("{}: {why}", path.display()))
+}
+
+fn read(path: &Path) -> Result<String, Problem> {
+    encoding::read_file(path).map_err(|error| wrong_file(path, error))
+}
+
+impl ListenerArgs {
+    /// Who gets in. `has_port` says whether the command opens a port of its own.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a port would let nobody in.
+    pub(crate) fn callers(&self, has_port: bool) -> Result<Callers, Problem> {
+        let mut callers = Callers::new();
+        if let Some(path) = &self.tokens {
+            callers = callers.tokens(&read(path)?).map_err(|why| wrong_file(path, why))?;
+        }
+        if let (Some(path), Some(issuer), Some(audience)) =
+            (&self.jwt_keys, &self.jwt_issuer, &self.jwt_audience)
+        {
+            callers = callers.jwt(&read(path)?, issuer, audience).map_err(|why| wrong_file(path, why))?;
+        }
+        if let Some(name) = &self.without_proof {
+            return callers.without_proof(name).map_err(|why| Problem::usage(why.to_string()));
+        }
+        let takes_tokens = self.tokens.is_some() || self.jwt_keys.is_some();
+        if !takes_tokens && self.nats.is_some() && self.nats_cert.is_none() {
+            let hint = "name its clients: --tokens FILE or --jwt-keys FILE\nor let everybody in: --without-proof anonymous";
+            return Err(Problem::usage("no client could get in at the port for NATS").hint(hint));
+        }
+        if !takes_tokens && (has_port || self.nats.is_some()) {
+            tracing::warn!(target: "qmesh::cli", "only clients with a certificate of the mesh get in; see --without-proof");
+        }
+        Ok(callers)
+    }
+
+    /// Opens the port for NATS, if it is asked for.
+    ///
+    /// # Errors
+    /// The certificate cannot be read, or the port cannot be opened.
+    pub(crate) async fn open_nats(
+        &self,
+        callers: Callers,
+        node: &Node,
+        topics: &Topics,
+    ) -> Result<Option<OpenPort>, Problem> {
+        let Some(address) = self.nats else { return Ok(None) };
+        let mut listener = NatsListener::new(callers);
+        if let (Some(chain), Some(key)) = (&self.nats_cert, &self.nats_key) {
+            let certificate = PortCertificate::from_pem(&read(chain)?, &read(key)?);
+            listener = listener.tls(certificate.map_err(|why| wrong_file(chain, why))?);
+        }
+        let port = listener.listen(node, topics, address).await;
+        let port =
+            port.map_err(|why| Problem::usage(format!("the port {address} cannot be opened: {why}")))?;
+        Ok(Some(OpenPort { protocol: "nats", port }))
+    }
+}
+
+/// Announces a node with its ports, and runs it until a signal comes. Shuts it down if a port did not open.
+///
+/// # Errors
+/// A port did not open, or standard output cannot be written to.
+pub(crate) async fn run(
+    mut node: HostedNode,
+    ports: Result<Vec<OpenPort>, Problem>,
+    output: OutputFormat,
+) -> anyhow::Result<std::process::ExitCode> {
+    if ports.is_err() {
+        // Otherwise its peers would report that it died.
+        node.node.shutdown().await;
+    }
+    let ports = ports?;
+    node.announce()?;
+    for OpenPort { protocol, port } in &ports {
+        match output {
+            OutputFormat::Json => output::json(&json!({ "protocol": protocol, "address": port.address() }))?,
+            OutputFormat::Table => output::line(format!(
+                "\nclients connect to {}",
+                bold(&format!("{protocol}://{}", port.address()))
+            ))?,
+        }
+    }
+    node.wait_for_signal().await?;
+    Ok(node.end_after(async { drop(ports) }).await)
+}

@@ -1,0 +1,83 @@
+//! Calls of the built-in services that have commands of their own.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use qmesh::{ControlClient, DynamicError, MethodInfo, Receiver, StreamAnswer, StreamTimes};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::exit::{Exit, Problem};
+
+/// How long to wait for a service that the node does not know yet.
+const UNKNOWN_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a service may take to answer a call with streams.
+pub(crate) const TIMES: StreamTimes = StreamTimes { answer: Duration::from_secs(15), idle: None };
+
+/// Makes the hint of an error name `start`, the command that runs a node with the service.
+pub(crate) fn advise(error: anyhow::Error, start: &str) -> anyhow::Error {
+    error.downcast::<Problem>().map_or_else(|other| other, |problem| problem.started_by(start).into())
+}
+
+/// The nodes that serve a service. `start` is the command that runs one.
+///
+/// # Errors
+/// There is none, or the node does not answer.
+pub(crate) async fn serving_nodes(
+    client: &mut ControlClient,
+    service: &str,
+    start: &str,
+) -> anyhow::Result<Vec<String>> {
+    let until = Instant::now() + UNKNOWN_PATIENCE;
+    loop {
+        let known = client.services().await?.into_iter().find(|known| known.name == service);
+        match known {
+            Some(known) if !known.nodes.is_empty() => return Ok(known.nodes),
+            // A store that recovers after a crash may take a while.
+            Some(known) if !known.warming.is_empty() && Instant::now() < until + TIMES.answer => {}
+            _ if Instant::now() < until => {}
+            _ => {
+                let hint =
+                    format!("start one with `{start}`; if one runs, `qmesh doctor` says what is wrong");
+                return Err(Problem::new(Exit::NotSent, format!("no node serves {service}"))
+                    .hint(hint)
+                    .into());
+            }
+        }
+        sleep(UNKNOWN_PATIENCE / 20).await;
+    }
+}
+
+/// A method, as its service describes it.
+///
+/// # Errors
+/// The node or the service does not answer.
+pub(crate) async fn describe(
+    client: &mut ControlClient,
+    service: &str,
+    method: &str,
+) -> anyhow::Result<MethodInfo> {
+    let methods = client.methods(service, TIMES.answer).await?.map_err(Problem::from)?;
+    methods
+        .into_iter()
+        .find(|known| known.name == method)
+        .with_context(|| format!("{service} has no method {method}"))
+}
+
+/// Calls a method that returns a stream.
+///
+/// # Errors
+/// The outer error as [`describe`]. The inner one if the call fails.
+pub(crate) async fn open_stream(
+    client: &mut ControlClient,
+    service: &str,
+    method: &str,
+    arguments: &Value,
+) -> anyhow::Result<Result<Receiver<Value>, DynamicError>> {
+    let described = describe(client, service, method).await?;
+    match client.call_with_streams(&described, arguments, None, TIMES).await {
+        Ok(StreamAnswer::Items(items)) => Ok(Ok(items)),
+        Ok(StreamAnswer::Value(_)) => anyhow::bail!("{service}/{method} returns no stream"),
+        Err(error) => Ok(Err(error)),
+    }
+}

@@ -1,0 +1,276 @@
+//! What a mailbox promises, against what its process and its disk do.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fs::{self, File, OpenOptions},
+    io::Write as _,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use qmesh::{Outcome, prelude::*};
+use qmesh_services::mailbox::{MailboxError, Mailboxes, Message};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use crate::host::{Host, Running};
+
+const SERVE: [&str; 4] = ["mailbox", "serve", "--name", "post"];
+
+/// What senders and receivers were told, by the ids of the messages.
+#[derive(Default)]
+struct Ledger {
+    synced: BTreeSet<String>,
+    refused: BTreeSet<String>,
+    delivered: BTreeSet<String>,
+    acknowledged: BTreeSet<String>,
+    delivered_after_ack: BTreeSet<String>,
+}
+
+/// A small file system in memory. Mounting it needs root.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(host: &Host) -> Self {
+        let path = host.path().join("disk");
+        fs::create_dir(&path).unwrap();
+        let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "none"]).arg(&path).status();
+        assert!(mount.unwrap().success());
+        Self(path)
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // A failure would hide the failure of the test.
+        let _unmounted = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+/// The node that owns the mailbox `bob`.
+async fn bob(host: &Host) -> Node {
+    let data_dir = host.path().join(".qmesh");
+    Node::builder("bob")
+        .identity(Identity::dev(&data_dir).unwrap())
+        .data_dir(&data_dir)
+        .start()
+        .await
+        .unwrap()
+}
+
+fn payload(id: &str) -> String {
+    id.repeat(id.bytes().map(usize::from).product::<usize>() % 500)
+}
+
+async fn send_for_ever(mail: Mailboxes, sender: char, ledger: Arc<Mutex<Ledger>>) {
+    for number in 0.. {
+        let id = format!("{sender}{number}");
+        match mail.send(Message::to("bob", payload(&id)).id(&id)).await {
+            Ok(_) => drop(ledger.lock().unwrap().synced.insert(id)),
+            Err(error) if error.outcome() == Outcome::NotExecuted => {
+                ledger.lock().unwrap().refused.insert(id);
+                sleep(Duration::from_millis(20)).await;
+            }
+            Err(_unknown) => {}
+        }
+    }
+}
+
+async fn receive_for_ever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
+    loop {
+        let Ok(batch) = mail.fetch("bob", Duration::from_secs(1)).await else {
+            sleep(Duration::from_millis(20)).await;
+            continue;
+        };
+        let mut acks = JoinSet::new();
+        for delivery in batch {
+            let (id, mut ledger) = (delivery.id.clone(), ledger.lock().unwrap());
+            assert_eq!(delivery.payload, payload(&id));
+            if ledger.acknowledged.contains(&id) {
+                ledger.delivered_after_ack.insert(id.clone());
+            }
+            ledger.delivered.insert(id.clone());
+            acks.spawn(async move { delivery.ack().await.map(|()| id) });
+        }
+        let acknowledged = acks.join_all().await;
+        ledger.lock().unwrap().acknowledged.extend(acknowledged.into_iter().flatten());
+    }
+}
+
+/// Kills the node again and again while eight senders and two receivers work, and compares the ledger.
+/// `before` and `after` run around each kill.
+async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), after: impl Fn(&mut StdRng)) {
+    let number = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
+    let (seconds, mut random) =
+        (number("QMESH_KILL_SECONDS", 10), StdRng::seed_from_u64(number("QMESH_SEED", 1)));
+    let serve = [&SERVE, flags, &["--attempts", "1000", "--first-pause", "0"]].concat();
+    let mut post = host.start(&serve).await;
+    let (node, ledger) = (bob(host).await, Arc::<Mutex<Ledger>>::default());
+    let mail = Mailboxes::new(&node);
+    let senders: JoinSet<_> =
+        ('a'..='h').map(|sender| send_for_ever(mail.clone(), sender, Arc::clone(&ledger))).collect();
+    let mut receivers: JoinSet<_> =
+        (0..2).map(|_| receive_for_ever(mail.clone(), Arc::clone(&ledger))).collect();
+    let acknowledged = || ledger.lock().unwrap().acknowledged.len();
+    let (end, mut kills) = (Instant::now() + Duration::from_secs(seconds), 0);
+    while Instant::now() < end || kills < 5 {
+        // Most kills come under load, and some while the node opens its file.
+        if random.random_ratio(4, 5) {
+            let earlier = acknowledged();
+            until(|| acknowledged() > earlier).await;
+        }
+        sleep(Duration::from_millis(random.random_range(0..300))).await;
+        before(&mut random).await;
+        post.signal("KILL").await;
+        post.ended().await;
+        after(&mut random);
+        (post, kills) = (host.start(&serve).await, kills + 1);
+    }
+    drop(senders);
+    let missing = || {
+        let ledger = ledger.lock().unwrap();
+        ledger.synced.difference(&ledger.delivered).count()
+    };
+    until(|| missing() == 0).await;
+    assert!(receivers.try_join_next().is_none(), "a receiver has failed");
+    let ledger = ledger.lock().unwrap();
+    println!("{kills} kills, {} synced, {} acknowledged", ledger.synced.len(), ledger.acknowledged.len());
+    assert_eq!(ledger.delivered_after_ack, BTreeSet::new());
+    assert_eq!(ledger.refused.intersection(&ledger.delivered).next(), None);
+}
+
+#[track_caller]
+fn until(holds: impl Fn() -> bool) -> impl Future<Output = ()> {
+    let (end, place) = (Instant::now() + Duration::from_secs(90), std::panic::Location::caller());
+    async move {
+        while !holds() {
+            assert!(Instant::now() < end, "the condition at {place} never held");
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn killed_at_random_with_torn_tails_it_loses_nothing_synced_and_repeats_nothing_acknowledged() {
+    let host = Host::new();
+    let tear = |random: &mut StdRng| {
+        let tail: Vec<u8> = (0..random.random_range(0..2) * random.random_range(1..10_000))
+            .map(|_| random.random())
+            .collect();
+        OpenOptions::new().append(true).open(host.path().join("mail")).unwrap().write_all(&tail).unwrap();
+    };
+    storm(&host, &["--file", "mail"], async |_| (), tear).await;
+}
+
+/// Takes all room that is left.
+fn fill(file: &Path) {
+    let mut file = File::create(file).unwrap();
+    while file.write_all(&[1; 4096]).is_ok() {}
+}
+
+#[tokio::test]
+#[ignore = "mounts a file system, which needs root"]
+async fn on_a_full_disk_it_loses_nothing_synced_and_repeats_nothing_acknowledged() {
+    let host = Host::new();
+    let disk = SmallDisk::mount(&host);
+    let filler = disk.0.join("filler");
+    let fill_it = async |random: &mut StdRng| {
+        fill(&filler);
+        sleep(Duration::from_millis(random.random_range(100..600))).await;
+    };
+    // Without a reserve, the writes themselves fail.
+    storm(&host, &["--file", "disk/mail", "--disk-reserve", "0"], fill_it, |_| {
+        fs::remove_file(&filler).unwrap()
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "mounts a file system, which needs root"]
+async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
+    let host = Host::new();
+    let _disk = SmallDisk::mount(&host);
+    let _post = host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "32"]].concat()).await;
+    let node = bob(&host).await;
+    let (mail, mut stored) = (Mailboxes::new(&node), 0);
+    let error = loop {
+        match mail.send(Message::to("bob", vec![1; 100_000])).await {
+            Ok(_) => stored += 1,
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, MailboxError::Full(_)) && stored > 100, "{error} after {stored} messages");
+    let mut deliveries = mail.receive("bob").await.unwrap();
+    for _ in 0..stored {
+        deliveries.next().await.unwrap().ack().await.unwrap();
+    }
+    // The room of the acknowledged messages is free again.
+    let end = Instant::now() + Duration::from_secs(30);
+    while let Err(error) = mail.send(Message::to("bob", vec![1; 100_000])).await {
+        assert!(Instant::now() < end, "{error}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Sends messages to a node under strace. Returns the ids whose receipts left before a sync had covered them.
+async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Vec<String> {
+    let host = Host::new();
+    let calls = "trace=pwrite64,pwritev,fsync,fdatasync,write,writev,sendto,sendmsg";
+    let post: Running =
+        host.start_traced(&SERVE, &["-f", "-y", "-s", "1000000", "-o", "trace", "-e", calls]).await;
+    // Nodes of one data directory talk over a Unix socket, where strace sees the receipts.
+    let node = bob(&host).await;
+    let (mail, ids) =
+        (Mailboxes::new(&node), (0..200).map(|number| format!("id-{number}-end")).collect::<Vec<_>>());
+    mail.send(Message::to("bob", "first")).await.unwrap();
+    until(|| node.traffic().sessions.iter().any(|session| session.path == "unix")).await;
+    for wave in ids.chunks(8) {
+        let sends = wave.iter().map(|id| (mail.clone(), prepare(Message::to("bob", "text").id(id))));
+        let sends: JoinSet<_> =
+            sends.map(|(mail, message)| async move { mail.send(message).await.unwrap() }).collect();
+        sends.join_all().await;
+    }
+    post.signal("TERM").await;
+    post.ended().await;
+
+    let (mut written, mut synced, mut told) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+    // For each thread: the call that has begun, and what was written before it.
+    let mut begun = BTreeMap::new();
+    let trace = fs::read_to_string(host.path().join("trace")).unwrap();
+    for (thread, line) in trace.lines().filter_map(|line| line.split_once(' ')) {
+        let line = line.trim_start();
+        let named = |call: &str| ids.iter().filter(|id| call.contains(*id)).collect::<Vec<_>>();
+        if !line.starts_with("<...") {
+            begun.insert(thread, (line, written.clone()));
+            if line.contains("<socket:") {
+                for id in named(line) {
+                    told.entry(id).or_insert_with(|| synced.contains(id));
+                }
+            }
+        }
+        let Some((call, before)) = begun.get(thread).filter(|_| !line.ends_with("<unfinished ...>")) else {
+            continue;
+        };
+        if call.contains("mailboxes.db>") && call.starts_with("pwrite") {
+            written.extend(named(call));
+        } else if call.contains("mailboxes.db>") && call.contains("sync(") && line.ends_with("= 0") {
+            synced.extend(before.iter().copied());
+        }
+    }
+    assert_eq!(told.len(), ids.len(), "the trace has every receipt");
+    told.into_iter().filter(|(_, is_synced)| !is_synced).map(|(id, _)| id.clone()).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs strace"]
+async fn strace_shows_no_receipt_before_the_sync_that_covers_it() {
+    assert_eq!(receipts_before_their_sync(|message| message).await, [""; 0]);
+    // The same check notices receipts that do not wait.
+    assert_ne!(receipts_before_their_sync(Message::buffered).await, [""; 0]);
+}

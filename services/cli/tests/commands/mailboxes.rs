@@ -1,0 +1,88 @@
+//! `qmesh mailbox`: from a send to a dead letter and back, and what `doctor` and the metrics say.
+
+use serde_json::{Value, json};
+
+use crate::host::{Host, Running, names};
+
+async fn post(host: &Host, flags: &[&str]) -> Running {
+    let post = host.start(&[&["mailbox", "serve", "--name", "post"], flags].concat()).await;
+    host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
+    post
+}
+
+/// The messages that a command prints for bob.
+async fn read(host: &Host, args: &[&str]) -> Value {
+    let ran = host.run(&[&["mailbox"], args, &["bob", "--as", "bob", "-o", "json"]].concat()).await;
+    assert_eq!(ran.code, 0, "{ran:?}");
+    ran.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn a_message_waits_over_a_restart_and_only_its_owner_reads_it() {
+    let host = Host::new();
+    let first = post(&host, &[]).await;
+    let send = ["mailbox", "send", "bob", "hello", "--id", "1", "--header", "a=b", "--sign", "--as", "ada"];
+    let (receipt, repeated) = (host.json(&send).await, host.json(&send).await);
+    assert_eq!((&receipt["durability"], &receipt["is_repeat"]), (&json!("synced"), &json!(false)));
+    assert_eq!(repeated["is_repeat"], true);
+    first.signal("TERM").await;
+    assert_eq!(first.ended().await, 0);
+
+    let _second = post(&host, &[]).await;
+    let refused = host.run(&["mailbox", "fetch", "bob", "--as", "eve"]).await;
+    assert!(refused.code != 0 && refused.stderr.contains("--as NAME"), "{refused:?}");
+    assert_eq!(names(&read(&host, &["peek"]).await, "id"), ["1"]);
+    let message = &read(&host, &["receive", "--count", "1"]).await[0];
+    assert_eq!(
+        (&message["payload"], &message["headers"]),
+        (&json!({ "text": "hello" }), &json!({ "a": "b" }))
+    );
+    assert_eq!((&message["sender"], &message["signer"]), (&json!("client/ada"), &json!("client/ada")));
+    assert_eq!(read(&host, &["fetch"]).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_payload_of_four_mebibytes_arrives_whole_and_a_larger_one_is_refused() {
+    let host = Host::new();
+    let _post = post(&host, &[]).await;
+    let payload = "0123456789abcdef".repeat(1 << 18);
+    assert_eq!(host.run_with_input(&["mailbox", "send", "bob"], &payload).await.code, 0);
+    let refused = host.run_with_input(&["mailbox", "send", "bob"], &format!("{payload}!")).await;
+    assert!(refused.code == 2 && refused.stderr.contains("4 MiB"), "{refused:?}");
+    assert!(host.run(&["mailbox", "fetch", "bob", "--as", "bob", "--raw"]).await.stdout == payload);
+}
+
+#[tokio::test]
+async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_full() {
+    let host = Host::new();
+    let post = post(&host, &["--dead-max", "1", "--metrics", "0"]).await;
+    for id in ["1", "2"] {
+        host.json(&["mailbox", "send", "bob", "hello", "--id", id]).await;
+    }
+    assert_eq!(names(&read(&host, &["fetch", "--then", "reject"]).await, "id"), ["1", "2"]);
+    assert_eq!(names(&read(&host, &["dead"]).await, "id"), ["1"]);
+    assert_eq!(read(&host, &["fetch"]).await, json!([]));
+    let (code, _) = host.ends_with(&["doctor"], |seen| seen.to_string().contains("dead_letters_full")).await;
+    assert_ne!(code, 0);
+    let metrics = post.metrics().await;
+    let has = |name: &str, label: &str, value: &str| {
+        metrics.lines().any(|line| line.starts_with(name) && line.contains(label) && line.ends_with(value))
+    };
+    assert!(has("qmesh_mailbox_events", "\"accepted\"", " 2"), "{metrics}");
+
+    assert_eq!(read(&host, &["retry"]).await[0]["messages"], 1);
+    assert_eq!(names(&read(&host, &["fetch"]).await, "id"), ["1"]);
+    assert_eq!(names(&read(&host, &["dead"]).await, "id"), ["2"]);
+    assert_eq!(host.json(&["mailbox", "purge", "bob.dead", "--as", "bob"]).await["messages"], 1);
+    assert_eq!(host.json(&["doctor"]).await["findings"], json!([]));
+}
+
+#[tokio::test]
+async fn a_file_of_another_kind_is_refused_and_stays_as_it_is() {
+    let host = Host::new();
+    let (file, text) = (host.path().join("notes.txt"), "not a mailbox\n".repeat(1000));
+    std::fs::write(&file, &text).unwrap();
+    let ran = host.run(&["mailbox", "serve", "--file", "notes.txt"]).await;
+    assert!(ran.code != 0 && ran.stderr.contains("notes.txt"), "{ran:?}");
+    assert_eq!(std::fs::read_to_string(file).unwrap(), text);
+}

@@ -1,0 +1,187 @@
+//! Who may do what with a mailbox.
+
+use qmesh::{Context, NodeRecord, Role};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    mailbox::{MailboxError, SERVICE, names::Name},
+    pattern::{any_matches, check_callers},
+    topics::check_filter,
+};
+
+/// How many entries each list of a mailbox's settings may have.
+const ENTRIES_MAX: usize = 64;
+
+/// What the owner of a mailbox sets. Callers are `node/NAME` or `client/NAME`, with or without a `*` at the end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Who may receive, peek, purge and retry, beside the owner.
+    pub receivers: Vec<String>,
+    /// Who may send, beside the owner. If the list is empty, every member of the mesh may.
+    pub senders: Vec<String>,
+    /// Filters of topics. The mailbox stores each message that is published to them.
+    pub topics: Vec<String>,
+}
+
+/// A caller from outside of the mesh, for whom a listener calls. Only the nodes that serve mailboxes may
+/// name one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acting {
+    pub(crate) caller: String,
+    /// Whether the listener's rule lets the caller receive from the mailbox.
+    pub(crate) may_receive: bool,
+}
+
+/// Callers that the operator has made owners of mailboxes.
+#[derive(Clone, Debug)]
+pub(super) struct Owners {
+    pub(super) callers: Vec<String>,
+    pub(super) mailboxes: Vec<String>,
+}
+
+/// The nodes that the operator lets keep mailboxes. If the list is empty, every node may.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Instances(pub(super) Vec<String>);
+
+/// The rights of one caller to one mailbox, before the mailbox's settings.
+#[derive(Clone, Debug)]
+pub(super) struct Rights {
+    /// `node/NAME` or `client/NAME`.
+    pub(super) caller: String,
+    is_owner: bool,
+    may_receive: bool,
+}
+
+impl Settings {
+    /// Lets these callers receive.
+    #[must_use]
+    pub fn receiver(mut self, callers: impl Into<String>) -> Self {
+        self.receivers.push(callers.into());
+        self
+    }
+
+    /// Lets these callers send, and no others but those of further calls of this method.
+    #[must_use]
+    pub fn sender(mut self, callers: impl Into<String>) -> Self {
+        self.senders.push(callers.into());
+        self
+    }
+
+    /// Subscribes the mailbox to the topics of a filter.
+    #[must_use]
+    pub fn topic(mut self, filter: impl Into<String>) -> Self {
+        self.topics.push(filter.into());
+        self
+    }
+
+    pub(super) fn check(&self) -> Result<(), MailboxError> {
+        if [&self.receivers, &self.senders, &self.topics].iter().any(|list| list.len() > ENTRIES_MAX) {
+            return Err(MailboxError::Invalid(format!(
+                "a list of settings has at most {ENTRIES_MAX} entries"
+            )));
+        }
+        let mut callers = self.receivers.iter().chain(&self.senders);
+        callers.try_for_each(|pattern| check_callers(pattern)).map_err(MailboxError::Invalid)?;
+        let topics = self.topics.iter().try_for_each(|filter| check_filter(filter));
+        topics.map_err(|why| MailboxError::Invalid(why.to_string()))
+    }
+
+    pub(super) fn allow_sender(&self, caller: &str) -> bool {
+        self.senders.is_empty() || any_matches(&self.senders, caller)
+    }
+}
+
+impl Instances {
+    /// Whether a node serves mailboxes, and may.
+    pub(super) fn has(&self, record: &NodeRecord) -> bool {
+        record.services.iter().any(|service| service.name == SERVICE) && self.allow(&record.name)
+    }
+
+    fn allow(&self, node: &str) -> bool {
+        self.0.is_empty() || any_matches(&self.0, &format!("node/{node}"))
+    }
+
+    fn has_caller(&self, cx: &Context) -> bool {
+        cx.node_ref().directory().snapshot().node(cx.caller().id()).is_some_and(|record| self.has(record))
+    }
+
+    /// The name of the caller, if it is an instance that calls for itself.
+    pub(super) fn caller<'a>(&self, cx: &'a Context) -> Result<&'a str, MailboxError> {
+        let (name, is_node) = (cx.caller().name(), cx.caller().role() == Role::Node);
+        if !is_node || cx.on_behalf_of().is_some() || !self.allow(name) {
+            return Err(MailboxError::Refused(format!("only the instances of {SERVICE} may call this")));
+        }
+        // The directory may not have the caller yet.
+        if self.has_caller(cx) { Ok(name) } else { Err(MailboxError::Moving) }
+    }
+}
+
+/// Checks that the caller is an operator: `client/cli`, or an owner of all mailboxes.
+pub(super) fn check_operator(cx: &Context, owners: &[Owners]) -> Result<(), MailboxError> {
+    let caller = cx.caller().to_string();
+    let owns_all = |owners: &Owners| owners.mailboxes == ["*"] && any_matches(&owners.callers, &caller);
+    if cx.on_behalf_of().is_none() && (caller == "client/cli" || owners.iter().any(owns_all)) {
+        return Ok(());
+    }
+    Err(MailboxError::Refused("only client/cli and the owners of all mailboxes may forget a node".to_owned()))
+}
+
+impl Rights {
+    /// The rights of the caller, or of the one for whom an instance calls.
+    pub(super) fn of(
+        cx: &Context,
+        name: Name<'_>,
+        acting: Option<Acting>,
+        owners: &[Owners],
+        instances: &Instances,
+    ) -> Result<Self, MailboxError> {
+        let (caller, may_receive) = match (acting, cx.on_behalf_of()) {
+            (None, None) => (cx.caller().to_string(), false),
+            (Some(Acting { caller, may_receive }), None) if instances.has_caller(cx) => (caller, may_receive),
+            (None, Some(guest)) if instances.has_caller(cx) => (guest.to_string(), false),
+            _ => {
+                return Err(MailboxError::Refused(format!(
+                    "{} calls for another caller, whom a mailbox cannot verify; connect to {} itself",
+                    cx.caller(),
+                    cx.node()
+                )));
+            }
+        };
+        let is_given = |owners: &Owners| {
+            any_matches(&owners.callers, &caller) && any_matches(&owners.mailboxes, name.mailbox)
+        };
+        let is_owner =
+            caller.split_once('/').is_some_and(|(_, own)| own == name.owner()) || owners.iter().any(is_given);
+        Ok(Self { caller, is_owner, may_receive })
+    }
+
+    /// The rights of a node that publishes to a topic to which the mailbox has subscribed.
+    pub(super) fn of_publisher(node: &str) -> Self {
+        Self { caller: format!("node/{node}"), is_owner: true, may_receive: false }
+    }
+
+    pub(super) const fn is_owner(&self) -> bool {
+        self.is_owner
+    }
+
+    pub(super) fn check_send(&self, mailbox: &str, settings: &Settings) -> Result<(), MailboxError> {
+        self.check(settings.allow_sender(&self.caller), "send to", mailbox)
+    }
+
+    pub(super) fn check_receive(&self, mailbox: &str, settings: &Settings) -> Result<(), MailboxError> {
+        self.check(self.may_receive || any_matches(&settings.receivers, &self.caller), "read", mailbox)
+    }
+
+    pub(super) fn check_owner(&self, mailbox: &str) -> Result<(), MailboxError> {
+        self.check(false, "configure", mailbox)
+    }
+
+    fn check(&self, is_allowed: bool, what: &str, mailbox: &str) -> Result<(), MailboxError> {
+        if is_allowed || self.is_owner {
+            return Ok(());
+        }
+        Err(MailboxError::Refused(format!("{} may not {what} the mailbox {mailbox}", self.caller)))
+    }
+}

@@ -1,0 +1,298 @@
+//! The client of mailboxes: it finds the instance that has a mailbox, and follows when the mailbox moves.
+
+mod deliveries;
+mod delivery;
+
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use qmesh::{CallError, Failure, NodeRef, Outcome, Reason, Receiver, ServiceClient as _};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use self::delivery::Leases;
+pub use self::{deliveries::Deliveries, delivery::Delivery};
+use crate::mailbox::{
+    Acting, Assembler, Envelope, MailboxClient, MailboxError, Message, NodeReport, Receipt, Receive, SERVICE,
+    Settings, limits::millis, members::rank, names::Name, pieces, post::unix_ms,
+};
+
+/// How long a client tries to reach the instance that has a mailbox.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The pause before the client asks again.
+const PAUSE: Duration = Duration::from_millis(20);
+/// For how many mailboxes the client remembers their instance.
+const KNOWN_MAX: usize = 10_000;
+
+/// Sends to mailboxes, and receives from them. Cheap to clone; clones share what they know.
+///
+/// The node that is given to [`new`](Self::new) is the sender, and has to be allowed to receive.
+#[derive(Clone)]
+pub struct Mailboxes {
+    node: NodeRef,
+    any: MailboxClient,
+    known: Arc<Mutex<BTreeMap<String, Instance>>>,
+    is_signing: bool,
+    acting: Option<Acting>,
+}
+
+/// The instance on one node.
+#[derive(Clone)]
+struct Instance {
+    node: Arc<str>,
+    client: MailboxClient,
+}
+
+/// Whether a call is made again if its outcome is unknown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repeat {
+    Always,
+    IfNotExecuted,
+}
+
+impl Mailboxes {
+    /// A client on a node: `Mailboxes::new(&node)`, or in a handler `Mailboxes::new(cx.node_ref())`.
+    pub fn new(node: impl Into<NodeRef>) -> Self {
+        let node = node.into();
+        Self { any: node.client(), node, known: Arc::default(), is_signing: false, acting: None }
+    }
+
+    /// A client that signs each message with the key of its node. Receivers check the signature, so they need
+    /// not trust the nodes that stored the message.
+    #[must_use]
+    pub fn signing(self) -> Self {
+        Self { is_signing: true, ..self }
+    }
+
+    /// A client that calls for a caller from outside.
+    pub(crate) fn acting(&self, acting: Acting) -> Self {
+        Self { acting: Some(acting), ..self.clone() }
+    }
+
+    /// Sends a message, and repeats the send for up to ten seconds while its outcome is unknown.
+    ///
+    /// # Errors
+    /// [`MailboxError::outcome`] says whether the message may be stored. It is always safe to send a clone
+    /// of the message again within ten minutes.
+    ///
+    /// # Cancel safety
+    /// The message may be stored after the future is dropped.
+    pub async fn send(&self, mut message: Message) -> Result<Receipt, MailboxError> {
+        if self.is_signing {
+            message = message.signed_by(&self.node.credentials(), unix_ms(&self.node));
+        }
+        message.check()?;
+        let send = async |client: MailboxClient| {
+            let (mut message, acting) = (message.clone(), self.acting.clone());
+            if pieces(message.payload.clone()).nth(1).is_none() {
+                return client.send(message, acting).fail_fast().await;
+            }
+            let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
+            Box::pin(client.send_large(message, acting, payload).fail_fast()).await
+        };
+        self.at_owner(&message.recipient, Repeat::Always, |client| send(client)).await
+    }
+
+    /// Receives messages as they come. The receiver goes on by itself when the mailbox moves, or is away for
+    /// a while.
+    ///
+    /// # Errors
+    /// The mailbox cannot be reached now, or this node may not read it.
+    pub async fn receive(&self, request: impl Into<Receive>) -> Result<Deliveries, MailboxError> {
+        Deliveries::begin(self.clone(), Receive { acting: self.acting.clone(), ..request.into() }).await
+    }
+
+    /// Takes one batch: as many messages as are ready, up to the prefetch. Waits up to `wait` for the first.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive).
+    ///
+    /// # Cancel safety
+    /// Dropping the future releases the messages that it has got.
+    pub async fn fetch(
+        &self,
+        request: impl Into<Receive>,
+        wait: Duration,
+    ) -> Result<Vec<Delivery>, MailboxError> {
+        let request = Receive { acting: self.acting.clone(), ..request.into() };
+        let (leases, until) =
+            (Leases::begin(self.clone(), &request)?, Instant::now() + wait.min(Duration::from_secs(1 << 30)));
+        let mut batch = Vec::new();
+        loop {
+            let left = millis(until.saturating_duration_since(Instant::now()));
+            let mut stream = leases.open(&request, Some(left)).await?;
+            let ended = loop {
+                match stream.next().await {
+                    Ok(Some(delivery)) => batch.push(delivery),
+                    ended => break ended,
+                }
+            };
+            // A stream also ends when its mailbox moves.
+            if !batch.is_empty() || Instant::now() + PAUSE >= until {
+                return if batch.is_empty() { ended.map(|_none| batch) } else { Ok(batch) };
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// The first messages of a mailbox, as they are. `NAME.dead` has the dead letters.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive).
+    pub async fn peek(&self, mailbox: &str, max: u32) -> Result<Vec<Envelope>, MailboxError> {
+        let peek = |client: MailboxClient| client.peek(mailbox, max).fail_fast();
+        let mut parts = Box::pin(self.at_owner(mailbox, Repeat::Always, peek)).await?;
+        let (mut assembler, mut envelopes) = (Assembler::default(), Vec::new());
+        while envelopes.len() < max as usize
+            && let Some(part) = parts.recv().await?
+        {
+            envelopes.extend(assembler.take(part)?.map(|leased| leased.envelope));
+        }
+        Ok(envelopes)
+    }
+
+    /// Deletes all messages of a mailbox, or of `NAME.dead`. Returns their number.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive).
+    pub async fn purge(&self, mailbox: &str) -> Result<u64, MailboxError> {
+        self.at_owner(mailbox, Repeat::IfNotExecuted, |client| client.purge(mailbox).fail_fast()).await
+    }
+
+    /// Sends the dead letters of a mailbox again, or those with one id, as far as the mailbox has room.
+    /// Returns their number.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive); or the mailbox has room for none.
+    pub async fn retry(&self, mailbox: &str, id: Option<&str>) -> Result<u64, MailboxError> {
+        let retry = |client: MailboxClient| client.retry(mailbox, id.map(str::to_owned)).fail_fast();
+        self.at_owner(mailbox, Repeat::IfNotExecuted, retry).await
+    }
+
+    /// Replaces the settings of a mailbox that this node owns. Its subscriptions have begun when this returns.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive); or a setting is not valid.
+    pub async fn configure(&self, mailbox: &str, settings: Settings) -> Result<(), MailboxError> {
+        let configure = |client: MailboxClient| client.configure(mailbox, Some(settings.clone())).fail_fast();
+        self.at_owner(mailbox, Repeat::Always, configure).await.map(drop)
+    }
+
+    /// The mailboxes of every instance.
+    ///
+    /// # Errors
+    /// No instance answers.
+    pub async fn overview(&self) -> Result<Vec<NodeReport>, MailboxError> {
+        Ok(self.any.overview().await?)
+    }
+
+    /// Makes a call at the instance that has a mailbox.
+    async fn at_owner<T, F>(
+        &self,
+        mailbox: &str,
+        repeat: Repeat,
+        call: impl Fn(MailboxClient) -> F,
+    ) -> Result<T, MailboxError>
+    where
+        F: Future<Output = Result<T, CallError<MailboxError>>>,
+    {
+        let (mailbox, until) = (Name::parse(mailbox)?.mailbox, Instant::now() + PATIENCE);
+        let (mut unknown, mut attempts) = (None, 0);
+        let last = loop {
+            let client = match self.instance(mailbox, until).await {
+                Ok(client) => client,
+                Err(error) => break error,
+            };
+            let error = match call(client).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => MailboxError::from(error),
+            };
+            if error.outcome() == Outcome::Unknown {
+                unknown = Some(error.clone());
+            }
+            if !self.may_try_again(mailbox, &error)
+                || (unknown.is_some() && repeat == Repeat::IfNotExecuted)
+                || Instant::now() >= until
+            {
+                break error;
+            }
+            attempts += 1;
+            if attempts > 1 || !matches!(error, MailboxError::Elsewhere(_)) {
+                sleep(PAUSE).await;
+            }
+        };
+        // An attempt that may have run outweighs all later ones.
+        Err(unknown.unwrap_or(last))
+    }
+
+    /// Learns from an error where the mailbox is. Returns whether another attempt may succeed.
+    fn may_try_again(&self, mailbox: &str, error: &MailboxError) -> bool {
+        match error {
+            MailboxError::Elsewhere(node) => {
+                self.remember(mailbox, node);
+                true
+            }
+            MailboxError::Moving | MailboxError::Store(_) => true,
+            MailboxError::Failed(failure) => {
+                let reasons = [
+                    Reason::NoEndpoint,
+                    Reason::Unreachable,
+                    Reason::ConnectionLost,
+                    Reason::Unavailable,
+                    Reason::UnknownService,
+                ];
+                reasons.contains(&failure.reason())
+            }
+            _ => false,
+        }
+    }
+
+    fn remember(&self, mailbox: &str, node: &str) -> MailboxClient {
+        let mut known = self.known.lock();
+        if known.len() >= KNOWN_MAX {
+            known.clear();
+        }
+        let client = self.any.at(node);
+        known.insert(mailbox.to_owned(), Instance { node: node.into(), client: client.clone() });
+        client
+    }
+
+    /// The instance that had the mailbox last, or else any. Waits for one only if none was known.
+    async fn instance(&self, mailbox: &str, until: Instant) -> Result<MailboxClient, MailboxError> {
+        let mut changes = None;
+        loop {
+            let snapshot = self.node.directory().snapshot();
+            let (live, known) = (snapshot.endpoints(SERVICE), self.known.lock().get(mailbox).cloned());
+            if let Some(known) =
+                known.as_ref().filter(|known| live.iter().any(|record| *record.name == *known.node))
+            {
+                return Ok(known.client.clone());
+            }
+            // With all members alive, this is the owner.
+            if let Some(record) = live.iter().max_by_key(|record| rank(mailbox, &record.name)) {
+                return Ok(self.remember(mailbox, &record.name));
+            }
+            if let Some(known) = known {
+                return Err(MailboxError::Away(known.node.to_string()));
+            }
+            if timeout_at(until, changes.get_or_insert_with(|| self.node.directory().watch()).next())
+                .await
+                .is_err()
+            {
+                return Err(Failure::new(
+                    Outcome::NotSent,
+                    Reason::NoEndpoint,
+                    format!("no node serves {SERVICE}"),
+                )
+                .into());
+            }
+        }
+    }
+}
+
+// === impl Mailboxes ===
+
+impl fmt::Debug for Mailboxes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Mailboxes").field(&self.node).finish()
+    }
+}

@@ -1,0 +1,157 @@
+//! A receiver that goes on: it takes deliveries ahead of its program, and reconnects by itself.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use futures_util::Stream;
+use parking_lot::Mutex;
+use qmesh::{Failure, Outcome, Reason};
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::mailbox::{
+    Delivery, MailboxError, Mailboxes, Receive,
+    client::delivery::{LeaseStream, Leases},
+};
+
+/// The first and the longest pause before a mailbox that is away is asked again.
+const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+
+/// The deliveries of a mailbox. It is also a [`Stream`], whose last item is an error. Dropping it releases
+/// the messages that were taken ahead.
+pub struct Deliveries {
+    // Stopped before the messages that it has taken ahead are released.
+    reading: AbortOnDropHandle<()>,
+    ahead: Arc<Mutex<Ahead>>,
+    leases: Leases,
+    has_ended: bool,
+}
+
+#[derive(Default)]
+struct Ahead {
+    deliveries: VecDeque<Delivery>,
+    end: Option<MailboxError>,
+    waker: Option<Waker>,
+}
+
+/// Ends the deliveries when their task ends.
+struct Reader(Arc<Mutex<Ahead>>);
+
+impl Deliveries {
+    pub(super) async fn begin(mailboxes: Mailboxes, request: Receive) -> Result<Self, MailboxError> {
+        let (node, leases) = (mailboxes.node.clone(), Leases::begin(mailboxes, &request)?);
+        let (stream, ahead) = (leases.open(&request, None).await?, Arc::<Mutex<Ahead>>::default());
+        let reading = node.spawn(Reader(Arc::clone(&ahead)).read(leases.clone(), request, stream));
+        Ok(Self { reading: AbortOnDropHandle::new(reading), ahead, leases, has_ended: false })
+    }
+
+    /// The next delivery. It waits while the mailbox is away.
+    ///
+    /// # Errors
+    /// This node may not read the mailbox any more, or has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: no delivery is lost.
+    pub async fn next(&mut self) -> Result<Delivery, MailboxError> {
+        poll_fn(|cx| self.poll(cx)).await
+    }
+
+    /// Stops receiving, and waits until the messages that were taken ahead are released. Call it before the
+    /// node shuts down: otherwise their leases run out, which counts as an attempt.
+    pub async fn close(self) {
+        let Self { reading, ahead, leases, .. } = self;
+        reading.abort();
+        let _cancelled = reading.await;
+        drop(ahead);
+        leases.tell().await;
+    }
+
+    fn poll(&self, cx: &Context<'_>) -> Poll<Result<Delivery, MailboxError>> {
+        let mut ahead = self.ahead.lock();
+        if let Some(next) = ahead.deliveries.pop_front().map(Ok).or_else(|| ahead.end.clone().map(Err)) {
+            return Poll::Ready(next);
+        }
+        ahead.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Reader {
+    async fn read(self, leases: Leases, request: Receive, mut stream: LeaseStream) {
+        loop {
+            while let Ok(Some(delivery)) = stream.next().await {
+                self.change(|ahead| {
+                    // The mailbox sends more than the prefetch only after leases have run out.
+                    if ahead.deliveries.len() >= request.prefetch as usize {
+                        ahead.deliveries.pop_front();
+                    }
+                    ahead.deliveries.push_back(delivery);
+                });
+            }
+            drop(stream);
+            // Their leases may have ended, and another receiver may have the messages.
+            self.change(|ahead| ahead.deliveries.clear());
+            leases.tell().await;
+            let mut pause = PAUSES[0];
+            stream = loop {
+                sleep(pause).await;
+                match leases.open(&request, None).await {
+                    Ok(stream) => break stream,
+                    Err(error) if is_final(&error) => return self.change(|ahead| ahead.end = Some(error)),
+                    Err(error) => {
+                        tracing::debug!(target: "qmesh::mailbox", mailbox = request.mailbox, %error, "the receiver waits")
+                    }
+                }
+                pause = (pause * 2).min(PAUSES[1]);
+            };
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Ahead)) {
+        let mut ahead = self.0.lock();
+        change(&mut ahead);
+        ahead.waker.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+fn is_final(error: &MailboxError) -> bool {
+    match error {
+        MailboxError::Failed(failure) => failure.reason() == Reason::Refused,
+        other => matches!(other, MailboxError::Refused(_) | MailboxError::Invalid(_)),
+    }
+}
+
+// === impl Deliveries, Reader ===
+
+impl Stream for Deliveries {
+    type Item = Result<Delivery, MailboxError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let next = std::task::ready!(self.poll(cx));
+        self.has_ended = next.is_err();
+        Poll::Ready(Some(next))
+    }
+}
+
+impl fmt::Debug for Deliveries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Deliveries").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let stopped = || Failure::new(Outcome::NotSent, Reason::Unavailable, "this node has stopped").into();
+        self.change(|ahead| ahead.end = ahead.end.take().or_else(|| Some(stopped())));
+    }
+}

@@ -1,0 +1,307 @@
+//! A delivery at its receiver, and the task that renews the leases of all deliveries that live.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    ops::Deref,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use qmesh::{PeerIdentity, Receiver};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+
+use crate::mailbox::{
+    Assembler, Ending, Envelope, Lease, Leased, MailboxClient, MailboxError, Mailboxes, Part, Receive,
+    Settlement,
+    client::Repeat,
+    lease::PREFETCH_MAX,
+    names::{Name, Side},
+};
+
+/// How much of a receiver's text is sent.
+const WHY_BYTES_MAX: usize = 512;
+
+/// A message that this node has to handle. It dereferences to its [`Envelope`].
+///
+/// Its lease is renewed as long as this value lives. End it by [`ack`](Self::ack), [`release`](Self::release),
+/// [`fail`](Self::fail) or [`reject`](Self::reject). Dropping it releases the message; dropping it in a panic
+/// counts as a failure.
+pub struct Delivery {
+    envelope: Envelope,
+    signer: Option<PeerIdentity>,
+    lease: Lease,
+    leases: Leases,
+    is_settled: bool,
+}
+
+/// The leases of one `receive` or `fetch`. Their task ends when the last clone is dropped.
+#[derive(Clone)]
+pub(super) struct Leases(Arc<Handle>);
+
+struct Handle(Arc<Shared>);
+
+struct Shared {
+    mailboxes: Mailboxes,
+    mailbox: String,
+    state: Mutex<State>,
+    changed: Notify,
+    /// Held while the mailbox is told, so that a second teller knows when all is told.
+    telling: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    held: BTreeSet<Lease>,
+    /// The leases of deliveries that were dropped.
+    dropped: Vec<Settlement>,
+    /// The receivers whose streams were left before their end. Messages may have been on their way.
+    left: Vec<u64>,
+}
+
+/// The stream of one call of `receive` or `fetch`.
+pub(super) struct LeaseStream {
+    leases: Leases,
+    receiver: u64,
+    parts: Option<Receiver<Part>>,
+    assembler: Assembler,
+    is_complete: bool,
+}
+
+impl Delivery {
+    /// The message is handled. When this returns `Ok`, the message never comes again.
+    ///
+    /// # Errors
+    /// [`MailboxError::LeaseLost`] if the lease had ended; or the mailbox cannot be reached. The message
+    /// may come again then.
+    pub async fn ack(self) -> Result<(), MailboxError> {
+        self.end(Ending::Ack).await
+    }
+
+    /// Gives the message back. It comes again at once, and this attempt does not count.
+    ///
+    /// # Errors
+    /// As [`ack`](Self::ack).
+    pub async fn release(self) -> Result<(), MailboxError> {
+        self.end(Ending::Release).await
+    }
+
+    /// The attempt has failed. The message comes again after a growing pause, or is a dead letter after
+    /// its last attempt.
+    ///
+    /// # Errors
+    /// As [`ack`](Self::ack).
+    pub async fn fail(self, why: &str) -> Result<(), MailboxError> {
+        self.end(Ending::Fail(short(why))).await
+    }
+
+    /// The message cannot be handled at all, and is a dead letter at once.
+    ///
+    /// # Errors
+    /// As [`ack`](Self::ack).
+    pub async fn reject(self, why: &str) -> Result<(), MailboxError> {
+        self.end(Ending::Reject(short(why))).await
+    }
+
+    /// Who has signed the message, as this node has verified it. `None` if the message has no signature.
+    /// A message with a wrong signature is rejected, and only a receiver of dead letters gets it.
+    #[must_use]
+    pub const fn signer(&self) -> Option<&PeerIdentity> {
+        self.signer.as_ref()
+    }
+
+    async fn end(mut self, ending: Ending) -> Result<(), MailboxError> {
+        // If this is cancelled, the lease runs out.
+        self.is_settled = true;
+        let valid = self.leases.0.0.settle(&[Settlement { lease: self.lease, ending }]).await?;
+        if valid == [true] { Ok(()) } else { Err(MailboxError::LeaseLost) }
+    }
+
+    /// Ends the lease by the task.
+    fn end_later(&mut self, ending: Ending) {
+        let shared = &self.leases.0.0;
+        shared.state.lock().dropped.push(Settlement { lease: self.lease, ending });
+        shared.changed.notify_one();
+        self.is_settled = true;
+    }
+}
+
+fn short(why: &str) -> String {
+    why[..why.floor_char_boundary(WHY_BYTES_MAX)].to_owned()
+}
+
+impl Leases {
+    pub(super) fn begin(mailboxes: Mailboxes, request: &Receive) -> Result<Self, MailboxError> {
+        request.check()?;
+        let (node, mailbox) = (mailboxes.node.clone(), request.mailbox.clone());
+        let (state, changed, telling) = Default::default();
+        let shared = Arc::new(Shared { mailboxes, mailbox, state, changed, telling });
+        let handle = Arc::new(Handle(Arc::clone(&shared)));
+        drop(node.spawn(shared.keep(Arc::downgrade(&handle), request.renewal_period())));
+        Ok(Self(handle))
+    }
+
+    /// Calls `fetch` if there is a time to wait, and else `receive`.
+    pub(super) async fn open(
+        &self,
+        request: &Receive,
+        wait_ms: Option<u64>,
+    ) -> Result<LeaseStream, MailboxError> {
+        let open = async |client: MailboxClient| {
+            let (leases, receiver, assembler) = (self.clone(), rand::random(), Assembler::default());
+            let mut stream = LeaseStream { leases, receiver, parts: None, assembler, is_complete: false };
+            let parts = match wait_ms {
+                Some(wait_ms) => client.fetch(request.clone(), receiver, wait_ms).fail_fast().await,
+                None => client.receive(request.clone(), receiver).fail_fast().await,
+            };
+            stream.is_complete = parts
+                .as_ref()
+                .is_err_and(|error| MailboxError::from(error.clone()).outcome() != qmesh::Outcome::Unknown);
+            stream.parts = Some(parts?);
+            Ok(stream)
+        };
+        Box::pin(self.0.0.mailboxes.at_owner(&request.mailbox, Repeat::Always, |client| open(client))).await
+    }
+
+    /// Tells the mailbox of all deliveries and streams that were dropped.
+    pub(super) async fn tell(&self) {
+        self.0.0.tell().await;
+    }
+}
+
+impl Shared {
+    async fn keep(self: Arc<Self>, handle: Weak<Handle>, period: Duration) {
+        let mut renew_at = Instant::now() + period;
+        loop {
+            let _either_way = timeout_at(renew_at, self.changed.notified()).await;
+            let is_last = handle.strong_count() == 0;
+            self.tell().await;
+            if is_last {
+                return;
+            }
+            if Instant::now() >= renew_at {
+                renew_at = Instant::now() + period;
+                let renew = |lease: &Lease| Settlement { lease: *lease, ending: Ending::Renew };
+                let held: Vec<_> = self.state.lock().held.iter().map(renew).collect();
+                self.settle_all(&held).await;
+            }
+        }
+    }
+
+    async fn tell(&self) {
+        let _telling = self.telling.lock().await;
+        let (dropped, left, kept) = {
+            let mut state = self.state.lock();
+            let (dropped, left) = (std::mem::take(&mut state.dropped), std::mem::take(&mut state.left));
+            let kept = state.held.iter().copied().chain(dropped.iter().map(|settlement| settlement.lease));
+            let kept: Vec<_> = if left.is_empty() { Vec::new() } else { kept.collect() };
+            (dropped, left, kept)
+        };
+        // First, or the receiver would get the released messages again.
+        for receiver in left {
+            let close =
+                |client: MailboxClient| client.close(&self.mailbox, receiver, kept.clone()).fail_fast();
+            self.note(self.mailboxes.at_owner(&self.mailbox, Repeat::Always, close).await);
+        }
+        self.settle_all(&dropped).await;
+    }
+
+    async fn settle_all(&self, settlements: &[Settlement]) {
+        for some in settlements.chunks(PREFETCH_MAX as usize) {
+            self.note(self.settle(some).await);
+        }
+    }
+
+    /// A lease that cannot be ended or renewed runs out, and its receiver learns of that when it acks.
+    fn note<T>(&self, result: Result<T, MailboxError>) {
+        if let Err(error) = result {
+            tracing::debug!(target: "qmesh::mailbox", mailbox = self.mailbox, %error, "leases run out");
+        }
+    }
+
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<bool>, MailboxError> {
+        let settle = |client: MailboxClient| client.settle(&self.mailbox, settlements.to_vec()).fail_fast();
+        self.mailboxes.at_owner(&self.mailbox, Repeat::IfNotExecuted, settle).await
+    }
+}
+
+impl LeaseStream {
+    /// The next delivery. `None` if the stream is complete. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Option<Delivery>, MailboxError> {
+        while let Some(parts) = &mut self.parts
+            && let Some(part) = parts.recv().await?
+        {
+            let Some(Leased { envelope, lease: Some(lease) }) = self.assembler.take(part)? else { continue };
+            let shared = &self.leases.0.0;
+            shared.state.lock().held.insert(lease);
+            let signer = envelope
+                .signature
+                .as_ref()
+                .map_or(Ok(None), |_| envelope.verify(&shared.mailboxes.node.credentials()));
+            let mut delivery =
+                Delivery { envelope, signer: None, lease, leases: self.leases.clone(), is_settled: false };
+            let name = Name::parse(&shared.mailbox)?;
+            match signer {
+                _ if delivery.recipient != name.mailbox => {
+                    delivery.end_later(Ending::Reject("it is for another mailbox".to_owned()))
+                }
+                Err(why) if name.side == Side::Live => delivery.end_later(Ending::Reject(why)),
+                signer => {
+                    delivery.signer = signer.unwrap_or_default();
+                    return Ok(Some(delivery));
+                }
+            }
+        }
+        self.is_complete = true;
+        Ok(None)
+    }
+}
+
+// === impl Delivery, Handle, LeaseStream ===
+
+impl Deref for Delivery {
+    type Target = Envelope;
+
+    fn deref(&self) -> &Envelope {
+        &self.envelope
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        if !self.is_settled {
+            let panics = std::thread::panicking();
+            self.end_later(if panics {
+                Ending::Fail("its handler panicked".to_owned())
+            } else {
+                Ending::Release
+            });
+        }
+        self.leases.0.0.state.lock().held.remove(&self.lease);
+    }
+}
+
+impl fmt::Debug for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Delivery").field(&self.envelope).finish()
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.0.changed.notify_one();
+    }
+}
+
+impl Drop for LeaseStream {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            self.leases.0.0.state.lock().left.push(self.receiver);
+            self.leases.0.0.changed.notify_one();
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! The loop by which an instance joins the others, shares the mailboxes with them, and leaves.
+
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use qmesh::{NodeState, ServiceClient as _};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::mailbox::{
+    MailboxError, Meeting, Standing, StoreError,
+    members::Place,
+    office::{MEMBERS, Office, OfficePhase},
+    post::Post,
+};
+
+/// How often an instance looks whether there is something to settle, if nothing wakes it.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The shortest time between two looks.
+const LOOK_PAUSE: Duration = Duration::from_millis(10);
+/// How often an instance looks for its mailboxes in a shared store, if the directory stays the same.
+const LIST_EVERY: Duration = Duration::from_secs(10);
+/// How long another instance may take for a meeting.
+const MEETING_MAX: Duration = Duration::from_secs(2);
+/// How many mailboxes move at a time, and how many meetings there are at a time.
+const MOVES_MAX: usize = 16;
+
+impl Post {
+    /// Keeps the state's view of the directory up to date. Never returns.
+    pub(super) async fn watch_directory(&self) {
+        let mut changes = self.node.directory().watch();
+        loop {
+            for change in changes.next().await {
+                if let qmesh::Change::Updated { before, after } = change
+                    && before.incarnation != after.incarnation
+                {
+                    self.with(|office| office.members.restarted(&after.name));
+                }
+            }
+            self.see_directory();
+        }
+    }
+
+    fn see_directory(&self) {
+        let snapshot = self.node.directory().snapshot();
+        let others =
+            || snapshot.nodes().filter(|record| self.instances.has(record) && record.id != self.node.id());
+        let live =
+            others().filter(|record| record.state == NodeState::Ready).map(|record| record.name.clone());
+        let present = others().map(|record| record.name.clone()).collect();
+        self.with(|office| {
+            office.members.see(live.collect(), present);
+            office.wake_receivers();
+        });
+        self.changed.notify_waiters();
+    }
+
+    /// Takes part until the node drains, and then hands the mailboxes over.
+    pub(super) async fn take_part(
+        self: &Arc<Self>,
+        draining: impl Future<Output = ()>,
+    ) -> Result<(), StoreError> {
+        let (is_shared, is_alone) = self.with(|office| (office.is_shared, office.members.is_alone()));
+        let serving = async {
+            if !is_alone {
+                self.node.knows_mesh().await;
+            }
+            self.see_directory();
+            if is_shared { self.share_store().await } else { self.serve().await }
+        };
+        tokio::select! {
+            biased;
+            () = draining => {}
+            failed = serving => return Err(failed),
+        }
+        self.enter_phase(OfficePhase::Stopping);
+        if !is_shared {
+            self.leave().await;
+        }
+        Ok(())
+    }
+
+    fn enter_phase(&self, phase: OfficePhase) {
+        self.with(|office| {
+            if !matches!(office.phase, OfficePhase::Ended(_)) {
+                office.phase = phase;
+            }
+        });
+        self.changed.notify_waiters();
+    }
+
+    /// Keeps those mailboxes of a shared store in memory that belong here. Returns only if the store fails.
+    async fn share_store(self: &Arc<Self>) -> StoreError {
+        self.enter_phase(OfficePhase::Serving);
+        loop {
+            let changed = pin!(self.changed.notified());
+            self.with(|office| {
+                let is_elsewhere = |name: &&Arc<str>| matches!(office.place(name), Ok(Place::Elsewhere(_)));
+                for mailbox in office.mailboxes.keys().filter(is_elsewhere).cloned().collect::<Vec<_>>() {
+                    office.step(&mailbox, self.now(), |postbox, turn| postbox.release_all(turn));
+                    office.unload(&mailbox);
+                }
+            });
+            let stored = match self.stored_mailboxes().await {
+                Ok(stored) => stored,
+                Err(why) => return why,
+            };
+            for mailbox in stored {
+                if self.with(|office| office.place(&mailbox)) == Ok(Place::Load)
+                    && self.load(&mailbox).await.is_err()
+                {
+                    break;
+                }
+            }
+            let _either_way = timeout(LIST_EVERY, changed).await;
+        }
+    }
+
+    /// Serves as a member with a store of its own. Never returns.
+    async fn serve(&self) -> StoreError {
+        let meeting = async {
+            loop {
+                let changed = pin!(self.changed.notified());
+                self.meet_all().await;
+                let has_joined = self.with(|office| {
+                    let standing = office.members.own_standing();
+                    // An instance that was stopped while it left still has messages.
+                    let joins = standing == Some(Standing::Leaving)
+                        || (standing != Some(Standing::Serving) && office.members.may_join());
+                    if joins {
+                        office.set_standing(Standing::Serving);
+                    }
+                    joins
+                });
+                if has_joined {
+                    self.meet_all().await;
+                }
+                if has_joined || self.with(|office| office.phase == OfficePhase::Starting) {
+                    self.enter_phase(OfficePhase::Serving);
+                }
+                let _either_way = timeout(LOOK_EVERY, changed).await;
+                sleep(LOOK_PAUSE).await;
+            }
+        };
+        let moving = async {
+            loop {
+                let changed = pin!(self.changed.notified());
+                self.move_strays().await;
+                let _either_way = timeout(LOOK_EVERY, changed).await;
+                sleep(LOOK_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = meeting => never,
+            never = moving => never,
+        }
+    }
+
+    /// Hands all mailboxes to the other members, as long as one of them can take some.
+    async fn leave(&self) {
+        if !self.with(|office| {
+            office.members.own_standing() == Some(Standing::Serving) && office.members.has_heir()
+        }) {
+            return;
+        }
+        self.with(|office| office.set_standing(Standing::Leaving));
+        let mut progress_at = Instant::now();
+        while progress_at.elapsed() < MEETING_MAX {
+            self.meet_all().await;
+            if self.move_strays().await {
+                progress_at = Instant::now();
+            }
+            let is_over = self.with(|office| {
+                if office.members.own_standing() == Some(Standing::Leaving) && office.held().next().is_none()
+                {
+                    office.set_standing(Standing::Left);
+                }
+                !office.members.has_heir()
+                    || (office.members.own_standing() == Some(Standing::Left)
+                        && office.members.is_known_to_all())
+            });
+            if is_over {
+                break;
+            }
+            sleep(LOOK_PAUSE).await;
+        }
+        let mailboxes = self.with(|office| office.held().count());
+        if mailboxes > 0 {
+            tracing::warn!(target: "qmesh::mailbox", mailboxes, "mailboxes stay on this node until it runs again");
+        }
+    }
+
+    /// Hands over the mailboxes whose owner is another live member. Returns whether one has moved.
+    async fn move_strays(&self) -> bool {
+        let strays: BTreeSet<_> = self.with(|office| {
+            let stray = |mailbox: &str| {
+                let owner = office.members.owner(mailbox)?;
+                (owner != office.name && office.members.is_live(owner))
+                    .then(|| (mailbox.to_owned(), owner.to_owned()))
+            };
+            office.held().filter_map(stray).collect()
+        });
+        let moves = stream::iter(strays).map(|(mailbox, owner)| async move {
+            let moved = self.hand_over(&mailbox, &owner).await;
+            moved.inspect_err(|error| tracing::debug!(target: "qmesh::mailbox", mailbox, owner, %error, "the mailbox has not moved")).is_ok()
+        });
+        let has_moved =
+            moves.buffer_unordered(MOVES_MAX).fold(false, |any, moved| async move { any || moved }).await;
+        if has_moved {
+            self.changed.notify_waiters();
+        }
+        has_moved
+    }
+
+    async fn meet_all(&self) {
+        let peers = stream::iter(self.with(|office| office.members.to_meet()));
+        let meet = |peer: String| async move {
+            if let Err(error) = self.meet(&peer).await {
+                tracing::debug!(target: "qmesh::mailbox", peer, %error, "no meeting with another instance");
+            }
+        };
+        peers.for_each_concurrent(MOVES_MAX, meet).await;
+    }
+
+    async fn meet(&self, peer: &str) -> Result<(), MailboxError> {
+        let own = self.statement(peer).await?;
+        let theirs = self.client.at(peer).meet(own.clone()).timeout(MEETING_MAX).fail_fast().await?;
+        self.with(|office| office.members.told(peer, own));
+        self.hear(peer, &theirs)
+    }
+
+    /// What this instance tells a peer, once that is on disk.
+    pub(super) async fn statement(&self, peer: &str) -> Result<Meeting, MailboxError> {
+        let (meeting, commit) = self
+            .with(|office| (office.members.meeting(peer, office.held()), office.commit(MEMBERS, [], true)));
+        commit.wait().await.map(|_no_rows| meeting)
+    }
+
+    /// Takes what a peer says.
+    pub(super) fn hear(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
+        let is_news = self.with(|office| {
+            let before = office.members.stored.clone();
+            office.learn(meeting)?;
+            office.change_members(|members| members.hear(peer, meeting));
+            Ok::<_, MailboxError>(office.members.stored != before)
+        });
+        if is_news? {
+            self.changed.notify_waiters();
+        }
+        Ok(())
+    }
+}
+
+impl Office {
+    /// Changes the standing of this instance.
+    fn set_standing(&mut self, standing: Standing) {
+        let name = self.name.clone();
+        self.change_members(|members| members.set(&name, standing));
+    }
+}

@@ -1,0 +1,239 @@
+//! Streams of messages: leased ones for a receiver, and shown ones for `peek`.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::FutureExt as _;
+use qmesh::{Context, Failure, Outcome, Reason, Receiver, Sender};
+use tokio::{
+    sync::futures::OwnedNotified,
+    time::{Instant, sleep_until},
+};
+
+use crate::mailbox::{
+    Ending, Lease, Leased, MailboxError, Part, Receive, Row, Seq, Settlement,
+    access::Rights,
+    entry::envelope,
+    names::Name,
+    office::Commit,
+    post::Post,
+    postbox::{Asked, Postbox, SETTINGS, Turn},
+};
+
+/// How long a fetch may wait for its first message.
+const WAIT_MAX: Duration = Duration::from_secs(60 * 60);
+/// How many parts wait between the store and a stream.
+const PARTS: usize = 32;
+/// How many messages and bytes `peek` reads at a time.
+const PEEKED_MESSAGES: usize = 256;
+const PEEKED_BYTES: u64 = 4 << 20;
+
+/// A receiver. Dropping it closes the receiver.
+struct Receiving {
+    post: Arc<Post>,
+    mailbox: String,
+    rights: Rights,
+    asked: Asked,
+}
+
+/// What a receiver gets next.
+enum Round {
+    /// These messages, once their attempts are on disk.
+    Leased(Vec<Lease>, Commit),
+    Nothing(OwnedNotified),
+    Closed,
+}
+
+/// Begins to deliver. With `wait`, it is one batch, whose first message may take that long.
+pub(super) async fn begin(
+    post: &Arc<Post>,
+    cx: &Context,
+    rights: Rights,
+    request: &Receive,
+    receiver: u64,
+    wait: Option<Duration>,
+) -> Result<Receiver<Part>, MailboxError> {
+    request.check()?;
+    let Name { mailbox, side } = Name::parse(&request.mailbox)?;
+    let is_new = post.enter(mailbox, |office| {
+        rights.check_receive(mailbox, office.settings(mailbox))?;
+        office.check_mailbox(mailbox)?;
+        Ok(office.step(mailbox, post.now(), |postbox, _| postbox.open(receiver)))
+    });
+    if !is_new.await? {
+        return Err(MailboxError::Invalid(format!(
+            "the receiver {receiver} is in use; take a random number"
+        )));
+    }
+    let asked = Asked { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
+    let receiving = Receiving { post: Arc::clone(post), mailbox: mailbox.to_owned(), rights, asked };
+    let (out, parts) = qmesh::stream(PARTS);
+    let (draining, until) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));
+    cx.spawn(async move {
+        let delivered = receiving.deliver(&out, until, draining).await;
+        end(out, delivered);
+    });
+    Ok(parts)
+}
+
+/// Completes a stream, or cuts it if the store has failed.
+fn end(out: Sender<Part>, result: Result<(), MailboxError>) {
+    match result {
+        Ok(()) => out.finish(),
+        Err(why) => out.fail(Failure::new(Outcome::Unknown, Reason::Unavailable, why.to_string())),
+    }
+}
+
+impl Receiving {
+    async fn deliver(
+        &self,
+        out: &Sender<Part>,
+        mut until: Option<Instant>,
+        draining: impl Future<Output = ()>,
+    ) -> Result<(), MailboxError> {
+        let mut draining = std::pin::pin!(draining);
+        let mut count = 0;
+        while until.is_none() || count < self.asked.prefetch as usize {
+            match self.lease(count, until.is_some()).await {
+                Ok(Round::Leased(leases, commit)) => {
+                    count += leases.len();
+                    // A batch takes what is ready now.
+                    until = until.map(|_| Instant::now());
+                    self.hand_out(&leases, commit.wait().await?, out).await?;
+                }
+                Ok(Round::Nothing(changed)) => tokio::select! {
+                    biased;
+                    () = &mut draining => break,
+                    () = out.closed() => break,
+                    () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => break,
+                    () = changed => continue,
+                },
+                // The receiver's next call learns where the mailbox is, or that it is refused.
+                Ok(Round::Closed) | Err(_) => break,
+            }
+            if out.is_closed() || (&mut draining).now_or_never().is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn lease(&self, count: usize, is_batch: bool) -> Result<Round, MailboxError> {
+        let mailbox = &self.mailbox;
+        self.post
+            .enter(mailbox, |office| {
+                let round = office.look(mailbox, self.post.now(), |postbox, turn| {
+                    self.rights.check_receive(mailbox, &postbox.settings)?;
+                    let most = if is_batch {
+                        (self.asked.prefetch as usize).saturating_sub(count)
+                    } else {
+                        usize::MAX
+                    };
+                    Ok::<_, MailboxError>(postbox.lease(self.asked, most, turn))
+                })?;
+                Ok(match round {
+                    None => Round::Closed,
+                    Some(leases) if leases.is_empty() => {
+                        Round::Nothing(Arc::clone(&office.mailboxes[&**mailbox].changed).notified_owned())
+                    }
+                    Some(leases) => {
+                        let commit = office.commit(mailbox, leases.iter().map(|lease| lease.seq), true);
+                        Round::Leased(leases, commit)
+                    }
+                })
+            })
+            .await
+    }
+
+    /// Sends messages to the receiver. Releases those that it does not take.
+    async fn hand_out(
+        &self,
+        leases: &[Lease],
+        rows: Vec<Option<Row>>,
+        out: &Sender<Part>,
+    ) -> Result<(), MailboxError> {
+        for (lease, row) in leases.iter().zip(rows) {
+            if !send(row, Some(*lease), out).await? {
+                let release = Settlement { lease: *lease, ending: Ending::Release };
+                self.step(|postbox, turn| postbox.settle(&release, turn));
+            }
+        }
+        Ok(())
+    }
+
+    /// Does a step of the mailbox, if it is still in memory.
+    fn step<T>(&self, step: impl FnOnce(&mut Postbox, &mut Turn<'_>) -> T) {
+        self.post.with(|office| {
+            if office.mailboxes.contains_key(&*self.mailbox) {
+                office.step(&self.mailbox, self.post.now(), step);
+            }
+        });
+    }
+}
+
+/// Sends the message of a row, unless it is deleted. Returns whether the stream is still read.
+async fn send(row: Option<Row>, lease: Option<Lease>, out: &Sender<Part>) -> Result<bool, MailboxError> {
+    let envelope =
+        row.as_ref().map(envelope).transpose().map_err(|why| MailboxError::Store(why.to_string()))?;
+    for part in envelope.flatten().into_iter().flat_map(|envelope| Leased { envelope, lease }.into_parts()) {
+        if out.send(part).await.is_err() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Shows the first messages of a mailbox.
+pub(super) async fn peek(
+    post: &Arc<Post>,
+    cx: &Context,
+    rights: Rights,
+    name: String,
+    max: u32,
+) -> Result<Receiver<Part>, MailboxError> {
+    let mut rows = peek_after(post, &rights, &name, SETTINGS, max as usize).await?;
+    let (post, (out, parts)) = (Arc::clone(post), qmesh::stream(PARTS));
+    cx.spawn(async move {
+        let mut left = max as usize;
+        let shown = async {
+            while let Some(last) = rows.iter().flatten().last().map(|row| row.seq) {
+                left = left.saturating_sub(rows.len());
+                for row in rows {
+                    if !send(row, None, &out).await? {
+                        return Ok(());
+                    }
+                }
+                rows = peek_after(&post, &rights, &name, last, left).await?;
+            }
+            Ok(())
+        };
+        let shown = shown.await;
+        end(out, shown);
+    });
+    Ok(parts)
+}
+
+async fn peek_after(
+    post: &Arc<Post>,
+    rights: &Rights,
+    name: &str,
+    after: Seq,
+    count: usize,
+) -> Result<Vec<Option<Row>>, MailboxError> {
+    let Name { mailbox, side } = Name::parse(name)?;
+    let commit = post.enter(mailbox, |office| {
+        rights.check_receive(mailbox, office.settings(mailbox))?;
+        let postbox = office.mailboxes.get(mailbox);
+        let first =
+            postbox.map(|postbox| postbox.first(side, after, count.min(PEEKED_MESSAGES), PEEKED_BYTES));
+        Ok(office.commit(mailbox, first.unwrap_or_default(), false))
+    });
+    commit.await?.wait().await
+}
+
+// === impl Receiving ===
+
+impl Drop for Receiving {
+    fn drop(&mut self) {
+        self.step(|postbox, _| postbox.close(self.asked.receiver));
+    }
+}

@@ -1,0 +1,81 @@
+//! What the rows of a store hold: MessagePack with field names. `docs/mailboxes.md` describes the format.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use qmesh::Codec;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::mailbox::{Dead, Envelope, Message, Row, StoreError};
+
+/// The state of a message. An instance has the entries of all its messages in memory. Times are
+/// milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) sender: Arc<str>,
+    pub(super) id: Box<str>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<Arc<str>>,
+    /// When the message was accepted.
+    pub(super) at: u64,
+    /// The size of its body.
+    pub(super) bytes: u64,
+    /// Its time to live.
+    pub(super) ttl: u64,
+    /// When its time is over.
+    pub(super) ends: u64,
+    /// Before this, it is not delivered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) due: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) attempts: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) fate: Fate,
+    /// Whether a second node took the message, which could not check its sender.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) unchecked: bool,
+}
+
+/// Where a message is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Fate {
+    #[default]
+    Live,
+    /// It waits for room among the dead letters.
+    Stuck(Box<Dead>),
+    Dead(Box<Dead>),
+    /// It is deleted. The row has no body, and stays until the id may be used again.
+    Done,
+}
+
+/// The part of a message that never changes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Body {
+    pub(super) unix_ms: u64,
+    pub(super) message: Message,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Bytes {
+    Codec::MessagePack.encode(value).expect("texts, numbers and bytes can be encoded").into()
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
+    Codec::MessagePack.decode(bytes).map_err(|why| StoreError::new(format!("a row cannot be read: {why}")))
+}
+
+/// The message of a row. `None` if the message is deleted.
+pub(super) fn envelope(row: &Row) -> Result<Option<Envelope>, StoreError> {
+    let Entry { sender, attempts, fate, .. } = decode(&row.entry)?;
+    let dead = match fate {
+        Fate::Live => None,
+        Fate::Stuck(dead) | Fate::Dead(dead) => Some(*dead),
+        Fate::Done => return Ok(None),
+    };
+    let Body { unix_ms, message } = decode(&row.body)?;
+    Ok(Some(Envelope { sender: sender.to_string(), unix_ms, attempts, dead, message }))
+}

@@ -1,0 +1,106 @@
+//! Moves the rows of a mailbox to the instance that owns it.
+//!
+//! The holder deletes rows only after the owner has synced them. The owner serves the mailbox only after
+//! the holder has synced that it has none left. So a crash loses no message, and repeats no acknowledged one.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use qmesh::{Receiver, ServiceClient as _};
+
+use crate::mailbox::{
+    MailboxError, Meeting, Row,
+    entry::{decode, encode},
+    names::Name,
+    office::{Office, OfficePhase},
+    parts::{join, pieces},
+    post::Post,
+};
+
+/// The most bytes of rows that arrive at a time.
+const ROWS_BYTES_MAX: usize = 32 << 20;
+
+impl Post {
+    /// Hands all rows of a mailbox to its owner.
+    pub(super) async fn hand_over(&self, mailbox: &str, owner: &str) -> Result<(), MailboxError> {
+        let moving =
+            self.with(|office| office.mailboxes.get(mailbox).map(|postbox| Arc::clone(&postbox.moving)));
+        let _moving = match &moving {
+            Some(moving) => Some(moving.lock().await),
+            None => None,
+        };
+        loop {
+            let (list, moved, commit) = self.with(|office| {
+                if office.members.owner(mailbox) != Some(owner) {
+                    return Err(MailboxError::Moving);
+                }
+                let mut moved = Vec::new();
+                if office.mailboxes.contains_key(mailbox) {
+                    moved = office.step(mailbox, self.now(), |postbox, turn| {
+                        postbox.release_all(turn);
+                        postbox.next_to_move()
+                    });
+                }
+                Ok((office.members.list(), moved.clone(), office.commit(mailbox, moved, true)))
+            })?;
+            let rows: Vec<_> = commit.wait().await?.into_iter().flatten().collect();
+            if moved.is_empty() && moving.is_none() {
+                return Ok(());
+            }
+            if rows.is_empty() == moved.is_empty() {
+                let rows = Receiver::of(pieces(encode(&rows)));
+                self.client.at(owner).take(list, mailbox, rows).fail_fast().await?;
+            }
+            if moved.is_empty() {
+                return Ok(());
+            }
+            self.with(|office| {
+                // If the mailbox belongs here again, the rows stay. Those that come back are known then.
+                if office.members.owner(mailbox) == Some(owner) {
+                    office.step(mailbox, self.now(), |postbox, turn| postbox.moved(&moved, turn));
+                }
+            });
+        }
+    }
+
+    /// Stores rows from another instance.
+    pub(super) async fn take(
+        &self,
+        holder: &str,
+        list: &Meeting,
+        mailbox: &str,
+        rows: Receiver<Bytes>,
+    ) -> Result<(), MailboxError> {
+        let mailbox = Name::parse(mailbox)?.mailbox;
+        let rows = decode::<Vec<Row>>(&join(rows, ROWS_BYTES_MAX).await?);
+        let rows = rows.map_err(|why| MailboxError::Invalid(why.to_string()))?;
+        let commit = self.with(|office| {
+            office.learn(list)?;
+            if office.members.owner(mailbox) != Some(&office.name) {
+                return Err(MailboxError::Moving);
+            }
+            office.change_members(|members| members.note_rows(holder, list, mailbox, !rows.is_empty()));
+            office.import(mailbox, rows, self.now())?;
+            Ok(office.commit(mailbox, [], true))
+        });
+        self.changed.notify_waiters();
+        commit?.wait().await.map(drop)
+    }
+}
+
+impl Office {
+    /// Takes the list of members of another instance.
+    pub(super) fn learn(&mut self, list: &Meeting) -> Result<(), MailboxError> {
+        if self.is_shared {
+            return Err(MailboxError::Invalid(format!(
+                "{} has a shared store; all instances need the same kind",
+                self.name
+            )));
+        }
+        if matches!(self.phase, OfficePhase::Ended(_)) {
+            return Err(MailboxError::Moving);
+        }
+        self.change_members(|members| members.merge(list));
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Leases: how a receiver asks for messages, and how it ends their deliveries.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::mailbox::{Acting, MailboxError, Seq, limits::millis};
+
+/// How many messages a receiver holds, unless it says otherwise.
+const PREFETCH: u32 = 16;
+/// The largest prefetch.
+pub(super) const PREFETCH_MAX: u32 = 4096;
+/// How long a lease lasts without renewal, unless the receiver says otherwise.
+const LEASE: Duration = Duration::from_secs(30);
+/// The shortest lease.
+const LEASE_MIN: Duration = Duration::from_millis(100);
+/// The longest lease.
+const LEASE_MAX: Duration = Duration::from_secs(12 * 60 * 60);
+
+/// From which mailbox to receive, and how. A name alone converts to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[must_use]
+pub struct Receive {
+    pub(super) mailbox: String,
+    #[serde(default = "prefetch")]
+    pub(super) prefetch: u32,
+    #[serde(default = "lease_ms")]
+    pub(super) lease_ms: u64,
+    #[serde(default)]
+    pub(super) acting: Option<Acting>,
+}
+
+/// The right to end one delivery. Only its receiver knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Lease {
+    pub(super) seq: Seq,
+    pub(super) token: u64,
+}
+
+/// What becomes of a lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Ending {
+    /// The message is handled, and is deleted.
+    Ack,
+    /// The message comes again at once. The attempt does not count.
+    Release,
+    /// The attempt counts. The message comes again after a pause, or is a dead letter with this text.
+    Fail(String),
+    /// The message is a dead letter with this text.
+    Reject(String),
+    /// The lease begins anew.
+    Renew,
+}
+
+/// A lease and what becomes of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settlement {
+    /// The lease.
+    pub lease: Lease,
+    /// What becomes of it.
+    pub ending: Ending,
+}
+
+const fn prefetch() -> u32 {
+    PREFETCH
+}
+
+fn lease_ms() -> u64 {
+    millis(LEASE)
+}
+
+impl Receive {
+    /// Receives from this mailbox.
+    pub fn of(mailbox: impl Into<String>) -> Self {
+        Self { mailbox: mailbox.into(), prefetch: PREFETCH, lease_ms: lease_ms(), acting: None }
+    }
+
+    /// How many deliveries may be open at a time; for a fetch, the size of the batch (default 16, at most 4096).
+    pub const fn prefetch(mut self, messages: u32) -> Self {
+        self.prefetch = messages;
+        self
+    }
+
+    /// How long a delivery lasts after its receiver has vanished (default 30 s).
+    pub fn lease(mut self, time: Duration) -> Self {
+        self.lease_ms = millis(time);
+        self
+    }
+
+    /// How often a receiver renews its leases.
+    #[must_use]
+    pub const fn renewal_period(&self) -> Duration {
+        Duration::from_millis(self.lease_ms / 3)
+    }
+
+    pub(super) fn check(&self) -> Result<(), MailboxError> {
+        if !(1..=PREFETCH_MAX).contains(&self.prefetch) {
+            return Err(MailboxError::Invalid(format!("the prefetch is 1 to {PREFETCH_MAX} messages")));
+        }
+        if !(LEASE_MIN..=LEASE_MAX).contains(&Duration::from_millis(self.lease_ms)) {
+            return Err(MailboxError::Invalid("a lease lasts 100 ms to 12 h".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+// === impl Receive ===
+
+impl From<&str> for Receive {
+    fn from(mailbox: &str) -> Self {
+        Self::of(mailbox)
+    }
+}
+
+impl From<String> for Receive {
+    fn from(mailbox: String) -> Self {
+        Self::of(mailbox)
+    }
+}

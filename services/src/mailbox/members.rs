@@ -1,0 +1,317 @@
+//! Which instance has which mailbox, where each instance has a store of its own. Pure.
+//!
+//! A mailbox belongs to the serving member with the highest rank for its name. The list of members is
+//! stored, so a member that is away keeps its mailboxes. Each member changes its own entry alone.
+//!
+//! An owner serves a mailbox once no other member can have rows of it. A member says so for all mailboxes
+//! for which the owner outranks it, or for one mailbox after it has handed that over. The first statement
+//! stays true until the entry of one of the two changes: only then can the member own such a mailbox again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// How many members a list may have, those that have left included.
+const MEMBERS_MAX: usize = 1100;
+/// How many single mailboxes are remembered for a member that still has others.
+const HANDED_MAX: usize = 100_000;
+
+/// The entry of an instance in the list of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Member {
+    version: u64,
+    /// Whether it owns mailboxes.
+    pub standing: Standing,
+}
+
+/// Whether a member owns mailboxes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Standing {
+    /// It owns its share.
+    Serving,
+    /// It owns none, and hands its messages over.
+    Leaving,
+    /// It has no messages any more.
+    Left,
+}
+
+/// What two instances tell each other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Meeting {
+    members: BTreeMap<String, Member>,
+    /// Whether the sender has no rows that could belong to the receiver.
+    pub(super) is_clear: bool,
+}
+
+/// The members as one instance knows them.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    own: String,
+    pub(super) stored: Stored,
+    /// The other instances that take calls.
+    live: BTreeSet<String>,
+    /// The other instances in the directory, also those that drain.
+    present: BTreeSet<String>,
+    peers: BTreeMap<String, Peer>,
+}
+
+/// What outlives a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Stored {
+    pub(super) members: BTreeMap<String, Member>,
+    /// Under which entries each member has last said that it is clear.
+    settled: BTreeMap<String, Versions>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Versions {
+    own: u64,
+    theirs: u64,
+}
+
+/// What another instance has said since it was last absent.
+#[derive(Debug, Default)]
+struct Peer {
+    /// A member that is settled may still have kept messages for this one while it was away.
+    is_clear: bool,
+    handed: BTreeSet<String>,
+    /// What it was last told.
+    told: Option<Meeting>,
+}
+
+/// What has to happen before an instance serves a mailbox.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    Here,
+    Elsewhere(String),
+    /// This member has the mailbox or some of its rows, and is away.
+    Away(String),
+    /// This member has to hand the mailbox over.
+    Claim(String),
+    /// The mailbox has to be read from a shared store.
+    Load,
+    Wait,
+}
+
+/// The rank of a node for a mailbox. All versions of qmesh have to agree on it.
+pub(super) fn rank(mailbox: &str, node: &str) -> u64 {
+    xxh3_64_with_seed(node.as_bytes(), xxh3_64(mailbox.as_bytes()))
+}
+
+impl Members {
+    pub(super) fn new(own: &str, stored: Stored) -> Self {
+        Self { own: own.to_owned(), stored, ..Self::default() }
+    }
+
+    /// Takes the other instances in the directory: those that take calls, and all.
+    pub(super) fn see(&mut self, live: BTreeSet<String>, present: BTreeSet<String>) {
+        // An instance that drained and takes calls again has restarted.
+        self.peers
+            .retain(|name, _| present.contains(name) && (self.live.contains(name) || !live.contains(name)));
+        (self.live, self.present) = (live, present);
+    }
+
+    /// Forgets what an instance has said in its last run.
+    pub(super) fn restarted(&mut self, node: &str) {
+        self.peers.remove(node);
+    }
+
+    /// Whether this instance is the only member, and was so when it last ran.
+    pub(super) fn is_alone(&self) -> bool {
+        self.stored.members.len() == 1 && self.own_standing() == Some(Standing::Serving)
+    }
+
+    pub(super) fn standing(&self, node: &str) -> Option<Standing> {
+        self.stored.members.get(node).map(|member| member.standing)
+    }
+
+    pub(super) fn own_standing(&self) -> Option<Standing> {
+        self.standing(&self.own)
+    }
+
+    pub(super) fn is_live(&self, node: &str) -> bool {
+        node == self.own || self.live.contains(node)
+    }
+
+    fn serving(&self) -> impl Iterator<Item = &str> {
+        let serving = self.stored.members.iter().filter(|(_, member)| member.standing == Standing::Serving);
+        serving.map(|(name, _)| name.as_str())
+    }
+
+    pub(super) fn owner(&self, mailbox: &str) -> Option<&str> {
+        self.serving().max_by_key(|node| rank(mailbox, node))
+    }
+
+    /// The member that keeps messages while the owner is away.
+    pub(super) fn second_node(&self, mailbox: &str) -> Option<&str> {
+        self.serving().filter(|node| self.is_live(node)).max_by_key(|node| rank(mailbox, node))
+    }
+
+    /// The owner where the store is shared: a live instance.
+    pub(super) fn live_owner(&self, mailbox: &str, is_stopping: bool) -> Option<&str> {
+        let own = (!is_stopping).then_some(&self.own);
+        self.live.iter().chain(own).map(String::as_str).max_by_key(|node| rank(mailbox, node))
+    }
+
+    /// The members that have messages, and are away.
+    pub(super) fn away(&self) -> impl Iterator<Item = &String> {
+        let holders = self.stored.members.iter().filter(|(_, member)| member.standing != Standing::Left);
+        holders.map(|(name, _)| name).filter(|name| **name != self.own && !self.present.contains(*name))
+    }
+
+    pub(super) fn place(&self, mailbox: &str) -> Place {
+        match self.owner(mailbox) {
+            None => self.away().next().cloned().map_or(Place::Wait, Place::Away),
+            Some(owner) if owner != self.own => self.reach(owner, Place::Elsewhere),
+            Some(_) => {
+                let mut holders = self
+                    .stored
+                    .members
+                    .iter()
+                    .filter(|(name, member)| self.may_hold(name, **member, mailbox));
+                holders.next().map_or(Place::Here, |(holder, _)| self.reach(holder, Place::Claim))
+            }
+        }
+    }
+
+    fn reach(&self, node: &str, if_live: fn(String) -> Place) -> Place {
+        match (self.live.contains(node), self.present.contains(node)) {
+            (true, _) => if_live(node.to_owned()),
+            (false, true) => Place::Wait,
+            (false, false) => Place::Away(node.to_owned()),
+        }
+    }
+
+    fn may_hold(&self, name: &str, member: Member, mailbox: &str) -> bool {
+        let peer = self.peers.get(name);
+        if name == self.own
+            || member.standing == Standing::Left
+            || peer.is_some_and(|peer| peer.handed.contains(mailbox))
+        {
+            return false;
+        }
+        let (Some(now), Some(then)) = (self.versions(name), self.stored.settled.get(name)) else {
+            return true;
+        };
+        // A member that begins to leave has only what it had while it served.
+        let has_begun_to_leave = member.standing == Standing::Leaving && then.theirs + 1 == now.theirs;
+        let is_settled = then.own == now.own
+            && (then.theirs == now.theirs
+                || (has_begun_to_leave && rank(mailbox, &self.own) > rank(mailbox, name)));
+        !is_settled || (self.live.contains(name) && !peer.is_some_and(|peer| peer.is_clear))
+    }
+
+    fn versions(&self, peer: &str) -> Option<Versions> {
+        versions_in(&self.stored.members, &self.own, peer)
+    }
+
+    /// Sets the standing of a member.
+    pub(super) fn set(&mut self, node: &str, standing: Standing) {
+        let version = self.stored.members.get(node).map_or(1, |member| member.version.saturating_add(1));
+        self.replace(node, Member { version, standing });
+    }
+
+    fn replace(&mut self, node: &str, member: Member) {
+        self.stored.members.insert(node.to_owned(), member);
+        for (_, peer) in self.peers.iter_mut().filter(|(name, _)| *name == node || node == self.own) {
+            peer.handed.clear();
+        }
+    }
+
+    /// What to tell a peer. `held` are the mailboxes of which this instance has rows.
+    pub(super) fn meeting<'a>(&self, peer: &str, mut held: impl Iterator<Item = &'a str>) -> Meeting {
+        let serves = self.own_standing() == Some(Standing::Serving);
+        let is_clear = !held.any(|mailbox| !serves || rank(mailbox, peer) > rank(mailbox, &self.own));
+        Meeting { members: self.stored.members.clone(), is_clear }
+    }
+
+    /// The list of members, and no statement.
+    pub(super) fn list(&self) -> Meeting {
+        Meeting { members: self.stored.members.clone(), is_clear: false }
+    }
+
+    /// Takes the newer entries of another list.
+    pub(super) fn merge(&mut self, meeting: &Meeting) {
+        for (name, member) in &meeting.members {
+            let is_newer = match self.stored.members.get(name) {
+                Some(known) => member > known,
+                None => self.stored.members.len() < MEMBERS_MAX && qmesh::Caller::outside(name).is_some(),
+            };
+            if is_newer {
+                self.replace(name, *member);
+            }
+        }
+    }
+
+    /// Whether a peer's list has the entries of both instances as this one has them.
+    fn agrees(&self, peer: &str, meeting: &Meeting) -> Option<Versions> {
+        self.versions(peer).filter(|now| versions_in(&meeting.members, &self.own, peer) == Some(*now))
+    }
+
+    /// Takes what a peer says of itself.
+    pub(super) fn hear(&mut self, peer: &str, meeting: &Meeting) {
+        self.merge(meeting);
+        let settled = self.agrees(peer, meeting).filter(|_| meeting.is_clear);
+        self.stored.settled.extend(settled.map(|versions| (peer.to_owned(), versions)));
+        self.peers.entry(peer.to_owned()).or_default().is_clear = settled.is_some();
+    }
+
+    /// Notes that a peer has heard this.
+    pub(super) fn told(&mut self, peer: &str, meeting: Meeting) {
+        self.peers.entry(peer.to_owned()).or_default().told = Some(meeting);
+    }
+
+    /// Notes whether a peer has rows of a mailbox left, as of its list.
+    pub(super) fn note_rows(&mut self, peer: &str, meeting: &Meeting, mailbox: &str, has_rows: bool) {
+        let agrees = self.agrees(peer, meeting).is_some();
+        if has_rows {
+            // If the peer crashes before it has deleted the rows, it brings them again.
+            self.stored.settled.remove(peer);
+        }
+        let peer = self.peers.entry(peer.to_owned()).or_default();
+        if peer.handed.len() >= HANDED_MAX {
+            peer.handed.clear();
+        }
+        if has_rows {
+            peer.is_clear = false;
+            peer.handed.remove(mailbox);
+        } else if agrees {
+            peer.handed.insert(mailbox.to_owned());
+        }
+    }
+
+    /// The live instances with which there is something to settle.
+    pub(super) fn to_meet(&self) -> Vec<String> {
+        let is_settled = |name: &String| {
+            let Some(Peer { is_clear, told: Some(told), .. }) = self.peers.get(name) else { return false };
+            let has_their_word = self
+                .versions(name)
+                .is_none_or(|now| *is_clear && self.stored.settled.get(name) == Some(&now));
+            has_their_word && told.is_clear && told.members == self.stored.members
+        };
+        self.live.iter().filter(|name| !is_settled(name)).cloned().collect()
+    }
+
+    /// Whether every live instance has heard the present list.
+    pub(super) fn is_known_to_all(&self) -> bool {
+        let told = |name: &String| self.peers.get(name).and_then(|peer| peer.told.as_ref());
+        self.live.iter().all(|name| told(name).is_some_and(|told| told.members == self.stored.members))
+    }
+
+    /// Whether an instance that does not serve may begin to. While a member is away, that would take
+    /// mailboxes from members that can serve them, to an instance that could not.
+    pub(super) fn may_join(&self) -> bool {
+        self.is_known_to_all() && self.away().next().is_none()
+    }
+
+    /// Whether another member can take the mailboxes of this one.
+    pub(super) fn has_heir(&self) -> bool {
+        self.serving().any(|name| self.live.contains(name))
+    }
+}
+
+fn versions_in(members: &BTreeMap<String, Member>, own: &str, peer: &str) -> Option<Versions> {
+    Some(Versions { own: members.get(own)?.version, theirs: members.get(peer)?.version })
+}

@@ -1,0 +1,258 @@
+//! A message as its sender writes it, the receipt for it, and the envelope that its receiver gets.
+
+use std::{collections::BTreeMap, fmt, ops::Deref, time::Duration};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::mailbox::{
+    MailboxError, Signature,
+    limits::millis,
+    names::{Name, Side},
+};
+
+/// The largest payload in bytes.
+pub const PAYLOAD_BYTES_MAX: usize = 4 << 20;
+/// The longest id, key and content type in bytes.
+const LABEL_BYTES_MAX: usize = 256;
+/// The most bytes of all headers together.
+const HEADER_BYTES_MAX: usize = 16 << 10;
+
+/// A message as its sender writes it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Message {
+    /// The name of the mailbox.
+    pub recipient: String,
+    /// A mailbox accepts the same id of the same sender once within ten minutes.
+    pub id: String,
+    /// The payload.
+    #[serde(default)]
+    pub payload: Bytes,
+    /// After how many milliseconds the message is a dead letter. The time begins when the delay is over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// For how many milliseconds the message is held back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delay_ms: Option<u64>,
+    /// Messages with the same key are delivered one at a time, in order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// What the payload is, such as `application/json`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// Texts by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// The sender's signature: see [`Mailboxes::signing`](super::Mailboxes::signing).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<Box<Signature>>,
+    /// Whether the receipt may come before the message is on disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_buffered: bool,
+    /// Whether a second node keeps the message while the node of its mailbox is away.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_second_node: bool,
+}
+
+/// A message as its receiver gets it. It dereferences to the [`Message`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Envelope {
+    /// Who sent the message, as the mailbox has verified it: `node/NAME` or `client/NAME`.
+    pub sender: String,
+    /// When the message was stored, or else signed, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// How many deliveries have counted, the present one included.
+    pub attempts: u32,
+    /// Why the message is a dead letter, or waits to become one.
+    pub dead: Option<Dead>,
+    /// What the sender wrote.
+    pub message: Message,
+}
+
+/// Why a message is a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Dead {
+    /// What happened.
+    pub reason: DeadReason,
+    /// What the receiver said, or how the last attempt ended.
+    pub detail: String,
+}
+
+/// What made a message a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DeadReason {
+    /// All attempts failed.
+    Attempts,
+    /// Its time to live was over.
+    Expired,
+    /// A receiver rejected it.
+    Rejected,
+    /// A second node kept it, and the mailbox does not allow its sender.
+    Refused,
+}
+
+/// What became of a message that was sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// The id of the message.
+    pub id: String,
+    /// How safe the message is.
+    pub durability: Durability,
+    /// The node that stored it.
+    pub node: String,
+    /// Whether the mailbox had accepted this id before. It keeps the earlier message.
+    pub is_repeat: bool,
+    /// Whether the node of the mailbox is away, and a second node keeps the message until it is back.
+    pub is_on_second_node: bool,
+}
+
+/// How safe a message is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Durability {
+    /// It is stored, and the disk has confirmed that.
+    Synced,
+    /// It is not on disk yet, and is lost if the node crashes within a second.
+    Buffered,
+}
+
+impl Message {
+    /// A message for a mailbox, with a new random id. Clones have the same id.
+    #[must_use]
+    pub fn to(recipient: impl Into<String>, payload: impl Into<Bytes>) -> Self {
+        Self {
+            recipient: recipient.into(),
+            id: format!("{:032x}", rand::random::<u128>()),
+            payload: payload.into(),
+            ttl_ms: None,
+            delay_ms: None,
+            key: None,
+            content_type: None,
+            headers: BTreeMap::new(),
+            signature: None,
+            is_buffered: false,
+            allows_second_node: false,
+        }
+    }
+
+    /// Sets the id, for example to the number of an order.
+    #[must_use]
+    pub fn id(self, id: impl Into<String>) -> Self {
+        Self { id: id.into(), ..self }
+    }
+
+    /// Sets the time to live (default 14 days).
+    #[must_use]
+    pub fn ttl(self, time: Duration) -> Self {
+        Self { ttl_ms: Some(millis(time)), ..self }
+    }
+
+    /// Holds the message back. Later messages pass it meanwhile.
+    #[must_use]
+    pub fn delay(self, time: Duration) -> Self {
+        Self { delay_ms: Some(millis(time)), ..self }
+    }
+
+    /// Sets the key: messages with the same key are delivered one at a time, in order.
+    #[must_use]
+    pub fn key(self, key: impl Into<String>) -> Self {
+        Self { key: Some(key.into()), ..self }
+    }
+
+    /// Says what the payload is.
+    #[must_use]
+    pub fn content_type(self, name: impl Into<String>) -> Self {
+        Self { content_type: Some(name.into()), ..self }
+    }
+
+    /// Sets a header.
+    #[must_use]
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.headers.insert(name.into(), value.into());
+        self
+    }
+
+    /// Asks for the receipt before the message is on disk.
+    #[must_use]
+    pub fn buffered(self) -> Self {
+        Self { is_buffered: true, ..self }
+    }
+
+    /// Lets a second node keep the message while the node of its mailbox is away.
+    #[must_use]
+    pub fn or_second_node(self) -> Self {
+        Self { allows_second_node: true, ..self }
+    }
+
+    /// Checks the recipient and all sizes.
+    ///
+    /// # Errors
+    /// [`MailboxError::Invalid`].
+    pub fn check(&self) -> Result<(), MailboxError> {
+        let invalid = |why: String| Err(MailboxError::Invalid(why));
+        if Name::parse(&self.recipient)?.side == Side::Dead {
+            return invalid(format!("{} holds dead letters, and takes no messages", self.recipient));
+        }
+        let labels = [
+            ("id", Some(&self.id)),
+            ("key", self.key.as_ref()),
+            ("content type", self.content_type.as_ref()),
+        ];
+        for (what, text) in labels {
+            if text.is_some_and(|text| !(1..=LABEL_BYTES_MAX).contains(&text.len())) {
+                return invalid(format!("the {what} of a message has 1 to {LABEL_BYTES_MAX} bytes"));
+            }
+        }
+        let headers = self.headers.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+        let signature = self.signature.as_ref().map_or(0, |signature| signature.len());
+        let sizes = [
+            ("payload", self.payload.len(), PAYLOAD_BYTES_MAX),
+            ("headers", headers, HEADER_BYTES_MAX),
+            ("signature", signature, HEADER_BYTES_MAX),
+        ];
+        match sizes.into_iter().find(|(_, bytes, limit)| bytes > limit) {
+            Some((what, bytes, limit)) => {
+                invalid(format!("{bytes} bytes of {what} are too many: a message has {limit}"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+// === impl Message, Envelope, Dead ===
+
+/// Shows the size of the payload, which may be secret.
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut message = f.debug_struct("Message");
+        message.field("recipient", &self.recipient).field("id", &self.id).field("bytes", &self.payload.len());
+        message.finish_non_exhaustive()
+    }
+}
+
+impl Deref for Envelope {
+    type Target = Message;
+
+    fn deref(&self) -> &Message {
+        &self.message
+    }
+}
+
+impl fmt::Display for Dead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.reason {
+            DeadReason::Attempts => "all attempts failed",
+            DeadReason::Expired => "its time was over",
+            DeadReason::Rejected => "rejected",
+            DeadReason::Refused => "its sender is not allowed",
+        })?;
+        if self.detail.is_empty() { Ok(()) } else { write!(f, ": {}", self.detail) }
+    }
+}

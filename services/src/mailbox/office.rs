@@ -1,0 +1,385 @@
+//! All mailboxes of one instance in memory, and the batch of changes that the store gets next. Pure but for
+//! the channels that wake its callers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::mailbox::{
+    Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, StoreError,
+    entry::{Entry, encode},
+    members::{Members, Place, Stored, rank},
+    postbox::{Counts, Postbox, SETTINGS, Turn},
+};
+
+/// The mailbox whose only row has the list of members. No message can have this recipient.
+pub(super) const MEMBERS: &str = "";
+/// Sends are refused while this many bytes wait for the store.
+const UNSTORED_BYTES_MAX: u64 = 256 << 20;
+
+/// The state of one instance.
+#[derive(Debug)]
+pub(super) struct Office {
+    pub(super) name: String,
+    pub(super) limits: Limits,
+    pub(super) is_shared: bool,
+    pub(super) phase: OfficePhase,
+    pub(super) members: Members,
+    pub(super) mailboxes: BTreeMap<Arc<str>, Postbox>,
+    /// When mailboxes may have a timer. A mailbox has one entry that is not later than its next timer.
+    timers: BTreeSet<(u64, Arc<str>)>,
+    scheduled: BTreeMap<Arc<str>, u64>,
+    /// The rows of all mailboxes.
+    rows: usize,
+    last_at: u64,
+    pub(super) counts: Counts,
+    pub(super) free_bytes: Option<u64>,
+    /// The bytes of the bodies that the store has not confirmed.
+    unstored_bytes: u64,
+    next: Work,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum OfficePhase {
+    /// The instance does not know the other instances yet.
+    Starting,
+    Serving,
+    /// The node drains.
+    Stopping,
+    /// The store is closed or has failed.
+    Ended(MailboxError),
+}
+
+/// A batch, and who waits for it.
+#[derive(Debug, Default)]
+pub(super) struct Work {
+    pub(super) batch: Batch,
+    waiters: Vec<Waiter>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    mailbox: Arc<str>,
+    reads: Range<usize>,
+    done: oneshot::Sender<Result<Vec<Option<Row>>, MailboxError>>,
+}
+
+/// Resolves when the store has all changes up to now, with the rows that were asked for.
+#[derive(Debug)]
+#[must_use]
+pub(super) struct Commit(oneshot::Receiver<Result<Vec<Option<Row>>, MailboxError>>);
+
+impl Office {
+    pub(super) fn new(name: &str, limits: Limits, is_shared: bool) -> Self {
+        Self {
+            name: name.to_owned(),
+            limits,
+            is_shared,
+            phase: OfficePhase::Starting,
+            members: Members::new(name, Stored::default()),
+            mailboxes: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            scheduled: BTreeMap::new(),
+            rows: 0,
+            last_at: 0,
+            counts: Counts::default(),
+            free_bytes: None,
+            unstored_bytes: 0,
+            next: Work::default(),
+        }
+    }
+
+    /// What has to happen before this instance serves a mailbox.
+    pub(super) fn place(&self, mailbox: &str) -> Result<Place, MailboxError> {
+        match &self.phase {
+            // Nothing is changed, whatever has ended the instance.
+            OfficePhase::Ended(_) => Err(MailboxError::Moving),
+            OfficePhase::Starting => Ok(Place::Wait),
+            OfficePhase::Serving | OfficePhase::Stopping if !self.is_shared => {
+                Ok(self.members.place(mailbox))
+            }
+            phase => Ok(match self.members.live_owner(mailbox, *phase == OfficePhase::Stopping) {
+                Some(owner) if owner != self.name => Place::Elsewhere(owner.to_owned()),
+                _ if self.mailboxes.contains_key(mailbox) => Place::Here,
+                _ => Place::Load,
+            }),
+        }
+    }
+
+    pub(super) fn settings(&self, mailbox: &str) -> &Settings {
+        static NONE: Settings = Settings { receivers: Vec::new(), senders: Vec::new(), topics: Vec::new() };
+        self.mailboxes.get(mailbox).map_or(&NONE, |postbox| &postbox.settings)
+    }
+
+    /// Checks that the instance has a mailbox, or room for it.
+    pub(super) fn check_mailbox(&self, mailbox: &str) -> Result<(), MailboxError> {
+        if self.mailboxes.len() >= self.limits.mailboxes && !self.mailboxes.contains_key(mailbox) {
+            return Err(MailboxError::Full(format!("{} has {} mailboxes", self.name, self.mailboxes.len())));
+        }
+        Ok(())
+    }
+
+    /// Does a step of a mailbox, which is made if it is missing, and wakes its receivers if a message is ready.
+    pub(super) fn step<T>(
+        &mut self,
+        mailbox: &str,
+        now: u64,
+        step: impl FnOnce(&mut Postbox, &mut Turn<'_>) -> T,
+    ) -> T {
+        self.look(mailbox, now, |postbox, turn| {
+            let result = step(postbox, turn);
+            postbox.wake_if_ready();
+            result
+        })
+    }
+
+    /// As [`step`](Self::step), but wakes receivers only if a row has changed. Otherwise receivers that find
+    /// nothing to take would wake each other for ever.
+    pub(super) fn look<T>(
+        &mut self,
+        mailbox: &str,
+        now: u64,
+        step: impl FnOnce(&mut Postbox, &mut Turn<'_>) -> T,
+    ) -> T {
+        if !self.mailboxes.contains_key(mailbox) {
+            let name = Arc::<str>::from(mailbox);
+            self.mailboxes.insert(Arc::clone(&name), Postbox::new(name));
+        }
+        let postbox = self.mailboxes.get_mut(mailbox).expect("it was just made");
+        let (rows, changes) = (postbox.rows(), self.next.batch.changes.len());
+        let mut turn = Turn {
+            now,
+            limits: &self.limits,
+            changes: &mut self.next.batch.changes,
+            counts: &mut self.counts,
+        };
+        let result = step(postbox, &mut turn);
+        self.rows = self.rows + postbox.rows() - rows;
+        if let Some(at) = postbox.next_timer()
+            && self.scheduled.get(mailbox).is_none_or(|known| at < *known)
+        {
+            let name = Arc::clone(&postbox.name);
+            if let Some(known) = self.scheduled.insert(Arc::clone(&name), at) {
+                self.timers.remove(&(known, Arc::clone(&name)));
+            }
+            self.timers.insert((at, name));
+        }
+        if self.next.batch.changes.len() > changes {
+            postbox.wake_if_ready();
+        }
+        result
+    }
+
+    /// Stores a message, unless its id is known. Returns whether it was.
+    pub(super) fn accept(&mut self, mailbox: &str, entry: Entry, body: Bytes) -> Result<bool, MailboxError> {
+        if self.mailboxes.get(mailbox).is_some_and(|postbox| postbox.has_accepted(&entry)) {
+            return Ok(true);
+        }
+        let (now, bytes) = (entry.at, entry.bytes);
+        self.last_at = (self.last_at + 1).max(now * 1000);
+        let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
+        let seq = Seq { at: self.last_at, origin: u32::from_be_bytes(origin) };
+        let accepted = self.check_mailbox(mailbox).and_then(|()| self.check_room(bytes));
+        let accepted = accepted
+            .and_then(|()| self.step(mailbox, now, |postbox, turn| postbox.accept(seq, entry, body, turn)));
+        accepted.inspect_err(|_full| self.counts.refused += 1)?;
+        self.add_bytes(bytes);
+        Ok(false)
+    }
+
+    /// Checks that the instance and its disk have room for more.
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), MailboxError> {
+        if self.rows >= self.limits.rows {
+            return Err(MailboxError::Full(format!(
+                "{} has {} messages and recent ids",
+                self.name, self.rows
+            )));
+        }
+        self.check_disk(bytes)
+    }
+
+    pub(super) fn check_disk(&self, bytes: u64) -> Result<(), MailboxError> {
+        if self.unstored_bytes >= UNSTORED_BYTES_MAX {
+            return Err(MailboxError::Full(format!("the store of {} does not keep up", self.name)));
+        }
+        // Pages are half empty at worst.
+        let needed = self.limits.disk_reserve.saturating_add(2 * (self.unstored_bytes + bytes));
+        match self.free_bytes.filter(|free| *free < needed) {
+            Some(free) => {
+                Err(MailboxError::Full(format!("the disk of {} has only {} MiB free", self.name, free >> 20)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    const fn add_bytes(&mut self, bytes: u64) {
+        self.unstored_bytes += bytes;
+        self.next.bytes += bytes;
+    }
+
+    /// Takes the rows of a mailbox from the store.
+    pub(super) fn restore(&mut self, mailbox: &str, rows: &[Row], now: u64) -> Result<(), StoreError> {
+        self.follow(rows);
+        self.step(mailbox, now, |postbox, turn| {
+            rows.iter().try_for_each(|row| postbox.restore(row, turn))?;
+            postbox.end_restore(turn);
+            Ok(())
+        })
+    }
+
+    /// Takes rows of a mailbox from another instance.
+    pub(super) fn import(&mut self, mailbox: &str, rows: Vec<Row>, now: u64) -> Result<(), MailboxError> {
+        let bytes = rows.iter().map(|row| row.body.len() as u64).sum();
+        self.check_disk(bytes)?;
+        self.add_bytes(bytes);
+        self.follow(&rows);
+        let imported = self.step(mailbox, now, |postbox, turn| {
+            rows.into_iter().try_for_each(|row| postbox.import(row, turn))
+        });
+        imported.map_err(|why| MailboxError::Invalid(why.to_string()))
+    }
+
+    /// Lets later messages come after these rows, whatever the clocks say.
+    fn follow(&mut self, rows: &[Row]) {
+        // No clock comes near this, so that a peer cannot use the numbers up.
+        self.last_at = rows.iter().map(|row| row.seq.at.min(1 << 62)).fold(self.last_at, u64::max);
+    }
+
+    /// Drops a mailbox from memory.
+    pub(super) fn unload(&mut self, mailbox: &str) {
+        self.rows -= self.mailboxes.remove(mailbox).map_or(0, |postbox| postbox.rows());
+    }
+
+    /// Changes the members, stores them if they differ, and lets all receivers look where their mailbox is.
+    pub(super) fn change_members<T>(&mut self, change: impl FnOnce(&mut Members) -> T) -> T {
+        let before = self.members.stored.clone();
+        let result = change(&mut self.members);
+        if self.members.stored != before {
+            let change = Change::Set { entry: encode(&self.members.stored), body: None };
+            self.next.batch.changes.push((RowKey { mailbox: MEMBERS.into(), seq: SETTINGS }, change));
+            self.next.batch.is_synced = true;
+        }
+        if self.members.stored.members != before.members {
+            self.wake_receivers();
+        }
+        result
+    }
+
+    pub(super) fn wake_receivers(&self) {
+        self.mailboxes.values().for_each(|postbox| postbox.changed.notify_waiters());
+    }
+
+    /// The mailboxes that have rows.
+    pub(super) fn held(&self) -> impl Iterator<Item = &str> {
+        self.mailboxes.values().filter(|postbox| postbox.rows() > 0).map(|postbox| &*postbox.name)
+    }
+
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Runs the timers of one mailbox whose time has come.
+    pub(super) fn run_timer(&mut self, now: u64) {
+        if self.next_timer().is_some_and(|at| at <= now)
+            && let Some((_, mailbox)) = self.timers.pop_first()
+        {
+            self.scheduled.remove(&mailbox);
+            if self.mailboxes.contains_key(&mailbox) {
+                self.step(&mailbox, now, Postbox::run_timers);
+            }
+        }
+    }
+
+    /// Computes the rates, and drops empty mailboxes from memory.
+    pub(super) fn tick(&mut self) {
+        self.mailboxes.retain(|_, postbox| postbox.tick());
+        for (name, at) in self.scheduled.extract_if(.., |name, _| !self.mailboxes.contains_key(name)) {
+            self.timers.remove(&(at, name));
+        }
+    }
+
+    /// Asks to be told when the store has all changes up to now, and for some rows as they are then.
+    pub(super) fn commit(
+        &mut self,
+        mailbox: &str,
+        reads: impl IntoIterator<Item = Seq>,
+        is_synced: bool,
+    ) -> Commit {
+        let (done, waiting) = oneshot::channel();
+        if let OfficePhase::Ended(why) = &self.phase {
+            drop(done.send(Err(why.clone())));
+            return Commit(waiting);
+        }
+        let mailbox =
+            self.mailboxes.get(mailbox).map_or_else(|| mailbox.into(), |postbox| Arc::clone(&postbox.name));
+        let Work { batch, waiters, .. } = &mut self.next;
+        let first = batch.reads.len();
+        batch.reads.extend(reads.into_iter().map(|seq| RowKey { mailbox: Arc::clone(&mailbox), seq }));
+        // A shared store has to confirm that the mailbox is still here, also if nothing has changed.
+        if self.is_shared
+            && batch.reads.len() == first
+            && batch.changes.last().is_none_or(|(key, _)| key.mailbox != mailbox)
+        {
+            batch.reads.push(RowKey { mailbox: Arc::clone(&mailbox), seq: SETTINGS });
+            waiters.push(Waiter { mailbox, reads: first..first, done });
+        } else {
+            waiters.push(Waiter { mailbox, reads: first..batch.reads.len(), done });
+        }
+        batch.is_synced |= is_synced;
+        Commit(waiting)
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.next.waiters.is_empty() || !self.next.batch.changes.is_empty()
+    }
+
+    pub(super) fn take_work(&mut self) -> Work {
+        std::mem::take(&mut self.next)
+    }
+
+    /// Answers those who wait for a batch. After an error, the instance has ended.
+    pub(super) fn finish_work(&mut self, work: Work, applied: &mut Result<Applied, StoreError>) {
+        self.unstored_bytes -= work.bytes;
+        let Applied { rows, lost, free_bytes } = match applied {
+            Ok(applied) => applied,
+            Err(why) => return self.end(&MailboxError::Store(why.to_string()), work.waiters),
+        };
+        self.free_bytes = *free_bytes;
+        lost.iter().for_each(|mailbox| self.unload(mailbox));
+        for Waiter { mailbox, reads, done } in work.waiters {
+            let read = || rows.get_mut(reads).unwrap_or_default().iter_mut().map(Option::take).collect();
+            // The caller may have gone.
+            drop(done.send((!lost.contains(&mailbox)).then(read).ok_or(MailboxError::Moving)));
+        }
+    }
+
+    /// Ends the instance. Nothing is stored any more.
+    pub(super) fn close(&mut self) {
+        self.end(&MailboxError::Moving, Vec::new());
+    }
+
+    /// Ends the instance, since its store has failed.
+    pub(super) fn fail(&mut self, why: &StoreError) {
+        self.end(&MailboxError::Store(why.to_string()), Vec::new());
+    }
+
+    fn end(&mut self, why: &MailboxError, waiters: Vec<Waiter>) {
+        self.phase = OfficePhase::Ended(why.clone());
+        for waiter in waiters.into_iter().chain(self.take_work().waiters) {
+            drop(waiter.done.send(Err(why.clone())));
+        }
+        self.wake_receivers();
+    }
+}
+
+impl Commit {
+    pub(super) async fn wait(self) -> Result<Vec<Option<Row>>, MailboxError> {
+        self.0.await.unwrap_or_else(|_dropped| Err(MailboxError::Store("the service has ended".to_owned())))
+    }
+}

@@ -1,0 +1,322 @@
+//! One instance while it runs: its mailboxes in memory, its store, and the loop that writes the one to the other.
+//!
+//! The loop takes all changes that have gathered into one batch. So many senders share one sync.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use parking_lot::Mutex;
+use qmesh::{NodeRef, ServiceClient as _};
+use tokio::{
+    sync::Notify,
+    task::yield_now,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
+
+use crate::{
+    mailbox::{
+        Durability, Limits, MailboxClient, MailboxError, Message, Receipt, Store, StoreError,
+        access::{Instances, Rights},
+        entry::{Body, Entry, Fate, decode, encode},
+        limits::millis,
+        members::{Members, Place},
+        office::{Commit, MEMBERS, Office, OfficePhase},
+    },
+    rate::RATE_PERIOD,
+};
+
+/// How long a call waits for its mailbox to arrive.
+const ARRIVAL_MAX: Duration = Duration::from_secs(5);
+/// The pause before another instance is asked again.
+const ASK_PAUSE: Duration = Duration::from_millis(20);
+/// How far the time in a signature may be from the clock of the instance.
+const SKEW_MAX: Duration = Duration::from_secs(300);
+
+/// A store that outlives restarts of the service.
+pub(super) type SharedStore = Arc<tokio::sync::Mutex<Box<dyn Store>>>;
+
+/// One run of an instance.
+pub(super) struct Post {
+    pub(super) node: NodeRef,
+    pub(super) client: MailboxClient,
+    pub(super) instances: Instances,
+    office: Mutex<Office>,
+    store: SharedStore,
+    /// The date at `started`. A jump of the system's clock does not change the times of a running instance.
+    started_ms: u64,
+    started: Instant,
+    /// Wakes the loop that writes.
+    work: Notify,
+    /// Notified when the phase, the members or the directory have changed, or a mailbox has arrived.
+    pub(super) changed: Notify,
+}
+
+/// A message in memory, whose receipt waits for the store.
+pub(super) struct Accepted {
+    commit: Commit,
+    receipt: Receipt,
+}
+
+impl Post {
+    /// Opens the store. If it is the instance's own, reads all mailboxes.
+    pub(super) async fn open(
+        node: NodeRef,
+        shared: SharedStore,
+        limits: Limits,
+        instances: Instances,
+    ) -> Result<Self, StoreError> {
+        let mut store = shared.lock().await;
+        store.open(node.folder()).await?;
+        let mut office = Office::new(node.name(), limits, store.is_shared());
+        let (started_ms, started) = (unix_ms(&node), Instant::now());
+        if !store.is_shared() {
+            for mailbox in store.mailboxes().await? {
+                match &store.load(&mailbox).await?[..] {
+                    [row] if mailbox == MEMBERS => {
+                        office.members = Members::new(node.name(), decode(&row.entry)?)
+                    }
+                    rows => office.restore(&mailbox, rows, started_ms)?,
+                }
+            }
+        }
+        let (client, office, work, changed) =
+            (node.client(), Mutex::new(office), Notify::new(), Notify::new());
+        let post = Self {
+            node,
+            client,
+            instances,
+            office,
+            store: Arc::clone(&shared),
+            started_ms,
+            started,
+            work,
+            changed,
+        };
+        post.flush(&mut **store, true).await?;
+        Ok(post)
+    }
+
+    /// Milliseconds since 1970, by a clock that never jumps.
+    pub(super) fn now(&self) -> u64 {
+        self.started_ms + millis(self.started.elapsed())
+    }
+
+    /// Works on the state, and wakes the loop that writes if there is something new for it.
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Office) -> T) -> T {
+        let mut office = self.office.lock();
+        let timer = office.next_timer();
+        let result = work(&mut office);
+        if office.has_work() || office.next_timer() != timer {
+            self.work.notify_one();
+        }
+        result
+    }
+
+    /// Writes batches and runs timers until the store is closed or fails.
+    pub(super) async fn write(&self) -> Result<(), StoreError> {
+        let mut tick_at = Instant::now() + RATE_PERIOD;
+        loop {
+            let is_tick = Instant::now() >= tick_at;
+            let (has_work, timer) = {
+                let mut office = self.office.lock();
+                match &office.phase {
+                    OfficePhase::Ended(MailboxError::Store(why)) => return Err(StoreError::new(why)),
+                    OfficePhase::Ended(_) => return Ok(()),
+                    _ if is_tick => office.tick(),
+                    _ => {}
+                }
+                (0..64).for_each(|_| office.run_timer(self.now()));
+                (office.has_work(), office.next_timer())
+            };
+            if is_tick {
+                tick_at = Instant::now() + RATE_PERIOD;
+            }
+            if has_work || is_tick {
+                self.flush(&mut **self.store.lock().await, is_tick).await?;
+                continue;
+            }
+            let wait = timer.map_or(RATE_PERIOD, |at| Duration::from_millis(at.saturating_sub(self.now())));
+            tokio::select! {
+                biased;
+                () = self.work.notified() => yield_now().await,
+                () = sleep_until(tick_at.min(Instant::now() + wait.min(RATE_PERIOD))) => {}
+            }
+        }
+    }
+
+    /// Gives the store all changes that have gathered.
+    async fn flush(&self, store: &mut dyn Store, is_synced: bool) -> Result<(), StoreError> {
+        let mut work = {
+            let mut office = self.office.lock();
+            if matches!(office.phase, OfficePhase::Ended(_)) {
+                return Ok(());
+            }
+            office.take_work()
+        };
+        work.batch.is_synced |= is_synced;
+        let mut applied = store.apply(std::mem::take(&mut work.batch)).await;
+        self.office.lock().finish_work(work, &mut applied);
+        applied.map(drop)
+    }
+
+    /// Releases all leases, and closes the store.
+    pub(super) async fn close(&self) -> Result<(), StoreError> {
+        let mut store = self.store.lock().await;
+        self.with(|office| {
+            for mailbox in office.mailboxes.keys().cloned().collect::<Vec<_>>() {
+                office.step(&mailbox, self.now(), |postbox, turn| postbox.release_all(turn));
+            }
+        });
+        self.flush(&mut **store, true).await?;
+        self.with(Office::close);
+        store.close().await
+    }
+
+    /// The names of all mailboxes in the store.
+    pub(super) async fn stored_mailboxes(&self) -> Result<Vec<String>, StoreError> {
+        self.store.lock().await.mailboxes().await
+    }
+
+    /// Takes a mailbox of a shared store, and reads it. A task does that: it must not stop halfway.
+    pub(super) async fn load(self: &Arc<Self>, mailbox: &str) -> Result<(), MailboxError> {
+        self.with(|office| office.check_mailbox(mailbox))?;
+        let (post, mailbox) = (Arc::clone(self), mailbox.to_owned());
+        let loading = self.node.spawn(async move {
+            let mut store = post.store.lock().await;
+            if post.with(|office| office.place(&mailbox)) != Ok(Place::Load) {
+                return Ok(());
+            }
+            // Changes from before the mailbox was dropped from memory.
+            post.flush(&mut **store, false).await?;
+            let rows = store.load(&mailbox).await?;
+            post.with(|office| {
+                office.restore(&mailbox, &rows, post.now()).inspect_err(|_| office.unload(&mailbox))
+            })
+        });
+        let loaded = loading.await.map_err(|_ended| MailboxError::Moving)?;
+        loaded.map_err(|why| {
+            self.with(|office| office.fail(&why));
+            self.work.notify_one();
+            MailboxError::Moving
+        })
+    }
+
+    /// Works on a mailbox, once this instance has all of it.
+    pub(super) async fn enter<T>(
+        self: &Arc<Self>,
+        mailbox: &str,
+        work: impl FnOnce(&mut Office) -> Result<T, MailboxError>,
+    ) -> Result<T, MailboxError> {
+        let (mut work, mut until) = (Some(work), None);
+        loop {
+            // Made before the look, or a change between the two would be missed.
+            let changed = pin!(self.changed.notified());
+            let mut result = None;
+            let place = self.with(|office| {
+                let place = office.place(mailbox)?;
+                result = work.take_if(|_| place == Place::Here).map(|work| work(office));
+                Ok::<_, MailboxError>(place)
+            })?;
+            if let Some(result) = result {
+                return result;
+            }
+            let until = *until.get_or_insert_with(|| Instant::now() + ARRIVAL_MAX);
+            let arrival = Box::pin(async {
+                match place {
+                    Place::Elsewhere(node) => return Err(MailboxError::Elsewhere(node)),
+                    Place::Away(node) => return Err(MailboxError::Away(node)),
+                    Place::Load => self.load(mailbox).await?,
+                    Place::Claim(holder) => self.claim(&holder, mailbox).await,
+                    Place::Here | Place::Wait => changed.await,
+                }
+                Ok(())
+            });
+            timeout_at(until, arrival).await.map_err(|_late| MailboxError::Moving)??;
+        }
+    }
+
+    /// Asks another instance to hand a mailbox over.
+    async fn claim(&self, holder: &str, mailbox: &str) {
+        let list = self.with(|office| office.members.list());
+        match self.client.at(holder).claim(list.clone(), mailbox).fail_fast().await {
+            Ok(()) => self.with(|office| office.members.note_rows(holder, &list, mailbox, false)),
+            Err(error) => {
+                tracing::debug!(target: "qmesh::mailbox", mailbox, holder, %error, "the mailbox was not handed over");
+                sleep(ASK_PAUSE).await;
+            }
+        }
+    }
+
+    /// Takes a valid message into memory. Later messages come after it.
+    pub(super) async fn accept(
+        self: &Arc<Self>,
+        message: Message,
+        rights: &Rights,
+    ) -> Result<Accepted, MailboxError> {
+        let stored_ms = unix_ms(&self.node);
+        let unix_ms = message.signature.as_ref().map_or(stored_ms, |signature| signature.unix_ms);
+        if unix_ms.abs_diff(stored_ms) > millis(SKEW_MAX) {
+            let why = format!(
+                "the time of the signature is more than 5 min from the clock of {}",
+                self.node.name()
+            );
+            return Err(MailboxError::Invalid(why));
+        }
+        let body = Body { unix_ms, message };
+        let (encoded, message) = (encode(&body), &body.message);
+        let mailbox = &message.recipient;
+        let store = |office: &mut Office, is_on_second_node: bool| {
+            rights.check_send(mailbox, office.settings(mailbox))?;
+            let (at, ttl) =
+                (self.now(), message.ttl_ms.unwrap_or_else(|| millis(office.limits.time_to_live)));
+            let due = message.delay_ms.map_or(0, |delay| at.saturating_add(delay));
+            let entry = Entry {
+                sender: rights.caller.as_str().into(),
+                id: message.id.as_str().into(),
+                key: message.key.as_deref().map(Arc::from),
+                at,
+                bytes: encoded.len() as u64,
+                ttl,
+                ends: at.max(due).saturating_add(ttl),
+                due,
+                attempts: 0,
+                fate: Fate::Live,
+                unchecked: is_on_second_node && !rights.is_owner(),
+            };
+            let is_repeat = office.accept(mailbox, entry, encoded.clone())?;
+            let durability = if message.is_buffered { Durability::Buffered } else { Durability::Synced };
+            let receipt = Receipt {
+                id: message.id.clone(),
+                durability,
+                node: office.name.clone(),
+                is_repeat,
+                is_on_second_node,
+            };
+            Ok(Accepted { commit: office.commit(mailbox, [], !message.is_buffered), receipt })
+        };
+        match self.enter(mailbox, |office| store(office, false)).await {
+            Err(MailboxError::Away(owner)) if message.allows_second_node => {
+                self.with(|office| match office.members.second_node(mailbox) {
+                    Some(second) if second == office.name => store(office, true),
+                    Some(second) => Err(MailboxError::Elsewhere(second.to_owned())),
+                    None => Err(MailboxError::Away(owner)),
+                })
+            }
+            accepted => accepted,
+        }
+    }
+}
+
+impl Accepted {
+    pub(super) async fn receipt(self) -> Result<Receipt, MailboxError> {
+        self.commit.wait().await.map(|_no_rows| self.receipt)
+    }
+}
+
+/// The date by the node's clock, in milliseconds since 1970.
+pub(super) fn unix_ms(node: &NodeRef) -> u64 {
+    millis(node.now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}

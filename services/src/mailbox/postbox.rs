@@ -1,0 +1,394 @@
+//! One mailbox in memory: what happens to its messages, and which rows that changes. Pure.
+//!
+//! Memory runs ahead of the store. Nobody gets an answer before the store has the changes behind it.
+
+mod moving;
+mod queue;
+mod receiving;
+mod recent;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+pub(super) use self::receiving::Asked;
+use self::{
+    queue::{Phase, Queue, Usage},
+    receiving::Receiving,
+    recent::RecentIds,
+};
+use crate::{
+    mailbox::{
+        Change, Dead, DeadReason, Limits, MailboxError, MailboxRow, RowKey, Seq, Settings,
+        entry::{Entry, Fate, encode},
+        limits::millis,
+        names::Side,
+    },
+    rate::Rate,
+};
+
+/// The row that has the settings of a mailbox.
+pub(super) const SETTINGS: Seq = Seq { at: 0, origin: 0 };
+/// The longest reason of a dead letter in bytes.
+const DETAIL_BYTES_MAX: usize = 1024;
+/// How many timers of a mailbox are handled at a time.
+const TIMERS_PER_TURN: usize = 4096;
+
+/// A mailbox with its dead letters.
+#[derive(Debug)]
+pub(super) struct Postbox {
+    pub(super) name: Arc<str>,
+    pub(super) settings: Settings,
+    live: Queue,
+    dead: Queue,
+    /// The live messages that wait for room among the dead letters.
+    stuck: BTreeSet<Seq>,
+    senders: BTreeMap<Arc<str>, Usage>,
+    recent: RecentIds,
+    /// How many rows only remember an id.
+    done: usize,
+    receivers: BTreeMap<u64, Receiving>,
+    sent: Rate,
+    acked: Rate,
+    /// Wakes the receivers.
+    pub(super) changed: Arc<Notify>,
+    /// Held while the mailbox is handed to another instance.
+    pub(super) moving: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// What a step of a mailbox may use.
+pub(super) struct Turn<'a> {
+    /// Milliseconds since 1970, by a clock that never jumps.
+    pub(super) now: u64,
+    pub(super) limits: &'a Limits,
+    pub(super) changes: &'a mut Vec<(RowKey, Change)>,
+    pub(super) counts: &'a mut Counts,
+}
+
+/// What has happened to the messages of an instance.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) accepted: u64,
+    pub(super) refused: u64,
+    pub(super) delivered: u64,
+    pub(super) acked: u64,
+    pub(super) failed: u64,
+    pub(super) dead: u64,
+}
+
+impl Postbox {
+    pub(super) fn new(name: Arc<str>) -> Self {
+        Self {
+            name,
+            settings: Settings::default(),
+            live: Queue::default(),
+            dead: Queue::default(),
+            stuck: BTreeSet::new(),
+            senders: BTreeMap::new(),
+            recent: RecentIds::default(),
+            done: 0,
+            receivers: BTreeMap::new(),
+            sent: Rate::default(),
+            acked: Rate::default(),
+            changed: Arc::default(),
+            moving: Arc::default(),
+        }
+    }
+
+    /// How many rows the mailbox has in the store.
+    pub(super) fn rows(&self) -> usize {
+        self.live.items.len()
+            + self.dead.items.len()
+            + self.done
+            + usize::from(self.settings != Settings::default())
+    }
+
+    /// Wakes the receivers if one with credit would get a message.
+    pub(super) fn wake_if_ready(&self) {
+        if self.live.first_ready().or_else(|| self.dead.first_ready()).is_some() {
+            self.changed.notify_waiters();
+        }
+    }
+
+    pub(super) fn has_accepted(&self, entry: &Entry) -> bool {
+        self.recent.has_recent_id(entry, entry.at)
+    }
+
+    /// Stores a new message.
+    pub(super) fn accept(
+        &mut self,
+        seq: Seq,
+        entry: Entry,
+        body: Bytes,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), MailboxError> {
+        self.check_room(&entry, turn.limits)?;
+        self.write(seq, Change::Set { entry: encode(&entry), body: Some(body) }, turn);
+        self.recent.insert(seq, &entry, turn.now);
+        self.add_live(seq, entry, turn);
+        self.sent.total += 1;
+        turn.counts.accepted += 1;
+        Ok(())
+    }
+
+    fn check_room(&self, entry: &Entry, limits: &Limits) -> Result<(), MailboxError> {
+        let (name, all) = (&self.name, self.live.usage);
+        if !all.fits(entry.bytes, limits.messages, limits.bytes) {
+            return Err(MailboxError::Full(format!(
+                "the mailbox {name} has {} messages of {} bytes",
+                all.messages, all.bytes
+            )));
+        }
+        let own = self.senders.get(&entry.sender).copied().unwrap_or_default();
+        if !own.fits(entry.bytes, limits.sender_messages, limits.sender_bytes) {
+            let Usage { messages, bytes } = own;
+            let why =
+                format!("the mailbox {name} has {messages} messages of {bytes} bytes from {}", entry.sender);
+            return Err(MailboxError::Full(why));
+        }
+        Ok(())
+    }
+
+    pub(super) fn configure(&mut self, settings: Settings, turn: &mut Turn<'_>) {
+        let is_default = settings == Settings::default();
+        self.write(
+            SETTINGS,
+            if is_default { Change::Delete } else { Change::Set { entry: encode(&settings), body: None } },
+            turn,
+        );
+        self.settings = settings;
+    }
+
+    /// The first messages of a side, up to a number and a size.
+    pub(super) fn first(&self, side: Side, after: Seq, count: usize, mut bytes: u64) -> Vec<Seq> {
+        let mut fits = |item: &queue::Item| {
+            let has_room = bytes > 0;
+            bytes = bytes.saturating_sub(item.entry.bytes);
+            has_room
+        };
+        let later = self.queue(side).items.range(after..).filter(|(seq, _)| **seq != after);
+        later.take(count).take_while(|(_, item)| fits(item)).map(|(seq, _)| *seq).collect()
+    }
+
+    /// Deletes all messages of a side, and returns their number.
+    pub(super) fn purge(&mut self, side: Side, turn: &mut Turn<'_>) -> u64 {
+        let all: Vec<_> = self.queue(side).items.keys().copied().collect();
+        all.iter().for_each(|seq| self.finish(side, *seq, turn));
+        self.bury_stuck(turn);
+        all.len() as u64
+    }
+
+    /// Sends dead letters again, as far as there is room. Each gets all its attempts and its time to live anew.
+    pub(super) fn retry(&mut self, id: Option<&str>, turn: &mut Turn<'_>) -> Result<u64, MailboxError> {
+        let wanted = self.dead.items.iter().filter(|(_, item)| id.is_none_or(|id| *item.entry.id == *id));
+        let wanted: Vec<_> = wanted.map(|(seq, _)| *seq).collect();
+        let mut count = 0;
+        for seq in wanted {
+            // A message that waits for this room makes room in turn, so a full mailbox cannot block both.
+            if self.stuck.is_empty()
+                && let Err(full) = self.check_room(&self.dead.items[&seq].entry, turn.limits)
+            {
+                return if count == 0 { Err(full) } else { Ok(count) };
+            }
+            let Some(entry) = self.remove(Side::Dead, seq) else { continue };
+            let entry = Entry {
+                fate: Fate::Live,
+                attempts: 0,
+                due: 0,
+                ends: turn.now.saturating_add(entry.ttl),
+                ..entry
+            };
+            self.write(seq, Change::Set { entry: encode(&entry), body: None }, turn);
+            self.add_live(seq, entry, turn);
+            self.bury_stuck(turn);
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// When [`run_timers`](Self::run_timers) has something to do.
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        [self.live.next_timer(), self.dead.next_timer(), self.recent.next_timer()].into_iter().flatten().min()
+    }
+
+    /// Ends the delays, pauses, leases and times to live that are over.
+    pub(super) fn run_timers(&mut self, turn: &mut Turn<'_>) {
+        for side in [Side::Live, Side::Dead] {
+            for _ in 0..TIMERS_PER_TURN {
+                let Some(seq) = self.queue(side).first_due(turn.now) else { break };
+                self.end_phase(side, seq, turn);
+            }
+        }
+        for _ in 0..TIMERS_PER_TURN {
+            let Some(seq) = self.recent.first_due(turn.now) else { break };
+            self.recent.remove(seq);
+            if self.side_of(seq).is_none() {
+                self.done -= 1;
+                self.write(seq, Change::Delete, turn);
+            }
+        }
+    }
+
+    fn end_phase(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+        match self.queue(side).items[&seq].phase {
+            Phase::Leased(_) => self.fail(side, seq, "the lease ran out", turn),
+            Phase::Aside | Phase::Waiting | Phase::Paused => self.line_up(side, seq, turn),
+        }
+    }
+
+    fn add_live(&mut self, seq: Seq, mut entry: Entry, turn: &mut Turn<'_>) {
+        if let Some((known, _)) = self.senders.get_key_value(&entry.sender) {
+            entry.sender = Arc::clone(known);
+        }
+        self.senders.entry(Arc::clone(&entry.sender)).or_default().add(entry.bytes);
+        if entry.attempts > 0 {
+            // A clock that was set back must not make the pause longer.
+            entry.due = entry.due.min(turn.now.saturating_add(millis(turn.limits.longest_pause)));
+        }
+        let is_stuck = matches!(entry.fate, Fate::Stuck(_));
+        self.live.insert(seq, entry);
+        if is_stuck {
+            self.stuck.insert(seq);
+        } else {
+            self.line_up(Side::Live, seq, turn);
+        }
+    }
+
+    /// Puts a message that no receiver has into the phase that its entry and the time call for.
+    fn line_up(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+        self.unlease(side, seq);
+        let Entry { due, ends, attempts, .. } = self.queue(side).items[&seq].entry;
+        let ends = (side == Side::Live).then_some(ends);
+        if side == Side::Live && attempts >= turn.limits.attempts {
+            return self.kill(seq, DeadReason::Attempts, "its node ended during the last attempt", turn);
+        }
+        if ends.is_some_and(|ends| ends <= turn.now) {
+            return self.kill(seq, DeadReason::Expired, "", turn);
+        }
+        if due <= turn.now {
+            return self.queue_mut(side).enter(seq, Phase::Waiting, ends);
+        }
+        let phase = if attempts > 0 { Phase::Paused } else { Phase::Aside };
+        self.queue_mut(side).enter(seq, phase, Some(ends.map_or(due, |ends| ends.min(due))));
+    }
+
+    /// Makes a live message a dead letter. If there is no room, it stays, and is not delivered.
+    fn kill(&mut self, seq: Seq, reason: DeadReason, detail: &str, turn: &mut Turn<'_>) {
+        self.unlease(Side::Live, seq);
+        let dead = Dead { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() };
+        self.live.enter(seq, Phase::Aside, None);
+        self.change(Side::Live, seq, turn, |entry| entry.fate = Fate::Stuck(Box::new(dead)));
+        self.stuck.insert(seq);
+        self.bury_stuck(turn);
+    }
+
+    /// Moves the messages that wait for it to the dead letters, as far as there is room.
+    fn bury_stuck(&mut self, turn: &mut Turn<'_>) {
+        let Limits { dead_messages, dead_bytes, .. } = *turn.limits;
+        while let Some(seq) = self.stuck.first().copied()
+            && self.dead.usage.fits(self.live.items[&seq].entry.bytes, dead_messages, dead_bytes)
+            && let Some(mut entry) = self.remove(Side::Live, seq)
+        {
+            if let Fate::Stuck(dead) = entry.fate {
+                (entry.fate, entry.due) = (Fate::Dead(dead), 0);
+            }
+            self.write(seq, Change::Set { entry: encode(&entry), body: None }, turn);
+            self.dead.insert(seq, entry);
+            self.dead.enter(seq, Phase::Waiting, None);
+            turn.counts.dead += 1;
+        }
+    }
+
+    /// Deletes a message. Its row stays while its id is remembered.
+    fn finish(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+        let Some(entry) = self.remove(side, seq) else { return };
+        if !self.recent.has_row(seq) {
+            return self.write(seq, Change::Delete, turn);
+        }
+        self.done += 1;
+        let entry = encode(&Entry { fate: Fate::Done, key: None, ..entry });
+        self.write(seq, Change::Set { entry, body: Some(Bytes::new()) }, turn);
+    }
+
+    /// Takes a message out of memory.
+    fn remove(&mut self, side: Side, seq: Seq) -> Option<Entry> {
+        self.unlease(side, seq);
+        let entry = self.queue_mut(side).remove(seq)?;
+        if side == Side::Live
+            && let Some(usage) = self.senders.get_mut(&entry.sender)
+        {
+            self.stuck.remove(&seq);
+            usage.remove(entry.bytes);
+            if usage.messages == 0 {
+                self.senders.remove(&entry.sender);
+            }
+        }
+        Some(entry)
+    }
+
+    /// Changes the entry of a message, in memory and in the store.
+    fn change(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>, change: impl FnOnce(&mut Entry)) {
+        let Some(item) = self.queue_mut(side).items.get_mut(&seq) else { return };
+        change(&mut item.entry);
+        let entry = encode(&item.entry);
+        self.write(seq, Change::Set { entry, body: None }, turn);
+    }
+
+    fn write(&self, seq: Seq, change: Change, turn: &mut Turn<'_>) {
+        turn.changes.push((RowKey { mailbox: Arc::clone(&self.name), seq }, change));
+    }
+
+    fn side_of(&self, seq: Seq) -> Option<Side> {
+        [Side::Live, Side::Dead].into_iter().find(|side| self.queue(*side).items.contains_key(&seq))
+    }
+
+    const fn queue(&self, side: Side) -> &Queue {
+        match side {
+            Side::Live => &self.live,
+            Side::Dead => &self.dead,
+        }
+    }
+
+    const fn queue_mut(&mut self, side: Side) -> &mut Queue {
+        match side {
+            Side::Live => &mut self.live,
+            Side::Dead => &mut self.dead,
+        }
+    }
+
+    /// Computes the rates. Returns whether the mailbox has to stay in memory.
+    pub(super) fn tick(&mut self) -> bool {
+        self.sent.tick();
+        self.acked.tick();
+        self.rows() > 0 || !self.receivers.is_empty() || Arc::strong_count(&self.moving) > 1
+    }
+
+    pub(super) fn row(&self, now: u64) -> MailboxRow {
+        let oldest_ms = self.live.items.values().next().map_or(0, |item| now.saturating_sub(item.entry.at));
+        MailboxRow {
+            name: self.name.to_string(),
+            messages: self.live.usage.messages,
+            bytes: self.live.usage.bytes,
+            leased: self.receivers.values().map(|receiving| receiving.usage.messages).sum(),
+            receivers: self.receivers.values().filter(|receiving| receiving.is_open).count() as u64,
+            oldest_ms,
+            oldest_text: String::new(),
+            sent_per_second: self.sent.per_second,
+            acked_per_second: self.acked.per_second,
+            dead: self.dead.usage.messages,
+            stuck: self.stuck.len() as u64,
+        }
+    }
+}
+
+// === impl Postbox ===
+
+impl Drop for Postbox {
+    fn drop(&mut self) {
+        self.changed.notify_waiters();
+    }
+}

@@ -1,0 +1,108 @@
+//! The rows of a mailbox as they come from the store or from another instance, and as they leave. Pure.
+
+use crate::mailbox::{
+    Change, DeadReason, Row, Seq, Settings, StoreError,
+    entry::{Entry, Fate, decode},
+    names::Side,
+    postbox::{Postbox, SETTINGS, Turn},
+};
+
+/// How many rows move at a time.
+const MOVED_ROWS: usize = 2048;
+/// How many bytes of messages move at a time, and one message more.
+const MOVED_BYTES: u64 = 4 << 20;
+
+impl Postbox {
+    /// Takes a row that the store has.
+    pub(in crate::mailbox) fn restore(&mut self, row: &Row, turn: &mut Turn<'_>) -> Result<(), StoreError> {
+        if row.seq == SETTINGS {
+            self.settings = decode(&row.entry)?;
+        } else {
+            self.place(row.seq, decode(&row.entry)?, turn);
+        }
+        Ok(())
+    }
+
+    /// Lets the messages in that were stuck when the mailbox was loaded, if the bounds allow that now.
+    pub(in crate::mailbox) fn end_restore(&mut self, turn: &mut Turn<'_>) {
+        self.bury_stuck(turn);
+    }
+
+    fn place(&mut self, seq: Seq, entry: Entry, turn: &mut Turn<'_>) {
+        let is_remembered = self.recent.insert(seq, &entry, turn.now);
+        match entry.fate {
+            Fate::Done if is_remembered => self.done += 1,
+            Fate::Done => self.write(seq, Change::Delete, turn),
+            Fate::Live | Fate::Stuck(_) => self.add_live(seq, entry, turn),
+            Fate::Dead(_) => {
+                self.dead.insert(seq, Entry { due: 0, ..entry });
+                self.line_up(Side::Dead, seq, turn);
+            }
+        }
+    }
+
+    /// Takes a row from another instance. A row that comes twice, or whose id is known, is taken once.
+    pub(in crate::mailbox) fn import(&mut self, row: Row, turn: &mut Turn<'_>) -> Result<(), StoreError> {
+        let seq = row.seq;
+        if seq == SETTINGS {
+            let settings = decode(&row.entry)?;
+            if self.settings == Settings::default() {
+                self.configure(settings, turn);
+                // This instance may have been the second node for the mailbox.
+                let unchecked = self.live.items.iter().filter(|(_, item)| item.entry.unchecked);
+                for seq in unchecked.map(|(seq, _)| *seq).collect::<Vec<_>>() {
+                    self.check_sender(seq, turn);
+                }
+            }
+            return Ok(());
+        }
+        let entry: Entry = decode(&row.entry)?;
+        if let Some(side) = self.side_of(seq) {
+            if entry.fate == Fate::Done {
+                self.finish(side, seq, turn);
+            }
+            return Ok(());
+        }
+        if self.recent.has_row(seq) || self.recent.has_recent_id(&entry, turn.now) {
+            return Ok(());
+        }
+        self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, turn);
+        self.place(seq, entry, turn);
+        self.check_sender(seq, turn);
+        Ok(())
+    }
+
+    /// Applies the rule for senders to a message that a second node has taken without knowing the rule.
+    fn check_sender(&mut self, seq: Seq, turn: &mut Turn<'_>) {
+        let Some(item) = self.live.items.get(&seq).filter(|item| item.entry.unchecked) else { return };
+        let is_refused = !self.settings.allow_sender(&item.entry.sender);
+        self.change(Side::Live, seq, turn, |entry| entry.unchecked = false);
+        if is_refused {
+            self.kill(seq, DeadReason::Refused, "", turn);
+        }
+    }
+
+    /// The rows that move next: the settings, the messages in order, the dead letters, the remembered ids.
+    pub(in crate::mailbox) fn next_to_move(&self) -> Vec<Seq> {
+        let mut rows = Vec::from_iter((self.settings != Settings::default()).then_some(SETTINGS));
+        let side = if self.live.items.is_empty() { Side::Dead } else { Side::Live };
+        rows.extend(self.first(side, SETTINGS, MOVED_ROWS, MOVED_BYTES));
+        let done = self.recent.rows().filter(|seq| self.side_of(*seq).is_none());
+        let room = MOVED_ROWS.saturating_sub(rows.len()).min(self.done);
+        rows.extend(done.take(room));
+        rows
+    }
+
+    /// Deletes rows that another instance has stored.
+    pub(in crate::mailbox) fn moved(&mut self, rows: &[Seq], turn: &mut Turn<'_>) {
+        for seq in rows.iter().copied() {
+            match self.side_of(seq) {
+                Some(side) => drop(self.remove(side, seq)),
+                None if seq == SETTINGS => self.settings = Settings::default(),
+                None => self.done -= usize::from(self.recent.has_row(seq)),
+            }
+            self.recent.remove(seq);
+            self.write(seq, Change::Delete, turn);
+        }
+    }
+}

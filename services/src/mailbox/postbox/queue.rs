@@ -1,0 +1,147 @@
+//! The messages on one side of a mailbox, and which of them may be delivered. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::mailbox::{Seq, entry::Entry};
+
+/// The messages of a mailbox, or its dead letters.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub(super) items: BTreeMap<Seq, Item>,
+    pub(super) usage: Usage,
+    /// The messages that may be delivered now. Of each key, one at most.
+    ready: BTreeSet<Seq>,
+    keys: BTreeMap<Arc<str>, KeyLine>,
+    /// When the phase of a message ends.
+    timers: BTreeSet<(u64, Seq)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) entry: Entry,
+    pub(super) phase: Phase,
+    timer: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Its delay is not over, or it waits for room among the dead letters. It holds up nothing.
+    Aside,
+    /// It waits for a receiver, or for the messages before it with its key.
+    Waiting,
+    /// It waits for its next attempt, and holds up the messages with its key.
+    Paused,
+    Leased(Holder),
+}
+
+/// Who has a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Holder {
+    pub(super) receiver: u64,
+    pub(super) token: u64,
+    pub(super) lease_ms: u64,
+}
+
+/// A number of messages, and their bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
+/// The messages with one key.
+#[derive(Debug, Default)]
+struct KeyLine {
+    waiting: BTreeSet<Seq>,
+    /// How many are leased or paused.
+    busy: usize,
+}
+
+impl Queue {
+    /// Adds a message. It is set aside until it [enters](Self::enter) a phase.
+    pub(super) fn insert(&mut self, seq: Seq, entry: Entry) {
+        self.usage.add(entry.bytes);
+        self.items.insert(seq, Item { entry, phase: Phase::Aside, timer: None });
+    }
+
+    pub(super) fn remove(&mut self, seq: Seq) -> Option<Entry> {
+        self.enter(seq, Phase::Aside, None);
+        let entry = self.items.remove(&seq)?.entry;
+        self.usage.remove(entry.bytes);
+        Some(entry)
+    }
+
+    /// Puts a message into a phase, which ends at `timer`.
+    pub(super) fn enter(&mut self, seq: Seq, phase: Phase, timer: Option<u64>) {
+        let Some(item) = self.items.get_mut(&seq) else { return };
+        if let Some(before) = std::mem::replace(&mut item.timer, timer) {
+            self.timers.remove(&(before, seq));
+        }
+        self.timers.extend(timer.map(|at| (at, seq)));
+        let before = std::mem::replace(&mut item.phase, phase);
+        let Some(key) = &item.entry.key else {
+            if phase == Phase::Waiting {
+                self.ready.insert(seq);
+            } else if before == Phase::Waiting {
+                self.ready.remove(&seq);
+            }
+            return;
+        };
+        let line = self.keys.entry(Arc::clone(key)).or_default();
+        if let Some(next) = line.next() {
+            self.ready.remove(&next);
+        }
+        line.waiting.remove(&seq);
+        line.waiting.extend((phase == Phase::Waiting).then_some(seq));
+        line.busy = line.busy + usize::from(phase.is_busy()) - usize::from(before.is_busy());
+        self.ready.extend(line.next());
+        if line.busy == 0 && line.waiting.is_empty() {
+            self.keys.remove(key);
+        }
+    }
+
+    pub(super) fn first_ready(&self) -> Option<Seq> {
+        self.ready.first().copied()
+    }
+
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// A message whose phase is over.
+    pub(super) fn first_due(&self, now: u64) -> Option<Seq> {
+        self.timers.first().filter(|(at, _)| *at <= now).map(|(_, seq)| *seq)
+    }
+}
+
+impl Phase {
+    const fn is_busy(self) -> bool {
+        matches!(self, Self::Paused | Self::Leased(_))
+    }
+}
+
+impl KeyLine {
+    fn next(&self) -> Option<Seq> {
+        self.waiting.first().copied().filter(|_| self.busy == 0)
+    }
+}
+
+impl Usage {
+    pub(super) const fn add(&mut self, bytes: u64) {
+        self.messages += 1;
+        self.bytes += bytes;
+    }
+
+    pub(super) const fn remove(&mut self, bytes: u64) {
+        self.messages -= 1;
+        self.bytes -= bytes;
+    }
+
+    /// Whether one more message of this size stays within the bounds.
+    pub(super) const fn fits(self, bytes: u64, messages_max: u64, bytes_max: u64) -> bool {
+        self.messages < messages_max && self.bytes + bytes <= bytes_max
+    }
+}

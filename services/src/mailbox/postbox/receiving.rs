@@ -1,0 +1,166 @@
+//! The receivers of a mailbox, and their leases. Pure.
+
+use std::collections::BTreeSet;
+
+use crate::mailbox::{
+    DeadReason, Ending, Lease, Seq, Settlement,
+    names::Side,
+    postbox::{
+        Postbox, Turn,
+        queue::{Holder, Phase, Usage},
+    },
+};
+
+/// A receiver gets no further message while it holds this many bytes.
+const HELD_BYTES_MAX: u64 = 64 << 20;
+/// How many bytes a receiver gets from one read of the store.
+const ROUND_BYTES: u64 = 8 << 20;
+
+/// A receiver: one call of `receive` or `fetch`.
+#[derive(Debug)]
+pub(super) struct Receiving {
+    pub(super) usage: Usage,
+    /// Whether it takes further messages.
+    pub(super) is_open: bool,
+    leased: BTreeSet<Seq>,
+}
+
+/// What a receiver asks for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::mailbox) struct Asked {
+    pub(in crate::mailbox) receiver: u64,
+    pub(in crate::mailbox) side: Side,
+    pub(in crate::mailbox) prefetch: u32,
+    pub(in crate::mailbox) lease_ms: u64,
+}
+
+impl Postbox {
+    /// Adds a receiver. Returns whether its number is new.
+    pub(in crate::mailbox) fn open(&mut self, receiver: u64) -> bool {
+        let is_new = !self.receivers.contains_key(&receiver);
+        if is_new {
+            self.receivers.insert(
+                receiver,
+                Receiving { usage: Usage::default(), is_open: true, leased: BTreeSet::new() },
+            );
+        }
+        is_new
+    }
+
+    /// Gives a receiver no further messages. Its leases stay.
+    pub(in crate::mailbox) fn close(&mut self, receiver: u64) {
+        if let Some(receiving) = self.receivers.get_mut(&receiver) {
+            if std::mem::take(&mut receiving.is_open) {
+                self.changed.notify_waiters();
+            }
+            if receiving.leased.is_empty() {
+                self.receivers.remove(&receiver);
+            }
+        }
+    }
+
+    /// Releases the leases of a receiver, but for those that it keeps.
+    pub(in crate::mailbox) fn release_others(&mut self, receiver: u64, kept: &[Lease], turn: &mut Turn<'_>) {
+        let kept: BTreeSet<_> = kept.iter().map(|lease| lease.seq).collect();
+        let leased = self
+            .receivers
+            .get(&receiver)
+            .into_iter()
+            .flat_map(|receiving| receiving.leased.difference(&kept));
+        for seq in leased.copied().collect::<Vec<_>>() {
+            self.side_of(seq).into_iter().for_each(|side| self.release(side, seq, turn));
+        }
+    }
+
+    /// Closes all receivers, and releases their leases.
+    pub(in crate::mailbox) fn release_all(&mut self, turn: &mut Turn<'_>) {
+        for receiver in self.receivers.keys().copied().collect::<Vec<_>>() {
+            self.release_others(receiver, &[], turn);
+            self.close(receiver);
+        }
+    }
+
+    /// Leases the next messages, `most` at most, and counts their attempts. `None` if the receiver is closed.
+    pub(in crate::mailbox) fn lease(
+        &mut self,
+        asked: Asked,
+        most: usize,
+        turn: &mut Turn<'_>,
+    ) -> Option<Vec<Lease>> {
+        let Asked { receiver, side, prefetch, lease_ms } = asked;
+        self.run_timers(turn);
+        let (mut leases, mut round_bytes) = (Vec::new(), 0);
+        loop {
+            let next =
+                self.queue(side).first_ready().map(|seq| (seq, self.queue(side).items[&seq].entry.bytes));
+            let receiving = self.receivers.get_mut(&receiver).filter(|receiving| receiving.is_open)?;
+            let has_room = receiving.usage.fits(0, prefetch.into(), HELD_BYTES_MAX)
+                && round_bytes < ROUND_BYTES
+                && leases.len() < most;
+            let Some((seq, bytes)) = next.filter(|_| has_room) else { return Some(leases) };
+            receiving.usage.add(bytes);
+            receiving.leased.insert(seq);
+            let holder = Holder { receiver, token: rand::random(), lease_ms };
+            self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(turn.now + lease_ms));
+            self.change(side, seq, turn, |entry| entry.attempts = entry.attempts.saturating_add(1));
+            leases.push(Lease { seq, token: holder.token });
+            round_bytes += bytes;
+            turn.counts.delivered += 1;
+        }
+    }
+
+    /// Ends or renews a lease. Returns whether it was still valid; otherwise nothing changes.
+    pub(in crate::mailbox) fn settle(&mut self, settlement: &Settlement, turn: &mut Turn<'_>) -> bool {
+        let Lease { seq, token } = settlement.lease;
+        let Some(side) = self.side_of(seq) else { return false };
+        let Phase::Leased(holder) = self.queue(side).items[&seq].phase else { return false };
+        if holder.token != token {
+            return false;
+        }
+        match (&settlement.ending, side) {
+            (Ending::Ack, _) => {
+                self.finish(side, seq, turn);
+                self.bury_stuck(turn);
+                self.acked.total += 1;
+                turn.counts.acked += 1;
+            }
+            (Ending::Release, _) => self.release(side, seq, turn),
+            // A dead letter has nowhere else to go.
+            (Ending::Fail(why), _) | (Ending::Reject(why), Side::Dead) => self.fail(side, seq, why, turn),
+            (Ending::Reject(why), Side::Live) => self.kill(seq, DeadReason::Rejected, why, turn),
+            (Ending::Renew, _) => {
+                self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(turn.now + holder.lease_ms))
+            }
+        }
+        true
+    }
+
+    fn release(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+        self.change(side, seq, turn, |entry| entry.attempts -= 1);
+        self.line_up(side, seq, turn);
+    }
+
+    pub(super) fn fail(&mut self, side: Side, seq: Seq, why: &str, turn: &mut Turn<'_>) {
+        turn.counts.failed += 1;
+        let attempts = self.queue(side).items[&seq].entry.attempts;
+        if side == Side::Live && attempts >= turn.limits.attempts {
+            return self.kill(seq, DeadReason::Attempts, why, turn);
+        }
+        let due = turn.now + turn.limits.pause_ms(attempts, seq.at.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
+        self.change(side, seq, turn, |entry| entry.due = due);
+        self.line_up(side, seq, turn);
+    }
+
+    /// Gives a receiver its credit back, if it has the message. The caller puts the message into its next phase.
+    pub(super) fn unlease(&mut self, side: Side, seq: Seq) {
+        let Some(item) = self.queue(side).items.get(&seq) else { return };
+        let (Phase::Leased(Holder { receiver, .. }), bytes) = (item.phase, item.entry.bytes) else { return };
+        let Some(receiving) = self.receivers.get_mut(&receiver) else { return };
+        if receiving.leased.remove(&seq) {
+            receiving.usage.remove(bytes);
+        }
+        if !receiving.is_open {
+            self.close(receiver);
+        }
+    }
+}

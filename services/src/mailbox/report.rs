@@ -1,0 +1,138 @@
+//! What an instance says of its mailboxes, for the console, the command line and metrics.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use qmesh::{
+    HumanDuration, NodeRef,
+    metrics::{Metric, MetricKind, Reading},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::mailbox::{Member, post::Post, postbox::Counts};
+
+/// How many mailboxes a report lists: those with stuck messages, and then the fullest.
+const ROWS_MAX: usize = 1000;
+
+/// The mailboxes of one instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The name of the node.
+    pub node: String,
+    /// Why the node gave no report, if it gave none.
+    pub silent: Option<String>,
+    /// Its mailboxes.
+    pub mailboxes: Vec<MailboxRow>,
+    /// How many further mailboxes it has.
+    pub unlisted: u64,
+    /// Why it refuses all sends, if it does.
+    pub full: Option<String>,
+    /// The instances that share the mailboxes. Empty if the store is shared.
+    pub members: BTreeMap<String, Member>,
+    /// The members that have mailboxes, and are away.
+    pub away: Vec<String>,
+}
+
+/// A mailbox.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MailboxRow {
+    /// Its name.
+    pub name: String,
+    /// How many messages it has, without the dead letters.
+    pub messages: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// How many messages receivers have at the moment.
+    pub leased: u64,
+    /// How many receivers wait for messages.
+    pub receivers: u64,
+    /// The age of the first message in milliseconds.
+    pub oldest_ms: u64,
+    /// The same for people.
+    pub oldest_text: String,
+    /// How many messages came in the last second.
+    pub sent_per_second: u64,
+    /// How many were acknowledged in the last second.
+    pub acked_per_second: u64,
+    /// How many dead letters it has.
+    pub dead: u64,
+    /// How many messages wait for room among the dead letters, and are not delivered.
+    pub stuck: u64,
+}
+
+/// The present run of an instance, for its metrics.
+pub(super) type Observed = Arc<Mutex<Weak<Post>>>;
+
+impl Post {
+    fn rows(&self) -> Vec<MailboxRow> {
+        self.with(|office| office.mailboxes.values().map(|postbox| postbox.row(self.now())).collect())
+    }
+
+    pub(super) fn report(&self) -> NodeReport {
+        let mut mailboxes = self.rows();
+        let unlisted = mailboxes.len().saturating_sub(ROWS_MAX) as u64;
+        mailboxes.sort_by_key(|row| Reverse((row.stuck, row.messages + row.dead)));
+        mailboxes.truncate(ROWS_MAX);
+        for row in mailboxes.iter_mut().filter(|row| row.messages > 0) {
+            row.oldest_text = HumanDuration(Duration::from_millis(row.oldest_ms)).to_string();
+        }
+        self.with(|office| NodeReport {
+            node: office.name.clone(),
+            silent: None,
+            mailboxes,
+            unlisted,
+            full: office.check_room(0).err().map(|full| full.to_string()),
+            members: office.members.stored.members.clone(),
+            away: office.members.away().cloned().collect(),
+        })
+    }
+}
+
+/// Exports the metrics of an instance with those of its node.
+pub(super) fn observe(node: &NodeRef, observed: &Observed) {
+    let observe = |name, unit, kind, description, read: fn(&Post) -> Vec<Reading>| {
+        let observed = Arc::clone(observed);
+        let read = move || observed.lock().upgrade().map_or_else(Vec::new, |post| read(&post));
+        node.observe(&Metric { name, unit, kind, description }, read);
+    };
+    observe(
+        "qmesh.mailbox.events",
+        "{message}",
+        MetricKind::Counter,
+        "What happened to messages of mailboxes.",
+        |post| {
+            let Counts { accepted, refused, delivered, acked, failed, dead } =
+                post.with(|office| office.counts);
+            let ends = ["accepted", "full", "delivered", "acked", "failed", "dead"].into_iter();
+            let counts = ends.zip([accepted, refused, delivered, acked, failed, dead]);
+            counts.map(|(end, count)| Reading::labelled(count, "qmesh.end", end)).collect()
+        },
+    );
+    observe(
+        "qmesh.mailbox.messages",
+        "{message}",
+        MetricKind::Gauge,
+        "Messages in mailboxes, by state.",
+        |post| {
+            let rows = post.rows();
+            let sum = |state, of: fn(&MailboxRow) -> u64| {
+                Reading::labelled(rows.iter().map(of).sum(), "qmesh.state", state)
+            };
+            vec![
+                sum("live", |row| row.messages - row.stuck),
+                sum("stuck", |row| row.stuck),
+                sum("dead", |row| row.dead),
+            ]
+        },
+    );
+    observe("qmesh.mailbox.oldest", "s", MetricKind::Seconds, "The age of the oldest message.", |post| {
+        vec![Reading::alone(post.rows().iter().map(|row| row.oldest_ms).max().unwrap_or(0))]
+    });
+}

@@ -1,0 +1,425 @@
+//! The service that keeps mailboxes: how a program sets it up, its life, and its handlers.
+
+use std::{
+    fmt,
+    future::ready,
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use qmesh::{Context, Decision, FromNode, Receiver, RestartPolicy, Server, ServiceClient as _};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    mailbox::{
+        Acting, Lease, Limits, Mailbox, MailboxContract, MailboxError, MailboxServer, Meeting, Message,
+        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, Settings, Settlement, Standing, Store,
+        StoreError,
+        access::{Instances, Owners, Rights, check_operator},
+        deliver,
+        lease::{Ending, PREFETCH_MAX},
+        names::Name,
+        office::{MEMBERS, Office},
+        parts::join,
+        post::{Post, SharedStore},
+        postbox::{Postbox, Turn},
+        report::{Observed, observe},
+        subscriptions::Subscriptions,
+    },
+    pattern::check_callers,
+    topics::{self, Topics},
+};
+
+/// How many calls may wait for the store.
+const QUEUE: usize = 8192;
+/// How many payloads in pieces arrive at a time, and how long each may take with its wait.
+const UPLOADS_MAX: usize = 64;
+const UPLOAD_MAX: Duration = Duration::from_secs(60);
+/// How often the subscriptions are compared with the mailboxes that are here.
+const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
+/// How long an instance may take for its report.
+const REPORT_MAX: Duration = Duration::from_secs(2);
+
+/// An instance that keeps mailboxes. Give its [`server`](Self::server) to a node.
+///
+/// Several nodes may serve it. With a store of their own each, they share the mailboxes, and a node that
+/// shuts down hands its mailboxes to the others. With a shared store, any of them takes over.
+#[must_use]
+pub struct MailboxService {
+    store: SharedStore,
+    is_shared: bool,
+    limits: Limits,
+    owners: Vec<Owners>,
+    instances: Instances,
+    topics: Option<Topics>,
+}
+
+/// The state of the service.
+struct Keeper {
+    setup: Arc<Setup>,
+    running: Option<Running>,
+}
+
+/// What outlives restarts of the service.
+struct Setup {
+    service: MailboxService,
+    observed: Observed,
+    is_observed: Once,
+    uploads: Semaphore,
+}
+
+struct Running {
+    post: Arc<Post>,
+    subscriptions: Option<Arc<Subscriptions>>,
+    /// Resolves when the mailboxes are handed over.
+    has_left: oneshot::Receiver<()>,
+}
+
+/// Ends a run of the instance when the service ends, in whichever way.
+struct Ends(Arc<Post>);
+
+impl MailboxService {
+    /// An instance with this store: [`Embedded`](super::Embedded) or [`Postgres`](super::Postgres).
+    pub fn new(store: impl Store) -> Self {
+        let is_shared = store.is_shared();
+        let store = Arc::new(tokio::sync::Mutex::new(Box::new(store) as Box<dyn Store>));
+        let (limits, instances) = (Limits::default(), Instances::default());
+        Self { store, is_shared, limits, owners: Vec::new(), instances, topics: None }
+    }
+
+    /// Changes the bounds.
+    pub fn limits(mut self, change: impl FnOnce(&mut Limits)) -> Self {
+        change(&mut self.limits);
+        self
+    }
+
+    /// Makes callers owners of mailboxes that do not have their name: `.owners("node/worker-*", "jobs/*")`.
+    /// Each pattern is a name, or the beginning of names and a `*`.
+    pub fn owners(mut self, callers: impl Into<String>, mailboxes: impl Into<String>) -> Self {
+        self.owners.push(Owners { callers: vec![callers.into()], mailboxes: vec![mailboxes.into()] });
+        self
+    }
+
+    /// Takes only these nodes for instances, and those of further calls of this method:
+    /// `.instances("node/post-*")`. Instances trust each other with all messages. By default, every node that
+    /// serves mailboxes is one.
+    pub fn instances(mut self, nodes: impl Into<String>) -> Self {
+        self.instances.0.push(nodes.into());
+        self
+    }
+
+    /// Lets mailboxes [subscribe](Settings::topic) by the topics that the same node serves.
+    pub fn topics(mut self, topics: &Topics) -> Self {
+        self.topics = Some(topics.clone());
+        self
+    }
+
+    /// The service, for a node to [serve](qmesh::NodeBuilder::serve). It is in the directory once its store
+    /// is open. The node does not start if a setting is not valid.
+    pub fn server(self) -> Server<MailboxContract, impl Mailbox> {
+        // A database may be away for long. A file that has failed is not opened again.
+        let restart = if self.is_shared {
+            RestartPolicy::forever()
+        } else {
+            RestartPolicy { intensity: 2, ..RestartPolicy::default() }
+        };
+        let setup = Arc::new(Setup {
+            service: self,
+            observed: Observed::default(),
+            is_observed: Once::new(),
+            uploads: Semaphore::new(UPLOADS_MAX),
+        });
+        let make =
+            move || setup.service.check().map(|()| Keeper { setup: Arc::clone(&setup), running: None });
+        let server =
+            MailboxServer::try_new(make).version(env!("CARGO_PKG_VERSION")).queue(QUEUE).restart(restart);
+        server.started(Keeper::open).stopping(Keeper::stop)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.owners
+            .iter()
+            .flat_map(|owners| &owners.callers)
+            .chain(&self.instances.0)
+            .try_for_each(|callers| check_callers(callers))?;
+        if self.limits.attempts == 0 {
+            Err("a message needs at least one attempt".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Keeper {
+    async fn open(&mut self, cx: &Context) -> Result<(), StoreError> {
+        let Setup { service, observed, is_observed, .. } = &*self.setup;
+        let post = Arc::new(
+            Post::open(
+                cx.node_ref(),
+                Arc::clone(&service.store),
+                service.limits.clone(),
+                service.instances.clone(),
+            )
+            .await?,
+        );
+        *observed.lock() = Arc::downgrade(&post);
+        is_observed.call_once(|| observe(&post.node, observed));
+        let ends = Ends(Arc::clone(&post));
+        cx.spawn_vital(async move {
+            tokio::select! {
+                biased;
+                written = ends.0.write() => written,
+                () = ends.0.watch_directory() => Ok(()),
+            }
+        });
+        let (member, draining, (left, has_left)) = (Arc::clone(&post), cx.draining(), oneshot::channel());
+        cx.spawn_vital(async move {
+            member.take_part(draining).await.inspect(|()| left.send(()).unwrap_or_default())
+        });
+        let subscriptions = service.topics.clone().map(|topics| Arc::new(Subscriptions::new(topics)));
+        if let Some(subscriptions) = subscriptions.clone() {
+            let post = Arc::clone(&post);
+            cx.spawn(async move {
+                loop {
+                    if let Err(error) = subscriptions.update(&post, None, ready(Ok(()))).await {
+                        tracing::debug!(target: "qmesh::mailbox", %error, "a mailbox has not subscribed");
+                    }
+                    sleep(SUBSCRIBE_EVERY).await;
+                }
+            });
+        }
+        self.running = Some(Running { post, subscriptions, has_left });
+        Ok(())
+    }
+
+    async fn stop(&mut self, _cx: &Context) -> Result<(), StoreError> {
+        let Some(Running { post, has_left, .. }) = &mut self.running else { return Ok(()) };
+        // An error says that the loop has failed: there is nothing to wait for.
+        let _has_ended = has_left.await;
+        post.close().await
+    }
+
+    fn running(&self) -> &Running {
+        self.running.as_ref().expect("calls begin after the job at the start")
+    }
+
+    fn post(&self) -> &Arc<Post> {
+        &self.running().post
+    }
+
+    fn rights(&self, cx: &Context, mailbox: &str, acting: Option<Acting>) -> Result<Rights, MailboxError> {
+        Rights::of(cx, Name::parse(mailbox)?, acting, &self.setup.service.owners, &self.post().instances)
+    }
+
+    /// Does a step of a mailbox that `check` allows, and waits until the store has its changes.
+    async fn change<T>(
+        &self,
+        mailbox: &str,
+        check: impl FnOnce(&Office) -> Result<(), MailboxError>,
+        step: impl FnOnce(&mut Postbox, &mut Turn<'_>) -> T,
+    ) -> Result<T, MailboxError> {
+        let post = self.post();
+        let changed = post.enter(mailbox, |office| {
+            check(office)?;
+            office.check_mailbox(mailbox)?;
+            Ok((office.step(mailbox, post.now(), step), office.commit(mailbox, [], true)))
+        });
+        let (result, commit) = changed.await?;
+        commit.wait().await.map(|_no_rows| result)
+    }
+}
+
+impl Mailbox for Keeper {
+    async fn send(
+        &self,
+        cx: &Context,
+        message: Message,
+        acting: Option<Acting>,
+    ) -> Result<Receipt, MailboxError> {
+        message.check()?;
+        let rights = self.rights(cx, &message.recipient, acting)?;
+        self.post().accept(message, &rights).await?.receipt().await
+    }
+
+    async fn send_large(
+        &self,
+        cx: &Context,
+        message: Message,
+        acting: Option<Acting>,
+        payload: Receiver<Bytes>,
+    ) -> Result<Receipt, MailboxError> {
+        message.check()?;
+        let upload = async {
+            let _place = self.setup.uploads.acquire().await;
+            join(payload, PAYLOAD_BYTES_MAX).await
+        };
+        let late = |_late| MailboxError::Full("the payload has not arrived within a minute".to_owned());
+        let payload = timeout(UPLOAD_MAX, upload).await.map_err(late)??;
+        self.send(cx, Message { payload, ..message }, acting).await
+    }
+
+    async fn receive(
+        &self,
+        cx: &Context,
+        mut request: Receive,
+        receiver: u64,
+    ) -> Result<Receiver<Part>, MailboxError> {
+        let rights = self.rights(cx, &request.mailbox, request.acting.take())?;
+        deliver::begin(self.post(), cx, rights, &request, receiver, None).await
+    }
+
+    async fn fetch(
+        &self,
+        cx: &Context,
+        mut request: Receive,
+        receiver: u64,
+        wait_ms: u64,
+    ) -> Result<Receiver<Part>, MailboxError> {
+        let rights = self.rights(cx, &request.mailbox, request.acting.take())?;
+        deliver::begin(self.post(), cx, rights, &request, receiver, Some(Duration::from_millis(wait_ms)))
+            .await
+    }
+
+    async fn settle(&self, mailbox: String, settlements: Vec<Settlement>) -> Result<Vec<bool>, MailboxError> {
+        if settlements.len() > PREFETCH_MAX as usize {
+            return Err(MailboxError::Invalid(format!("a call ends at most {PREFETCH_MAX} leases")));
+        }
+        let (mailbox, post) = (Name::parse(&mailbox)?.mailbox, self.post());
+        let settle = |postbox: &mut Postbox, turn: &mut Turn<'_>| {
+            postbox.run_timers(turn);
+            settlements.iter().map(|settlement| postbox.settle(settlement, turn)).collect()
+        };
+        if settlements.iter().all(|settlement| settlement.ending == Ending::Renew) {
+            // Leases are not stored, so their renewal does not wait for a slow disk.
+            return post.enter(mailbox, |office| Ok(office.step(mailbox, post.now(), settle))).await;
+        }
+        self.change(mailbox, |_| Ok(()), settle).await
+    }
+
+    async fn close(&self, mailbox: String, receiver: u64, kept: Vec<Lease>) -> Result<(), MailboxError> {
+        let close = |postbox: &mut Postbox, turn: &mut Turn<'_>| {
+            postbox.close(receiver);
+            postbox.release_others(receiver, &kept, turn);
+        };
+        self.change(Name::parse(&mailbox)?.mailbox, |_| Ok(()), close).await
+    }
+
+    async fn peek(&self, cx: &Context, mailbox: String, max: u32) -> Result<Receiver<Part>, MailboxError> {
+        deliver::peek(self.post(), cx, self.rights(cx, &mailbox, None)?, mailbox, max).await
+    }
+
+    async fn purge(&self, cx: &Context, mailbox: String) -> Result<u64, MailboxError> {
+        let (rights, Name { mailbox, side }) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?);
+        let check = |office: &Office| rights.check_receive(mailbox, office.settings(mailbox));
+        self.change(mailbox, check, |postbox, turn| postbox.purge(side, turn)).await
+    }
+
+    async fn retry(&self, cx: &Context, mailbox: String, id: Option<String>) -> Result<u64, MailboxError> {
+        let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
+        let check = |office: &Office| rights.check_receive(mailbox, office.settings(mailbox));
+        self.change(mailbox, check, |postbox, turn| postbox.retry(id.as_deref(), turn)).await?
+    }
+
+    async fn configure(
+        &self,
+        cx: &Context,
+        mailbox: String,
+        settings: Option<Settings>,
+    ) -> Result<Settings, MailboxError> {
+        let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
+        rights.check_owner(mailbox)?;
+        let Running { post, subscriptions, .. } = self.running();
+        let Some(settings) = settings else {
+            return post.enter(mailbox, |office| Ok(office.settings(mailbox).clone())).await;
+        };
+        settings.check()?;
+        let configure =
+            self.change(mailbox, |_| Ok(()), |postbox, turn| postbox.configure(settings.clone(), turn));
+        let may_subscribe =
+            |caller| post.node.decide(caller, topics::SERVICE, "subscribe") == Decision::Allow;
+        if !settings.topics.is_empty()
+            && !std::iter::once(cx.caller()).chain(cx.on_behalf_of()).all(may_subscribe)
+        {
+            return Err(MailboxError::Refused(format!("{} may not subscribe to topics", rights.caller)));
+        }
+        match subscriptions {
+            Some(subscriptions) => Box::pin(subscriptions.update(post, Some(mailbox), configure)).await?,
+            None if settings.topics.is_empty() => configure.await?,
+            None => {
+                return Err(MailboxError::Invalid(format!("the mailboxes of {} have no topics", cx.node())));
+            }
+        }
+        Ok(settings)
+    }
+
+    async fn overview(&self) -> Vec<NodeReport> {
+        let reports =
+            self.post().client.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
+        let report = |FromNode { node, answer }: FromNode<Result<_, qmesh::Failure>>| {
+            answer.unwrap_or_else(|why| NodeReport {
+                node,
+                silent: Some(why.to_string()),
+                ..NodeReport::default()
+            })
+        };
+        reports.into_iter().map(report).collect()
+    }
+
+    async fn report(&self) -> NodeReport {
+        self.post().report()
+    }
+
+    async fn forget(&self, cx: &Context, node: String) -> Result<(), MailboxError> {
+        check_operator(cx, &self.setup.service.owners)?;
+        let commit = self.post().with(|office| {
+            if office.members.away().any(|away| *away == node) {
+                office.change_members(|members| members.set(&node, Standing::Left));
+            } else if office.members.standing(&node) != Some(Standing::Left) {
+                return Err(MailboxError::Invalid(format!("{node} is no member that is away")));
+            }
+            Ok(office.commit(MEMBERS, [], true))
+        });
+        self.post().changed.notify_waiters();
+        commit?.wait().await.map(drop)
+    }
+
+    async fn meet(&self, cx: &Context, meeting: Meeting) -> Result<Meeting, MailboxError> {
+        let peer = self.post().instances.caller(cx)?;
+        self.post().hear(peer, &meeting)?;
+        self.post().statement(peer).await
+    }
+
+    async fn claim(&self, cx: &Context, meeting: Meeting, mailbox: String) -> Result<(), MailboxError> {
+        let owner = self.post().instances.caller(cx)?;
+        self.post().with(|office| office.learn(&meeting))?;
+        self.post().hand_over(Name::parse(&mailbox)?.mailbox, owner).await
+    }
+
+    async fn take(
+        &self,
+        cx: &Context,
+        meeting: Meeting,
+        mailbox: String,
+        rows: Receiver<Bytes>,
+    ) -> Result<(), MailboxError> {
+        self.post().take(self.post().instances.caller(cx)?, &meeting, &mailbox, rows).await
+    }
+}
+
+// === impl MailboxService, Ends ===
+
+impl fmt::Debug for MailboxService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MailboxService").field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Ends {
+    fn drop(&mut self) {
+        self.0.with(Office::close);
+    }
+}

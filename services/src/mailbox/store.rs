@@ -1,0 +1,130 @@
+//! Where mailboxes are stored: rows of bytes by mailbox and number, changed in batches.
+
+mod embedded;
+mod postgres;
+
+use std::{fmt, path::Path, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+#[cfg(any(test, feature = "__fuzzing"))]
+pub use self::embedded::services_journal;
+pub use self::{embedded::Embedded, postgres::Postgres};
+
+/// The version of the rows and tables. Every later version of qmesh reads it.
+const FORMAT: u32 = 1;
+
+/// The storage of one instance. One task uses it at a time. After an error the service restarts, and calls
+/// [`open`](Self::open) again.
+#[async_trait]
+pub trait Store: Send + 'static {
+    /// Whether all instances see the same rows. Otherwise mailboxes move between their stores.
+    fn is_shared(&self) -> bool;
+
+    /// Opens the store. `folder` is that of the node in the data directory, if it has one.
+    async fn open(&mut self, folder: Option<&Path>) -> Result<(), StoreError>;
+
+    /// The names of all mailboxes that have rows.
+    async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError>;
+
+    /// The rows of a mailbox in order, without their bodies. In a shared store, this takes the mailbox from
+    /// the instance that had it.
+    async fn load(&mut self, mailbox: &str) -> Result<Vec<Row>, StoreError>;
+
+    /// Makes all changes of a batch or none, in order, and then its reads.
+    async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError>;
+
+    /// Syncs and closes the store.
+    async fn close(&mut self) -> Result<(), StoreError>;
+}
+
+/// The place of a row in its mailbox. It stays the same when the mailbox moves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Seq {
+    /// Grows with each message of a node. It is about the microseconds since 1970.
+    pub at: u64,
+    /// Tells the nodes apart.
+    pub origin: u32,
+}
+
+/// The name of a row.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RowKey {
+    /// Its mailbox.
+    pub mailbox: Arc<str>,
+    /// Its place.
+    pub seq: Seq,
+}
+
+/// A row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Row {
+    /// Its place.
+    pub seq: Seq,
+    /// The small part, which changes.
+    pub entry: Bytes,
+    /// The large part. It may be empty.
+    pub body: Bytes,
+}
+
+/// A change of a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Makes the row, or changes it.
+    Set {
+        /// Its entry.
+        entry: Bytes,
+        /// Its body. `None` keeps the body that it has.
+        body: Option<Bytes>,
+    },
+    /// Deletes the row, if it is there.
+    Delete,
+}
+
+/// Changes and reads.
+#[derive(Clone, Debug, Default)]
+pub struct Batch {
+    /// The changes, by row.
+    pub changes: Vec<(RowKey, Change)>,
+    /// The rows to read.
+    pub reads: Vec<RowKey>,
+    /// Whether this batch and all before it have to be on disk when [`Store::apply`] returns.
+    pub is_synced: bool,
+}
+
+/// What became of a batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// The row of each read, if it is there.
+    pub rows: Vec<Option<Row>>,
+    /// The mailboxes that another instance has taken. Their changes were not made.
+    pub lost: Vec<Arc<str>>,
+    /// How many bytes of the disk are free, if the store knows.
+    pub free_bytes: Option<u64>,
+}
+
+/// Why a store failed, for people.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StoreError(String);
+
+impl StoreError {
+    /// An error with this text.
+    pub fn new(why: impl fmt::Display) -> Self {
+        Self(why.to_string())
+    }
+}
+
+fn check_format(found: u32) -> Result<(), StoreError> {
+    if found == FORMAT {
+        return Ok(());
+    }
+    Err(StoreError(format!(
+        "the mailboxes have format {found}, and this version reads {FORMAT}; use a later version"
+    )))
+}
+
+#[cfg(test)]
+mod tests;

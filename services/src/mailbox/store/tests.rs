@@ -1,0 +1,273 @@
+//! The suite that every store passes, and the embedded store on a disk that loses power.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use parking_lot::Mutex;
+use qmesh::{Authority, Config, Identity, MemoryNetwork, Node};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use redb::{BackendError, StorageBackend};
+
+use super::*;
+use crate::mailbox::{MailboxService, Mailboxes, Message, SERVICE};
+
+fn key(mailbox: &str, at: u64) -> RowKey {
+    RowKey { mailbox: mailbox.into(), seq: Seq { at, origin: u32::MAX } }
+}
+
+fn set(entry: &'static str, body: Option<Bytes>) -> Change {
+    Change::Set { entry: entry.into(), body }
+}
+
+async fn apply(
+    store: &mut impl Store,
+    changes: Vec<(RowKey, Change)>,
+    reads: &[RowKey],
+) -> Vec<Option<(Bytes, Bytes)>> {
+    let applied = store.apply(Batch { changes, reads: reads.to_vec(), is_synced: true }).await.unwrap();
+    assert_eq!(applied.lost, []);
+    applied.rows.into_iter().map(|row| row.map(|row| (row.entry, row.body))).collect()
+}
+
+/// `make` gives stores on the same, empty storage.
+async fn suite<S: Store>(make: impl Fn() -> S) {
+    let mut store = make();
+    store.open(None).await.unwrap();
+    for mailbox in ["a", "a/b", "sizes"] {
+        assert_eq!(store.load(mailbox).await.unwrap(), []);
+    }
+    let (one, two, other) = (key("a", 1), key("a", 2), key("a/b", 1));
+    let row = |entry: &'static str, body: &'static str| Some((Bytes::from(entry), Bytes::from(body)));
+    let changes = vec![
+        (two.clone(), set("second", Some("2".into()))),
+        (one.clone(), set("first", Some("1".into()))),
+        (one.clone(), set("changed", None)),
+        (other.clone(), set("gone", Some("x".into()))),
+        (other.clone(), Change::Delete),
+        (other.clone(), set("anew", None)),
+        (key("a", 9), Change::Delete),
+    ];
+    let read = apply(&mut store, changes, &[other.clone(), key("a", 9), one.clone()]).await;
+    assert_eq!(
+        read,
+        [row("anew", ""), None, row("changed", "1")],
+        "changes are made in order, and reads after them"
+    );
+    let changes = vec![
+        (one.clone(), set("kept", None)),
+        (two.clone(), set("emptied", Some(Bytes::new()))),
+        (other, Change::Delete),
+    ];
+    assert_eq!(
+        apply(&mut store, changes, &[one.clone(), two.clone()]).await,
+        [row("kept", "1"), row("emptied", "")]
+    );
+
+    for size in [1, 3903, 3904, 3905, 4096, 16_500, (4 << 20) + 17] {
+        let body: Bytes = (0..251_u8).cycle().take(size).collect();
+        let read =
+            apply(&mut store, vec![(key("sizes", 1), set("", Some(body.clone())))], &[key("sizes", 1)]).await;
+        assert!(read == [Some((Bytes::new(), body))], "a body of {size} bytes");
+    }
+    let unsynced = Batch { changes: vec![(key("sizes", 1), Change::Delete)], ..Batch::default() };
+    store.apply(unsynced).await.unwrap();
+    store.close().await.unwrap();
+
+    let mut store = make();
+    store.open(None).await.unwrap();
+    assert_eq!(store.mailboxes().await.unwrap(), ["a"]);
+    let loaded: Vec<_> = store.load("a").await.unwrap().into_iter().map(|row| (row.seq, row.entry)).collect();
+    assert_eq!(loaded, [(one.seq, "kept".into()), (two.seq, "emptied".into())]);
+    if store.is_shared() {
+        let mut next = make();
+        next.open(None).await.unwrap();
+        next.load("a").await.unwrap();
+        let late = Batch { changes: vec![(one.clone(), Change::Delete)], reads: Vec::new(), is_synced: true };
+        assert_eq!(store.apply(late).await.unwrap().lost, [Arc::from("a")]);
+        assert_eq!(
+            apply(&mut next, Vec::new(), &[one]).await,
+            [row("kept", "1")],
+            "who has lost a mailbox changes nothing"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_embedded_store_passes_the_suite() {
+    let folder = tempfile::tempdir().unwrap();
+    suite(|| Embedded::file(folder.path().join("file"))).await;
+}
+
+#[tokio::test]
+async fn the_journal_and_the_tables_agree_with_a_map_also_after_a_power_cut() {
+    let (mut rng, mut disk, mut model) = (StdRng::seed_from_u64(2), Disk::default(), BTreeMap::new());
+    let keys: Vec<_> = (0..8).map(|at| key("a", at)).collect();
+    for _ in 0..6 {
+        let mut store = Embedded::on(disk.clone()).unwrap();
+        // The longer runs fill the journal.
+        for _ in 0..rng.random_range(1..150) {
+            let key = keys[rng.random_range(0..keys.len())].clone();
+            let entry = Bytes::from(vec![rng.random()]);
+            let body =
+                rng.random::<bool>().then(|| Bytes::from(vec![rng.random(); rng.random_range(0..270_000)]));
+            let kept = model.remove(&key).map(|(_, body)| body).unwrap_or_default();
+            let change = if rng.random_ratio(1, 4) {
+                Change::Delete
+            } else {
+                model.insert(key.clone(), (entry.clone(), body.clone().unwrap_or(kept)));
+                Change::Set { entry, body }
+            };
+            let expected: Vec<_> = keys.iter().map(|key| model.get(key).cloned()).collect();
+            assert!(apply(&mut store, vec![(key, change)], &keys).await == expected);
+        }
+        disk = disk.after_power_cut(&mut rng);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn postgres_passes_the_suite() {
+    let server = qmesh_trial::postgres::Server::start();
+    suite(|| Postgres::at(&server.url()).unwrap()).await;
+}
+
+#[test]
+fn a_database_on_another_host_is_refused_without_its_password() {
+    for url in
+        ["postgres://ada:hunter2@db.example/mail", "host=localhost hostaddr=192.0.2.1 password=hunter2"]
+    {
+        let error = Postgres::at(url).unwrap_err().to_string();
+        assert!(error.contains("qmesh forward") && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_is_none_of_ours_stays_as_it_is() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "somebody's notes").unwrap();
+    let error = Embedded::file(file.path()).open(None).await.unwrap_err().to_string();
+    assert!(error.contains(&*file.path().to_string_lossy()), "{error}");
+    assert_eq!(std::fs::read(&file).unwrap(), b"somebody's notes");
+}
+
+/// A disk whose sync fails after a while, and which then loses power.
+#[derive(Clone, Debug, Default)]
+struct Disk(Arc<Mutex<Platter>>);
+
+#[derive(Debug, Default)]
+struct Platter {
+    cached: Vec<u8>,
+    synced: Vec<u8>,
+    /// The number of the sync that fails.
+    fails_at: Option<u32>,
+    syncs: u32,
+}
+
+impl Disk {
+    /// What is left after the power is back: each sector that was not synced is written or not, and a
+    /// tail that was not synced is there or not.
+    fn after_power_cut(&self, rng: &mut StdRng) -> Self {
+        let platter = self.0.lock();
+        let mut left = platter.synced.clone();
+        if rng.random() {
+            left.resize(platter.cached.len().max(left.len()), 0);
+        }
+        let share = [0.0, 0.5, 0.95][rng.random_range(0..3)];
+        for (old, new) in left.chunks_exact_mut(512).zip(platter.cached.chunks_exact(512)) {
+            if old != new && rng.random_bool(share) {
+                old.copy_from_slice(new);
+            }
+        }
+        Self(Arc::new(Mutex::new(Platter { cached: left.clone(), synced: left, ..Platter::default() })))
+    }
+}
+
+impl StorageBackend for Disk {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.lock().cached.len() as u64)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        let (platter, offset) = (self.0.lock(), usize::try_from(offset).unwrap());
+        out.copy_from_slice(
+            platter.cached.get(offset..offset + out.len()).ok_or_else(|| io::Error::other("past the end"))?,
+        );
+        Ok(())
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        self.0.lock().cached.resize(usize::try_from(len).unwrap(), 0);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        let platter = &mut *self.0.lock();
+        platter.syncs += 1;
+        if platter.fails_at == Some(platter.syncs) {
+            return Err(io::Error::other("the disk is on fire").into());
+        }
+        platter.synced.clone_from(&platter.cached);
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        let (cached, offset) = (&mut self.0.lock().cached, usize::try_from(offset).unwrap());
+        cached.resize(cached.len().max(offset + data.len()), 0);
+        cached[offset..][..data.len()].copy_from_slice(data);
+        Ok(())
+    }
+}
+
+async fn node_on(disk: &Disk) -> Node {
+    let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
+    let node =
+        Node::builder("post").identity(identity).memory(&MemoryNetwork::new(1)).config(Config::local());
+    node.serve(MailboxService::new(Embedded::on(disk.clone()).unwrap()).server()).start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_confirmed() {
+    let (mut rng, mut disk) = (StdRng::seed_from_u64(1), Disk::default());
+    let (mut owed, mut acked) = (BTreeSet::new(), BTreeSet::new());
+    for _ in 0..25 {
+        let node = node_on(&disk).await;
+        let mailboxes = Mailboxes::new(&node);
+        let peeked = |name| mailboxes.peek(name, u32::MAX);
+        let kept = [peeked("post").await.unwrap(), peeked("post.dead").await.unwrap()].concat();
+        let kept: BTreeSet<_> = kept.into_iter().map(|envelope| envelope.message.id).collect();
+        assert!(owed.is_subset(&kept), "lost: {:?}", owed.difference(&kept));
+        assert!(acked.is_disjoint(&kept), "back again: {:?}", acked.intersection(&kept));
+
+        let fails_at = disk.0.lock().syncs + rng.random_range(1..20);
+        disk.0.lock().fails_at = Some(fails_at);
+        while disk.0.lock().syncs < fails_at {
+            // Some batches go to the journal, and some to the tables.
+            let largest = if rng.random_ratio(1, 8) { 300_000 } else { 9000 };
+            let sends =
+                (0..3).map(|_| mailboxes.send(Message::to("post", vec![7; rng.random_range(0..largest)])));
+            owed.extend(
+                futures_util::future::join_all(sends).await.into_iter().flatten().map(|receipt| receipt.id),
+            );
+            let batch = mailboxes
+                .fetch(crate::mailbox::Receive::of("post").prefetch(2), std::time::Duration::ZERO)
+                .await;
+            for delivery in batch.into_iter().flatten() {
+                let id = delivery.id.clone();
+                owed.remove(&id);
+                acked.extend(delivery.ack().await.ok().map(|()| id));
+            }
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        assert_eq!(node.directory().snapshot().endpoints(SERVICE), [], "the endpoint has ended");
+        assert!(
+            node.tree()
+                .iter()
+                .any(|actor| actor.last_failure.as_ref().is_some_and(|why| why.contains("on fire")))
+        );
+        assert_eq!(disk.0.lock().syncs, fails_at, "a failed sync is never retried");
+        disk = disk.after_power_cut(&mut rng);
+    }
+    assert!(owed.len() > 20 && acked.len() > 20, "{} owed, {} acknowledged", owed.len(), acked.len());
+}

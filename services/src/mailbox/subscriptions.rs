@@ -1,0 +1,149 @@
+//! Mailboxes that subscribe to topics: each published message is stored.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::{sync::Mutex, time::sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    mailbox::{MailboxError, Message, access::Rights, members::Place, post::Post},
+    topics::{Item, Subscribe, Subscription, Topics, WhenSlow},
+};
+
+/// The header with the topic of a stored message.
+const TOPIC: &str = "qmesh-topic";
+/// The header of an empty message that stands for missing ones: their number, or `unknown`.
+const MISSED: &str = "qmesh-missed";
+/// How many messages of a topic share a wait for the store.
+const STORED_TOGETHER: usize = 256;
+/// The pause before a full mailbox is tried again.
+const FULL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The subscriptions of the mailboxes of one instance.
+pub(super) struct Subscriptions {
+    topics: Topics,
+    /// The tasks that store messages.
+    running: Mutex<BTreeMap<Wish, AbortOnDropHandle<()>>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Wish {
+    mailbox: String,
+    filter: String,
+}
+
+/// A message for a mailbox, and the node that published it.
+struct Forwarded {
+    publisher: String,
+    message: Message,
+}
+
+impl Subscriptions {
+    pub(super) fn new(topics: Topics) -> Self {
+        Self { topics, running: Mutex::default() }
+    }
+
+    /// Changes the settings of a mailbox by `configure`, and then begins and ends subscriptions as the
+    /// settings of all mailboxes say. Any that begins for another reason has missed messages.
+    pub(super) async fn update(
+        &self,
+        post: &Arc<Post>,
+        configured: Option<&str>,
+        configure: impl Future<Output = Result<(), MailboxError>>,
+    ) -> Result<(), MailboxError> {
+        let mut running = self.running.lock().await;
+        let before = wishes(post);
+        configure.await?;
+        let wishes = wishes(post);
+        running.retain(|wish, task| wishes.binary_search(wish).is_ok() && !task.is_finished());
+        for wish in wishes {
+            if running.contains_key(&wish) {
+                continue;
+            }
+            let request = Subscribe::to(&wish.filter).when_slow(WhenSlow::Wait).live_only();
+            let subscribed =
+                self.topics.subscribe_for(request, format!("mailbox {}", wish.mailbox), None).await;
+            let subscription = subscribed.map_err(|why| MailboxError::Invalid(why.to_string()))?;
+            let is_new = configured == Some(&wish.mailbox) && before.binary_search(&wish).is_err();
+            let has_gap = !is_new || !subscription.unconfirmed().is_empty();
+            let storing = post.node.spawn(store(Arc::clone(post), wish.clone(), subscription, has_gap));
+            running.insert(wish, AbortOnDropHandle::new(storing));
+        }
+        Ok(())
+    }
+}
+
+/// The subscriptions that the mailboxes of this instance ask for, sorted.
+fn wishes(post: &Post) -> Vec<Wish> {
+    let mut wishes = Vec::new();
+    post.with(|office| {
+        let subscribing = office.mailboxes.values().filter(|postbox| !postbox.settings.topics.is_empty());
+        for postbox in subscribing
+            .filter(|postbox| matches!(office.place(&postbox.name), Ok(Place::Here | Place::Claim(_))))
+        {
+            let wish = |filter: &String| Wish { mailbox: postbox.name.to_string(), filter: filter.clone() };
+            wishes.extend(postbox.settings.topics.iter().map(wish));
+        }
+    });
+    wishes.sort_unstable();
+    wishes
+}
+
+/// Stores the messages of a subscription, until it ends or the mailbox has moved.
+async fn store(post: Arc<Post>, wish: Wish, mut subscription: Subscription, has_gap: bool) {
+    let mut batch = Vec::from_iter(has_gap.then(|| gap(&post, &wish, "unknown")));
+    loop {
+        while batch.len() < STORED_TOGETHER
+            && let Some(Ok(item)) = subscription.next().now_or_never()
+        {
+            batch.push(forwarded(&post, &wish, item));
+        }
+        if batch.is_empty() {
+            let Ok(item) = subscription.next().await else { return };
+            batch.push(forwarded(&post, &wish, item));
+        } else if let Err(error) = store_all(&post, std::mem::take(&mut batch)).await {
+            // The next subscription begins with a notice of the gap.
+            return tracing::debug!(target: "qmesh::mailbox", mailbox = wish.mailbox, %error, "a subscription ends");
+        }
+    }
+}
+
+async fn store_all(post: &Arc<Post>, batch: Vec<Forwarded>) -> Result<(), MailboxError> {
+    let mut receipts = Vec::new();
+    for Forwarded { publisher, message } in batch {
+        let rights = Rights::of_publisher(&publisher);
+        loop {
+            match post.accept(message.clone(), &rights).await {
+                // Publishers wait meanwhile.
+                Err(MailboxError::Full(_)) => sleep(FULL_PAUSE).await,
+                accepted => break receipts.push(accepted?.receipt()),
+            }
+        }
+    }
+    futures_util::future::try_join_all(receipts).await.map(drop)
+}
+
+fn forwarded(post: &Post, wish: &Wish, item: Item) -> Forwarded {
+    let published = match item {
+        Item::Message(published) => published,
+        Item::Missed(count) => return gap(post, wish, &count.to_string()),
+        Item::Interrupted(_) => return gap(post, wish, "unknown"),
+    };
+    let message = Message::to(&wish.mailbox, Bytes::copy_from_slice(published.payload()));
+    let headers = published.headers().filter(|(name, _)| *name != MISSED);
+    let message = headers
+        .fold(message, |message, (name, value)| message.header(name, value))
+        .header(TOPIC, published.topic());
+    if message.check().is_err() {
+        // Its headers are too large.
+        return gap(post, wish, "1");
+    }
+    Forwarded { publisher: published.publisher().to_owned(), message }
+}
+
+fn gap(post: &Post, wish: &Wish, count: &str) -> Forwarded {
+    let message = Message::to(&wish.mailbox, "").header(TOPIC, &wish.filter).header(MISSED, count);
+    Forwarded { publisher: post.node.name().to_owned(), message }
+}

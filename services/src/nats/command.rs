@@ -1,0 +1,125 @@
+//! Reads what a client of NATS sends. Pure.
+
+use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
+
+/// The longest line. It has room for a large token.
+const LINE_BYTES_MAX: usize = 16 << 10;
+/// The longest name that a client gives to a subscription.
+const SID_BYTES_MAX: usize = 64;
+
+/// One command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Command<'a> {
+    /// With the client's options as JSON.
+    Connect(&'a str),
+    Publish(Parts<'a>),
+    Subscribe {
+        filter: &'a str,
+        group: Option<&'a str>,
+        sid: &'a str,
+    },
+    /// At once, or after so many messages in all.
+    Unsubscribe {
+        sid: &'a str,
+        after: Option<u64>,
+    },
+    Ping,
+    Pong,
+}
+
+/// What ends a connection. The texts are those that clients know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Violation {
+    #[error("Unknown Protocol Operation")]
+    Unknown,
+    #[error("Parser Error")]
+    Malformed,
+    #[error("Maximum Control Line Exceeded")]
+    LongLine,
+    #[error("Maximum Payload Violation")]
+    LargePayload,
+    #[error("Authorization Violation")]
+    Unauthorized,
+    #[error("Authentication Timeout")]
+    Late,
+    #[error("User Authentication Expired")]
+    Expired,
+    #[error("Stale Connection")]
+    Stale,
+    #[error("Slow Consumer")]
+    Slow,
+}
+
+/// Takes a command off the front. `None`, and no change, if its bytes are not all there yet.
+pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Violation> {
+    let Some(end) = bytes.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
+        return if bytes.len() < LINE_BYTES_MAX { Ok(None) } else { Err(Violation::LongLine) };
+    };
+    let (line, mut rest) = bytes.split_at(end + 1);
+    let line = str::from_utf8(line).map_err(|_no_text| Violation::Malformed)?.trim_ascii();
+    let (verb, arguments) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+    let is = |name: &str| verb.eq_ignore_ascii_case(name);
+    let command = if is("CONNECT") {
+        Command::Connect(arguments)
+    } else {
+        let (mut words, mut count) = ([""; 5], 0);
+        for (place, word) in words.iter_mut().zip(arguments.split_ascii_whitespace()) {
+            (*place, count) = (word, count + 1);
+        }
+        let published = match words[..count] {
+            [topic, bytes] if is("PUB") => publish(topic, "", "0", bytes, &mut rest),
+            [topic, reply_to, bytes] if is("PUB") => publish(topic, reply_to, "0", bytes, &mut rest),
+            [topic, headers, bytes] if is("HPUB") => publish(topic, "", headers, bytes, &mut rest),
+            [topic, reply_to, headers, bytes] if is("HPUB") => {
+                publish(topic, reply_to, headers, bytes, &mut rest)
+            }
+            ref words => other(is, words).map(Some),
+        };
+        let Some(command) = published? else { return Ok(None) };
+        command
+    };
+    *bytes = rest;
+    Ok(Some(command))
+}
+
+fn other<'a>(is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<Command<'a>, Violation> {
+    let checked = |sid: &'a str| (sid.len() <= SID_BYTES_MAX).then_some(sid).ok_or(Violation::Malformed);
+    Ok(match *words {
+        [filter, sid] if is("SUB") => Command::Subscribe { filter, group: None, sid: checked(sid)? },
+        [filter, group, sid] if is("SUB") => {
+            Command::Subscribe { filter, group: Some(group), sid: checked(sid)? }
+        }
+        [sid] if is("UNSUB") => Command::Unsubscribe { sid, after: None },
+        [sid, after] if is("UNSUB") => Command::Unsubscribe { sid, after: Some(number(after)?) },
+        [] if is("PING") => Command::Ping,
+        [] if is("PONG") => Command::Pong,
+        _ if ["PUB", "HPUB", "SUB", "UNSUB", "PING", "PONG"].into_iter().any(is) => {
+            return Err(Violation::Malformed);
+        }
+        _ => return Err(Violation::Unknown),
+    })
+}
+
+fn publish<'a>(
+    topic: &'a str,
+    reply_to: &'a str,
+    headers: &str,
+    bytes: &str,
+    rest: &mut &'a [u8],
+) -> Result<Option<Command<'a>>, Violation> {
+    let (headers, bytes): (usize, usize) = (number(headers)?, number(bytes)?);
+    if bytes > PAYLOAD_BYTES_MAX {
+        return Err(Violation::LargePayload);
+    }
+    let Some(body) = rest.split_off(..bytes + 2) else { return Ok(None) };
+    let body = body.strip_suffix(b"\r\n").and_then(|body| body.split_at_checked(headers));
+    let (headers, payload) = body.ok_or(Violation::Malformed)?;
+    if !headers.is_empty() && !(headers.starts_with(b"NATS/1.0") && headers.ends_with(b"\r\n\r\n")) {
+        return Err(Violation::Malformed);
+    }
+    Ok(Some(Command::Publish(Parts { topic, reply_to, headers, payload })))
+}
+
+fn number<T: std::str::FromStr>(text: &str) -> Result<T, Violation> {
+    text.parse().map_err(|_no_number| Violation::Malformed)
+}

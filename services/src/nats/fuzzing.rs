@@ -1,0 +1,19 @@
+//! What clients of NATS send, as a fuzz target.
+
+use crate::nats::command::take;
+
+/// The commands of a client.
+///
+/// # Panics
+/// If further bytes change what was read.
+pub fn services_nats(bytes: &[u8]) {
+    let whole = take(&mut &*bytes);
+    for length in 0..bytes.len().min(300) {
+        let sooner = take(&mut &bytes[..length]);
+        assert!(sooner == Ok(None) || sooner == whole, "{sooner:?} became {whole:?} after {length} bytes");
+    }
+    let (mut rest, mut before) = (bytes, bytes.len());
+    while let Ok(Some(_)) = take(&mut rest) {
+        assert!(std::mem::replace(&mut before, rest.len()) > rest.len());
+    }
+}

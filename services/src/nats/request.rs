@@ -1,0 +1,108 @@
+//! A request of a client of NATS to `SERVICE.METHOD` calls that method, with JSON.
+
+use qmesh::{CallError, Caller, Decision, Failure, Json, NodeRef, Outcome, Reason, ServiceError};
+
+use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
+
+/// The headers that tell a client that no subscriber got its request.
+pub(super) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
+
+/// A call for a client.
+pub(super) struct Request {
+    service: String,
+    method: String,
+    arguments: Result<Json, Failure>,
+    reply_to: String,
+}
+
+/// The answer to a request.
+pub(super) struct Answer {
+    reply_to: String,
+    headers: String,
+    payload: String,
+}
+
+impl Request {
+    /// The call that a message asks for, if it wants an answer and names a service of the mesh.
+    pub(super) fn of(parts: Parts<'_>, node: &NodeRef) -> Option<Self> {
+        let (service, method) = parts.topic.rsplit_once('.').filter(|_| !parts.reply_to.is_empty())?;
+        node.directory().snapshot().endpoints(service).first()?;
+        let text = if parts.payload.trim_ascii().is_empty() { b"{}" } else { parts.payload };
+        let arguments = serde_json::from_slice(text).map_err(|error| {
+            Failure::new(
+                Outcome::NotSent,
+                Reason::BadArguments,
+                format!("the arguments are not JSON: {error}"),
+            )
+        });
+        Some(Self {
+            service: service.to_owned(),
+            method: method.to_owned(),
+            arguments,
+            reply_to: parts.reply_to.to_owned(),
+        })
+    }
+
+    /// Answers without a call.
+    pub(super) fn refuse(self, why: &str) -> Answer {
+        Answer::of(self.reply_to, Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()))
+    }
+
+    pub(super) async fn call(self, node: NodeRef, caller: Caller) -> Answer {
+        let result = match &self.arguments {
+            // The service may run on a node without rules.
+            Ok(_) if node.decide(&caller, &self.service, &self.method) != Decision::Allow => {
+                let why = format!("the rules of {} do not let {caller} call this", node.name());
+                Err(Failure::new(Outcome::NotSent, Reason::Refused, why).into())
+            }
+            Ok(arguments) => node.call_for(&caller, &self.service, &self.method, arguments).await,
+            Err(failure) => Err(failure.clone().into()),
+        };
+        Answer::of(self.reply_to, result)
+    }
+}
+
+impl Answer {
+    /// Errors have the headers by which services of NATS report theirs.
+    fn of(reply_to: String, result: Result<Json, CallError<ServiceError<Json>>>) -> Self {
+        let error = |code: u16, text: &str| {
+            let text: String = text.chars().filter(|character| !character.is_control()).take(1024).collect();
+            format!("NATS/1.0\r\nNats-Service-Error-Code: {code}\r\nNats-Service-Error: {text}\r\n\r\n")
+        };
+        let (headers, payload) = match result {
+            Ok(value) => (String::new(), value.to_string()),
+            Err(CallError::Service(ServiceError(own))) => {
+                (error(422, "the service answered with an error"), own.to_string())
+            }
+            Err(CallError::Failed(failure)) => (
+                error(code(&failure), &failure.to_string()),
+                serde_json::json!({ "failure": failure }).to_string(),
+            ),
+        };
+        if headers.len() + payload.len() > PAYLOAD_BYTES_MAX {
+            let large = Failure::new(Outcome::Unknown, Reason::TooLarge, "the answer has more than 1 MiB");
+            return Self::of(reply_to, Err(large.into()));
+        }
+        Self { reply_to, headers, payload }
+    }
+
+    pub(super) fn parts(&self) -> Parts<'_> {
+        Parts {
+            topic: &self.reply_to,
+            reply_to: "",
+            headers: self.headers.as_bytes(),
+            payload: self.payload.as_bytes(),
+        }
+    }
+}
+
+/// Only 500 says that the call may have run.
+fn code(failure: &Failure) -> u16 {
+    match failure.reason() {
+        _ if failure.outcome() == Outcome::Unknown => 500,
+        Reason::BadArguments | Reason::TooLarge => 400,
+        Reason::Refused => 403,
+        Reason::UnknownMethod => 404,
+        _ => 503,
+    }
+}

@@ -1,0 +1,64 @@
+//! Who gets which name, and who gets none.
+
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use data_encoding::BASE64URL_NOPAD;
+use serde_json::{Value, json};
+
+use super::*;
+
+const TOKEN: &str = "0123456789abcdef";
+
+fn name(callers: &Callers, token: Option<&str>) -> Result<String, Unnamed> {
+    callers.name(None, token).map(|named| named.caller.to_string())
+}
+
+#[test]
+fn a_caller_without_proof_needs_a_rule_and_a_wrong_token_never_gets_in() {
+    let callers = Callers::new().tokens(&format!("\u{feff}# ours\r\n\r\n client/ada\t{TOKEN} \r\n")).unwrap();
+    assert_eq!(name(&callers, Some(TOKEN)).unwrap(), "client/ada");
+    assert_eq!(name(&callers, None), Err(Unnamed::NoProof));
+    let callers = callers.without_proof("anonymous").unwrap();
+    assert_eq!(name(&callers, None).unwrap(), "client/anonymous");
+    assert_eq!(name(&callers, Some("0123456789abcdeX")), Err(Unnamed::WrongToken));
+}
+
+#[test]
+fn a_wrong_line_of_tokens_is_named_without_its_token() {
+    for wrong in ["TOKEN", "TOKEN ada", "Ada TOKEN", "anonymous TOKEN", "a TOKEN\nb TOKEN", "a TOKEN more"] {
+        let error = Callers::new().tokens(&wrong.replace("TOKEN", TOKEN)).unwrap_err().to_string();
+        assert!(error.starts_with("line ") && !error.contains(TOKEN), "{error}");
+    }
+    qmesh_trial::seeded::run(&"[ a-c#\n\r\t/]{0,60}|\\PC{0,40}", |text| drop(Callers::new().tokens(&text)));
+}
+
+#[test]
+fn a_jwt_names_its_subject_if_key_issuer_audience_and_time_are_right() {
+    let [key, other] = [1, 2].map(|seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap());
+    let set = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": BASE64URL_NOPAD.encode(key.public_key().as_ref())}]});
+    let callers = Callers::new().jwt(&set.to_string(), "login", "mesh").unwrap();
+    let token = |key: &Ed25519KeyPair, algorithm: &str, change: (&str, Value)| {
+        let mut claims = json!({"sub": "ada", "iss": "login", "aud": "mesh", "exp": 1_u64 << 33});
+        claims[change.0] = change.1;
+        let parts = [json!({ "alg": algorithm }), claims]
+            .map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()));
+        let signed = parts.join(".");
+        format!("{signed}.{}", BASE64URL_NOPAD.encode(key.sign(signed.as_bytes()).as_ref()))
+    };
+    let same = || ("sub", json!("ada"));
+    assert_eq!(name(&callers, Some(&token(&key, "EdDSA", same()))).unwrap(), "client/ada");
+    let changes = [("iss", json!("x")), ("aud", json!("x")), ("exp", json!(1)), ("exp", Value::Null)];
+    let changes = changes.into_iter().chain([
+        ("nbf", json!(1_u64 << 32)),
+        ("sub", json!("anonymous")),
+        ("sub", json!("A B")),
+    ]);
+    let wrong = changes.map(|change| token(&key, "EdDSA", change));
+    for token in wrong.chain([
+        token(&other, "EdDSA", same()),
+        token(&key, "none", same()),
+        token(&key, "HS256", same()),
+    ]) {
+        assert_eq!(name(&callers, Some(&token)), Err(Unnamed::WrongToken), "{token}");
+    }
+    assert!(Callers::new().jwt(r#"{"keys":[]}"#, "login", "mesh").is_err());
+}

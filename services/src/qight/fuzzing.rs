@@ -1,0 +1,16 @@
+//! What clients of Qight send, as a fuzz target.
+
+use crate::qight::envelope::Command;
+
+/// All bytes of one stream.
+///
+/// # Panics
+/// If an envelope changes when it is written again.
+pub fn services_qight(bytes: &[u8]) {
+    if let Some(Command::Send(envelope)) = Command::parse(bytes) {
+        let mut written = b"SEND".to_vec();
+        envelope.put(&mut written);
+        assert!(bytes.starts_with(&written));
+        drop(envelope.to_message(1 << 31).check());
+    }
+}

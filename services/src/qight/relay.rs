@@ -1,0 +1,166 @@
+//! Answers the commands of Qight's clients: one command on each stream.
+
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use qmesh::{
+    Caller, Decision, NodeRef,
+    outside::{QuicArrival, QuicStream, QuicVisitor},
+};
+use tokio::time::timeout;
+
+use crate::{
+    mailbox::{Acting, Delivery, Mailboxes, PAYLOAD_BYTES_MAX, Receive, SERVICE},
+    pattern::any_matches,
+    qight::{
+        QightListener,
+        envelope::{Command, Envelope, mailbox_of},
+    },
+};
+
+/// How long a handshake may take.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// How long a command may take, with its answer.
+const COMMAND_MAX: Duration = Duration::from_secs(60);
+/// How many commands of one client are read at a time.
+const COMMANDS_MAX: usize = 4;
+/// The most bytes of a command of a client that has no name: enough for a token.
+const UNNAMED_BYTES_MAX: usize = 16 << 10;
+/// How many messages one `FETCH` returns. The next one gets the rest.
+const FETCHED_MAX: u32 = 1000;
+
+/// What the connections of a port share.
+pub(super) struct Relay {
+    settings: QightListener,
+    node: NodeRef,
+    mailboxes: Mailboxes,
+}
+
+/// A connection, and the token of its `HELLO`.
+struct Client {
+    visitor: QuicVisitor,
+    token: Mutex<Option<String>>,
+}
+
+impl Relay {
+    pub(super) fn new(settings: QightListener, node: NodeRef) -> Self {
+        Self { settings, mailboxes: Mailboxes::new(node.clone()), node }
+    }
+
+    /// Serves a connection until it ends, and its commands until they have ended.
+    pub(super) async fn serve(self: Arc<Self>, arrival: QuicArrival) {
+        let visitor = match timeout(HANDSHAKE_MAX, arrival.handshake(self.node.credentials())).await {
+            Ok(Ok(visitor)) => visitor,
+            failed => return tracing::debug!(target: "qmesh::qight", ?failed, "a handshake has failed"),
+        };
+        let (client, mut commands) = (Client { visitor, token: Mutex::default() }, FuturesUnordered::new());
+        let mut naming = std::pin::pin!(tokio::time::sleep(HANDSHAKE_MAX));
+        loop {
+            tokio::select! {
+                biased;
+                Some(ended) = commands.next() => if let Ok(Err(error)) = ended {
+                    tracing::debug!(target: "qmesh::qight", %error, "a command has failed");
+                },
+                () = &mut naming, if self.caller(&client).is_err() => return,
+                stream = client.visitor.accept(), if commands.len() < COMMANDS_MAX => match stream {
+                    Some(stream) => commands.push(timeout(COMMAND_MAX, Box::pin(self.answer(&client, stream)))),
+                    None => break,
+                },
+            }
+        }
+        // A client may close as soon as it has its messages, which are acknowledged here.
+        commands.count().await;
+    }
+
+    fn caller(&self, client: &Client) -> Result<Caller, String> {
+        let peer = client.visitor.peer();
+        if peer.is_some_and(|peer| self.node.credentials().revocations().revoke(peer)) {
+            return Err("the certificate is revoked".to_owned());
+        }
+        let named = self.settings.callers.name(peer, client.token.lock().as_deref());
+        named.map(|named| named.caller).map_err(|why| why.to_string())
+    }
+
+    /// The mailboxes for a client, if the node's rules let it call this method.
+    fn mailboxes(&self, client: &Client, method: &str, may_receive: bool) -> Result<Mailboxes, String> {
+        let caller = self.caller(client)?;
+        if self.node.decide(&caller, SERVICE, method) == Decision::Deny {
+            return Err(format!("{caller} may not call {SERVICE}/{method}"));
+        }
+        Ok(self.mailboxes.acting(Acting { caller: caller.to_string(), may_receive }))
+    }
+
+    async fn answer(&self, client: &Client, mut stream: QuicStream) -> io::Result<()> {
+        let limit = UNNAMED_BYTES_MAX + if self.caller(client).is_ok() { PAYLOAD_BYTES_MAX } else { 0 };
+        let bytes = stream.read_to_end(limit).await;
+        let answer = match bytes.as_deref().map(Command::parse) {
+            Err(_) => "ERROR: the command is too large, or was cut\n".to_owned(),
+            Ok(None) => String::new(),
+            Ok(Some(Command::Unknown)) => "ERROR: Unknown command\n".to_owned(),
+            Ok(Some(Command::Hello(id))) => {
+                // Any other id is only a name that the client has chosen.
+                if self.settings.callers.name(None, Some(id)).is_ok() {
+                    *client.token.lock() = Some(id.to_owned());
+                }
+                format!("Welcome, {id:?}")
+            }
+            Ok(Some(Command::Send(envelope))) => self
+                .send(client, &envelope)
+                .await
+                .map_or_else(|why| format!("ERROR: {why}\n"), |()| "OK\n".to_owned()),
+            // The answer has no place for a reason: the stream ends without the mark of its end.
+            Ok(Some(Command::Fetch(recipient))) => {
+                return deliver(
+                    self.fetch(client, &mailbox_of(recipient)).await.map_err(io::Error::other)?,
+                    stream,
+                )
+                .await;
+            }
+        };
+        stream.write(answer.as_bytes()).await
+    }
+
+    async fn send(&self, client: &Client, envelope: &Envelope<'_>) -> Result<(), String> {
+        let mailboxes = self.mailboxes(client, "send", false)?;
+        if !envelope.is_genuine() {
+            return Err("Invalid signature".to_owned());
+        }
+        let now = self.node.now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        mailboxes.send(envelope.to_message(now.as_secs())).await.map(drop).map_err(|why| why.to_string())
+    }
+
+    async fn fetch(&self, client: &Client, mailbox: &str) -> Result<Vec<Delivery>, String> {
+        if !any_matches(&self.settings.readable, mailbox) {
+            return Err(format!("the listener may not read {mailbox:?}"));
+        }
+        let mailboxes = self.mailboxes(client, "fetch", true)?;
+        mailboxes
+            .fetch(Receive::of(mailbox).prefetch(FETCHED_MAX), Duration::ZERO)
+            .await
+            .map_err(|why| why.to_string())
+    }
+}
+
+/// Sends the messages, and acknowledges them once QUIC has confirmed the whole answer. Otherwise they are
+/// dropped, which releases them.
+async fn deliver(deliveries: Vec<Delivery>, mut stream: QuicStream) -> io::Result<()> {
+    for delivery in &deliveries {
+        let mut bytes = Vec::new();
+        Envelope::of(delivery).put(&mut bytes);
+        stream.write(&bytes).await?;
+    }
+    stream.write(&[0; 4]).await?;
+    if !stream.finish().await {
+        return Err(io::Error::other("the client has not confirmed its messages"));
+    }
+    join_all(deliveries.into_iter().map(Delivery::ack))
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()
+        .map_err(io::Error::other)
+}

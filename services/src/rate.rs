@@ -1,0 +1,22 @@
+//! How fast a count grows.
+
+use std::time::Duration;
+
+/// How often rates are computed.
+pub(crate) const RATE_PERIOD: Duration = Duration::from_secs(1);
+
+/// A count, and how much it grew in the last period.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Rate {
+    pub(crate) total: u64,
+    before: u64,
+    pub(crate) per_second: u64,
+}
+
+impl Rate {
+    /// Ends a period.
+    pub(crate) const fn tick(&mut self) {
+        self.per_second = self.total - self.before;
+        self.before = self.total;
+    }
+}

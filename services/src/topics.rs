@@ -1,0 +1,177 @@
+//! Topics: publish a message once, and every subscriber in the mesh gets it. There is no broker.
+//!
+//! Each node that publishes or subscribes serves [`Topics::server`]:
+//!
+//! ```
+//! use qmesh::{Authority, MemoryNetwork, prelude::*};
+//! use qmesh_services::topics::{Item, Topics};
+//!
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let (identity, network) = (Identity::issued_by(&Authority::ephemeral("shop")?), MemoryNetwork::new(1));
+//! let node = |name| Node::builder(name).identity(identity.clone()).memory(&network).seed(Address::memory("till"));
+//! let (at_till, at_depot) = (Topics::new(), Topics::new());
+//! let _till = node("till").serve(at_till.server()).start().await?;
+//! let _depot = node("depot").serve(at_depot.server()).start().await?;
+//!
+//! let mut orders = at_depot.subscribe("orders.*.created").await?;
+//! let published = at_till.publish("orders.eu.created", b"a pear").await?;
+//! assert_eq!((published.nodes, published.subscribers), (1, 1));
+//!
+//! let Item::Message(order) = orders.next().await? else { panic!("nothing was missed") };
+//! assert_eq!((order.topic(), &order.payload()[..]), ("orders.eu.created", &b"a pear"[..]));
+//! # Ok(())
+//! # }
+//! ```
+
+mod filters;
+mod frames;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
+mod hub;
+mod link;
+mod message;
+mod queue;
+mod report;
+mod service;
+mod subscriber;
+mod subscription;
+mod table;
+
+use bytes::Bytes;
+use qmesh::{Context, FromNode, Receiver};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::{
+    filters::{check_filter, check_topic, matches},
+    message::{PAYLOAD_BYTES_MAX, Parts},
+    subscriber::Sink,
+};
+pub use self::{
+    hub::Topics,
+    link::Interest,
+    message::{Message, Publication},
+    report::{NodeReport, SubscriberRow, TopicRow},
+    subscription::{Item, Subscribe, Subscription, WhenSlow},
+};
+use crate::Content;
+
+/// The name of the service in the mesh.
+pub const SERVICE: &str = "topics.Topics";
+
+/// The service behind [`Topics`]. Nodes follow each other by it, and tools publish and subscribe.
+#[qmesh::service(name = "topics.Topics")]
+pub trait TopicExchange {
+    /// Publishes a message at this node. With `retain`, the message is the last value of its topic.
+    async fn publish(
+        &self,
+        topic: String,
+        payload: Content,
+        headers: Option<Vec<Header>>,
+        retain: Option<bool>,
+    ) -> Result<Published, TopicError>;
+
+    /// Subscribes at this node, for as long as the stream is read.
+    async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError>;
+
+    /// Returns what has arrived since the last call with this `watch`. The first call subscribes, and the
+    /// subscription ends ten seconds after the last call. For callers without streams, such as the console.
+    async fn poll(&self, cx: &Context, watch: u64, filter: String) -> Result<Vec<Event>, TopicError>;
+
+    /// Returns the topics and subscribers of every node.
+    #[idempotent]
+    async fn overview(&self, cx: &Context) -> Vec<NodeReport>;
+
+    /// Returns the topics and subscribers of this node.
+    #[idempotent]
+    async fn report(&self, cx: &Context) -> NodeReport;
+
+    /// Between nodes: takes the caller's subscriptions, and returns the messages that this node publishes
+    /// for them. `run` changes when the caller has restarted.
+    async fn follow(
+        &self,
+        cx: &Context,
+        run: u64,
+        interest: Receiver<Vec<Interest>>,
+    ) -> Result<Receiver<Bytes>, TopicError>;
+}
+
+/// How many took a message. A node has taken a message when the message is queued on its session. If
+/// the message is lost after that, its subscribers get [`Item::Missed`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Published {
+    /// The nodes that get a copy, this one included.
+    pub nodes: u32,
+    /// The subscribers on these nodes. A queue group counts as one.
+    pub subscribers: u32,
+}
+
+/// A header of a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// Its name.
+    pub name: String,
+    /// Its value.
+    pub value: String,
+}
+
+/// What a subscription of a tool gets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Event {
+    /// The subscription has begun.
+    Subscribed {
+        /// As [`Subscription::unconfirmed`].
+        unconfirmed: Vec<String>,
+    },
+    /// As [`Item::Message`].
+    Message {
+        /// The topic.
+        topic: String,
+        /// The node that published the message.
+        publisher: String,
+        /// The headers.
+        headers: Vec<Header>,
+        /// The payload.
+        payload: Content,
+    },
+    /// As [`Item::Missed`].
+    Missed(u64),
+    /// As [`Item::Interrupted`].
+    Interrupted(String),
+}
+
+/// Why a message was not published, or why a subscription did not begin or has ended.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TopicError {
+    /// A name, a header or a size is not valid.
+    #[error("{0}")]
+    Invalid(String),
+    /// A bound is reached.
+    #[error("full: {0}")]
+    Full(String),
+    /// A subscriber that makes publishers wait had no room in time. No subscriber got the message.
+    #[error("not published: a subscriber of `{0}` makes publishers wait, and had no room in time")]
+    Blocked(String),
+    /// The subscriber did not keep up, and has asked to be ended then.
+    #[error("the subscription has ended, since it did not keep up")]
+    TooSlow,
+    /// No node runs this [`Topics`]: the node shuts down, or does not serve [`Topics::server`].
+    #[error("the topics of this node do not run: the node shuts down, or does not serve `Topics::server`")]
+    Stopped,
+}
+
+/// The reports of the nodes that answered, and an empty report with the reason for each other node.
+fn reports(answers: Vec<FromNode<Result<NodeReport, qmesh::Failure>>>) -> Vec<NodeReport> {
+    let report = |FromNode { node, answer }: FromNode<Result<_, qmesh::Failure>>| {
+        answer.unwrap_or_else(|why| NodeReport {
+            node,
+            silent: Some(why.to_string()),
+            ..NodeReport::default()
+        })
+    };
+    answers.into_iter().map(report).collect()
+}

@@ -1,0 +1,154 @@
+//! Names of topics, filters with wildcards, and the tree that finds the filters of a topic.
+
+use std::collections::BTreeMap;
+
+use crate::topics::TopicError;
+
+/// The longest name in bytes.
+const NAME_BYTES_MAX: usize = 256;
+/// The most levels of a name.
+const LEVELS_MAX: usize = 32;
+/// Stands for one level.
+const ONE: &str = "*";
+/// Stands for all further levels, at least one.
+const REST: &str = ">";
+
+/// Values by their filters.
+#[derive(Debug)]
+pub(super) struct FilterTree<T> {
+    values: Vec<T>,
+    below: BTreeMap<Box<str>, Self>,
+}
+
+/// Checks the name of a topic.
+pub(crate) fn check_topic(topic: &str) -> Result<(), TopicError> {
+    check_levels(topic)?;
+    if topic.split('.').any(|level| level == ONE || level == REST) {
+        return Err(invalid(topic, "`*` and `>` are for subscribers; publish to one topic"));
+    }
+    Ok(())
+}
+
+/// Checks a filter.
+pub(crate) fn check_filter(filter: &str) -> Result<(), TopicError> {
+    check_levels(filter)?;
+    if filter.rsplit('.').skip(1).any(|level| level == REST) {
+        return Err(invalid(filter, "`>` stands for all further levels, so it comes last"));
+    }
+    Ok(())
+}
+
+fn check_levels(name: &str) -> Result<(), TopicError> {
+    if name.len() > NAME_BYTES_MAX || name.split('.').count() > LEVELS_MAX {
+        let rule = format!("a name has at most {NAME_BYTES_MAX} bytes and {LEVELS_MAX} levels");
+        return Err(invalid(name, &rule));
+    }
+    if name.split('.').any(str::is_empty) || name.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {
+        return Err(invalid(name, "write levels without spaces, joined by `.`, as in orders.eu.created"));
+    }
+    Ok(())
+}
+
+fn invalid(name: &str, rule: &str) -> TopicError {
+    TopicError::Invalid(format!("{:?} is not valid: {rule}", &name[..name.floor_char_boundary(64)]))
+}
+
+/// Whether a filter matches a topic.
+pub(crate) fn matches(filter: &str, topic: &str) -> bool {
+    let mut levels = topic.split('.');
+    for wanted in filter.split('.') {
+        match levels.next() {
+            Some(_) if wanted == REST => return true,
+            Some(level) if wanted == ONE || wanted == level => {}
+            _ => return false,
+        }
+    }
+    levels.next().is_none()
+}
+
+impl<T> FilterTree<T> {
+    pub(super) fn insert(&mut self, filter: &str, value: T) {
+        let node = filter.split('.').fold(self, |node, level| node.below.entry(level.into()).or_default());
+        node.values.push(value);
+    }
+
+    /// Removes those values of a filter that `is_meant` names.
+    pub(super) fn remove(&mut self, filter: &str, is_meant: &impl Fn(&T) -> bool) {
+        let (level, rest) = first_level(filter);
+        let Some(below) = self.below.get_mut(level) else { return };
+        match rest {
+            Some(rest) => below.remove(rest, is_meant),
+            None => below.values.retain(|value| !is_meant(value)),
+        }
+        if below.values.is_empty() && below.below.is_empty() {
+            self.below.remove(level);
+        }
+    }
+
+    /// Passes the values of all filters that match a valid topic to `found`.
+    pub(super) fn find(&self, topic: &str, found: &mut impl FnMut(&T)) {
+        let (level, rest) = first_level(topic);
+        self.below.get(REST).into_iter().flat_map(|all| &all.values).for_each(&mut *found);
+        for below in [level, ONE].into_iter().filter_map(|level| self.below.get(level)) {
+            match rest {
+                Some(rest) => below.find(rest, found),
+                None => below.values.iter().for_each(&mut *found),
+            }
+        }
+    }
+}
+
+fn first_level(name: &str) -> (&str, Option<&str>) {
+    name.split_once('.').map_or((name, None), |(level, rest)| (level, Some(rest)))
+}
+
+// === impl FilterTree ===
+
+impl<T> Default for FilterTree<T> {
+    fn default() -> Self {
+        Self { values: Vec::new(), below: BTreeMap::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+
+    use super::*;
+
+    #[test]
+    fn wildcards_stand_for_one_level_or_for_the_rest() {
+        for (filter, topic, is_match) in [
+            ("orders.*.created", "orders.eu.created", true),
+            ("orders.*.created", "orders.eu.de.created", false),
+            ("orders.>", "orders.eu.created", true),
+            ("orders.>", "orders", false),
+            ("orders", "orders.eu", false),
+            ("ord*", "orders", false),
+        ] {
+            assert_eq!(matches(filter, topic), is_match, "{filter} {topic}");
+        }
+        for wrong in ["", "a..b", "a.", "a b", "a.>.b", "a\r\n", &"a.".repeat(40), &"ü".repeat(200)] {
+            assert!(check_filter(wrong).is_err(), "{wrong}");
+        }
+        assert!(check_topic("a.*").is_err() && check_topic("a.b*").is_ok());
+    }
+
+    #[test]
+    fn the_tree_finds_the_filters_that_match_and_forgets_removed_ones() {
+        let names = (vec("([ab*]\\.){0,2}[ab*>]", 0..12), "([ab]\\.){0,3}[ab]");
+        qmesh_trial::seeded::run(&names, |(filters, topic)| {
+            let mut tree = FilterTree::default();
+            filters.iter().enumerate().for_each(|(number, filter)| tree.insert(filter, number));
+            let mut found = Vec::new();
+            tree.find(&topic, &mut |number| found.push(*number));
+            found.sort_unstable();
+            let wanted: Vec<_> = (0..filters.len()).filter(|at| matches(&filters[*at], &topic)).collect();
+            assert_eq!(found, wanted);
+            for (number, filter) in filters.iter().enumerate() {
+                tree.remove(filter, &|value| *value == number);
+            }
+            assert!(tree.below.is_empty());
+        });
+    }
+}

@@ -1,0 +1,98 @@
+//! The bytes that a node sends to a node that follows it. An item of the stream holds whole frames.
+//! `docs/topics.md` describes them.
+
+use bytes::{Buf as _, BufMut as _};
+
+use crate::topics::Parts;
+
+const HELLO: u8 = 1;
+const COUNT: u8 = 2;
+const MESSAGE: u8 = 3;
+const LAST: u8 = 4;
+
+/// One frame. `id` is the follower's number for a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Frame<'a> {
+    /// The first frame. The counts of an earlier stream go on if its `epoch` was the same.
+    Hello { epoch: u64, has_published: bool },
+    /// Confirms a subscription, and says how many messages were meant for it so far.
+    Count { id: u64, offered: u64 },
+    /// A message for all confirmed subscriptions without a group that match, and for the `picked` members
+    /// of groups: eight bytes for each id.
+    Message { picked: &'a [u8], parts: Parts<'a> },
+    /// The last value of a topic, for one subscription.
+    Last { id: u64, unix_ms: u64, parts: Parts<'a> },
+}
+
+impl<'a> Frame<'a> {
+    pub(super) fn put(self, out: &mut Vec<u8>) {
+        match self {
+            Self::Hello { epoch, has_published } => {
+                out.put_u8(HELLO);
+                out.put_u64(epoch);
+                out.put_u8(has_published.into());
+            }
+            Self::Count { id, offered } => {
+                out.put_u8(COUNT);
+                out.put_u64(id);
+                out.put_u64(offered);
+            }
+            Self::Message { picked, parts } => {
+                out.put_u8(MESSAGE);
+                out.put_slice(&length(picked));
+                out.put_slice(picked);
+                put_parts(parts, out);
+            }
+            Self::Last { id, unix_ms, parts } => {
+                out.put_u8(LAST);
+                out.put_u64(id);
+                out.put_u64(unix_ms);
+                put_parts(parts, out);
+            }
+        }
+    }
+
+    /// Takes a frame off the front. The parts of a message are its last bytes. `None` if the bytes are no
+    /// frame.
+    pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+        let number = |bytes: &mut &[u8]| bytes.try_get_u64().ok();
+        Some(match bytes.try_get_u8().ok()? {
+            HELLO => Self::Hello { epoch: number(bytes)?, has_published: bytes.try_get_u8().ok()? != 0 },
+            COUNT => Self::Count { id: number(bytes)?, offered: number(bytes)? },
+            MESSAGE => {
+                let length = take_length(bytes)?;
+                Self::Message { picked: bytes.split_off(..length)?, parts: take_parts(bytes)? }
+            }
+            LAST => Self::Last { id: number(bytes)?, unix_ms: number(bytes)?, parts: take_parts(bytes)? },
+            _ => return None,
+        })
+    }
+}
+
+/// A length in three bytes, which hold every length that the bounds allow.
+fn length(of: &[u8]) -> [u8; 3] {
+    let [.., high, middle, low] = of.len().to_be_bytes();
+    [high, middle, low]
+}
+
+fn take_length(bytes: &mut &[u8]) -> Option<usize> {
+    let (length, rest) = bytes.split_first_chunk::<3>()?;
+    *bytes = rest;
+    Some(length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+}
+
+fn put_parts(parts: Parts<'_>, out: &mut Vec<u8>) {
+    let pieces = parts.in_order();
+    out.extend_from_slice(pieces.map(length).as_flattened());
+    for piece in pieces {
+        out.extend_from_slice(piece);
+    }
+}
+
+fn take_parts<'a>(bytes: &mut &'a [u8]) -> Option<Parts<'a>> {
+    let lengths = [take_length(bytes)?, take_length(bytes)?, take_length(bytes)?, take_length(bytes)?];
+    let [topic, reply_to, headers, payload] = lengths.map(|length| bytes.split_off(..length));
+    let (topic, reply_to) = (str::from_utf8(topic?).ok()?, str::from_utf8(reply_to?).ok()?);
+    let parts = Parts { topic, reply_to, headers: headers?, payload: payload? };
+    parts.check().is_ok().then_some(parts)
+}

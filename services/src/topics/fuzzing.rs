@@ -1,0 +1,15 @@
+//! The frames between the nodes of topics, as a fuzz target.
+
+use crate::topics::frames::Frame;
+
+/// An item of the stream from a node that publishes.
+///
+/// # Panics
+/// If a frame changes when it is written and read again.
+pub fn services_topic_frames(mut bytes: &[u8]) {
+    while let Some(frame) = Frame::take(&mut bytes) {
+        let mut written = Vec::new();
+        frame.put(&mut written);
+        assert_eq!(Frame::take(&mut &written[..]), Some(frame));
+    }
+}

@@ -1,0 +1,312 @@
+//! The topics of one node: what its program publishes and subscribes by.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, UNIX_EPOCH},
+};
+
+use parking_lot::Mutex;
+use qmesh::{NodeRef, Receiver};
+use tokio::{
+    sync::Notify,
+    task::coop::consume_budget,
+    time::{Instant, timeout_at},
+};
+
+use crate::topics::{
+    Interest, Parts, Publication, Published, SERVICE, Sink, Subscribe, SubscriberRow, Subscription,
+    TopicError,
+    link::Link,
+    subscriber::Subscriber,
+    table::{Offer, SUBSCRIPTIONS_MAX, Table},
+};
+
+/// How long a new subscription waits for the other nodes.
+pub(super) const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
+/// How long a publisher waits for a subscriber, and how long anybody waits for the start of the node.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The topics of one node. Give its [`server`](Self::server) to the node. Cheap to clone.
+///
+/// The first call after the node's start waits until the node knows the other nodes.
+#[derive(Clone, Default)]
+pub struct Topics(pub(super) Arc<Hub>);
+
+/// What publishers, subscribers and the service share. Locks are taken in this order: `subscribers`,
+/// `publishing`, the queue of a subscriber.
+#[derive(Default)]
+pub(super) struct Hub {
+    pub(super) subscribers: Mutex<Subscribers>,
+    pub(super) publishing: Mutex<Publishing>,
+    /// Notified when the phase has changed, when a node has confirmed or named a subscription, and when
+    /// there is room.
+    pub(super) changed: Notify,
+    /// How many subscriptions have ended.
+    pub(super) ended: AtomicU64,
+}
+
+#[derive(Default)]
+pub(super) struct Publishing {
+    pub(super) phase: Phase,
+    pub(super) table: Table,
+}
+
+#[derive(Default)]
+pub(super) enum Phase {
+    #[default]
+    Starting,
+    Running {
+        node: NodeRef,
+        name: Arc<str>,
+    },
+    Stopped,
+}
+
+#[derive(Default)]
+pub(super) struct Subscribers {
+    all: BTreeMap<u64, Arc<Subscriber>>,
+    last_id: u64,
+    /// The nodes that this node follows.
+    pub(super) links: BTreeMap<Arc<str>, Arc<Link>>,
+    /// The sums of the subscriptions that have ended.
+    pub(super) delivered: u64,
+    pub(super) dropped: u64,
+}
+
+impl Topics {
+    /// Topics for a node that is yet to be started.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Publishes a message to all subscribers of its topic. It does not wait for them, unless one
+    /// [asks for that](super::WhenSlow::Wait), and then for 10 s at most.
+    ///
+    /// # Errors
+    /// No subscriber got the message.
+    ///
+    /// # Cancel safety
+    /// Dropping it before it resolves publishes nothing.
+    pub async fn publish(&self, topic: &str, payload: &[u8]) -> Result<Published, TopicError> {
+        self.publish_parts(Parts { topic, reply_to: "", headers: &[], payload }, 0).await
+    }
+
+    /// As [`publish`](Self::publish), with headers, a topic for answers, or as the last value of its topic.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn publish_with(&self, publication: &Publication) -> Result<Published, TopicError> {
+        let parts = publication.parts()?;
+        let mut retained_at = None;
+        if publication.is_retained {
+            let since = self.0.node().await?.now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            retained_at = u64::try_from(since.as_millis()).ok();
+        }
+        self.0.publish(Offer { parts, retained_at, origin: 0 }).await
+    }
+
+    /// Subscribes. Resolves when all other nodes have confirmed the subscription, or after a second:
+    /// [`Subscription::unconfirmed`] then names the others.
+    ///
+    /// # Errors
+    /// The request is not valid, the node has too many subscriptions, or its topics do not run.
+    ///
+    /// # Cancel safety
+    /// Dropping it unsubscribes.
+    pub async fn subscribe(&self, request: impl Into<Subscribe>) -> Result<Subscription, TopicError> {
+        self.subscribe_for(request.into(), "the program".to_owned(), None).await
+    }
+
+    /// Publishes a message. `origin` is for the [`Sink`]s on this node.
+    pub(crate) async fn publish_parts(&self, parts: Parts<'_>, origin: u64) -> Result<Published, TopicError> {
+        self.0.publish(Offer { parts, retained_at: None, origin }).await
+    }
+
+    /// Subscribes for `owner`, whom reports name.
+    pub(crate) async fn subscribe_for(
+        &self,
+        request: Subscribe,
+        owner: String,
+        sink: Option<Box<dyn Sink>>,
+    ) -> Result<Subscription, TopicError> {
+        request.check()?;
+        let (hub, node) = (Arc::clone(&self.0), self.0.node().await?);
+        let is_hurried = sink.as_ref().is_some_and(|sink| sink.is_hurried());
+        let subscriber = hub.add(request, owner, sink)?;
+        let mut subscription = Subscription { hub, subscriber, unconfirmed: Vec::new(), has_ended: false };
+        let (id, mut unconfirmed) = (subscription.subscriber.id, Vec::new());
+        let all_confirm = || {
+            let links = &self.0.subscribers.lock().links;
+            unconfirmed = peers(&node);
+            unconfirmed
+                .retain(|peer| links.get(&**peer).is_none_or(|link| link.confirmed.load(Relaxed) < id));
+            unconfirmed.is_empty().then_some(())
+        };
+        self.0.wait_for(if is_hurried { CONFIRMATION_MAX / 50 } else { CONFIRMATION_MAX }, all_confirm).await;
+        subscription.unconfirmed = unconfirmed;
+        subscription.subscriber.is_established.store(true, Relaxed);
+        Ok(subscription)
+    }
+}
+
+/// The names of the other nodes that serve topics.
+pub(super) fn peers(node: &NodeRef) -> Vec<String> {
+    let snapshot = node.directory().snapshot();
+    let others = snapshot.endpoints(SERVICE).iter().filter(|record| record.id != node.id());
+    others.map(|record| record.name.clone()).collect()
+}
+
+impl Hub {
+    /// Looks after each change, until `look` finds something or the time is over.
+    pub(super) async fn wait_for<T>(
+        &self,
+        limit: Duration,
+        mut look: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
+        let until = Instant::now() + limit;
+        loop {
+            // Made before the look, or a change between the two would be missed.
+            let changed = pin!(self.changed.notified());
+            if let Some(found) = look() {
+                return Some(found);
+            }
+            if timeout_at(until, changed).await.is_err() {
+                return look();
+            }
+        }
+    }
+
+    /// The node, once the topics run.
+    async fn node(&self) -> Result<NodeRef, TopicError> {
+        let look = || match &self.publishing.lock().phase {
+            Phase::Starting => None,
+            Phase::Running { node, .. } => Some(Some(node.clone())),
+            Phase::Stopped => Some(None),
+        };
+        self.wait_for(WAIT_MAX, look).await.flatten().ok_or(TopicError::Stopped)
+    }
+
+    async fn publish(&self, offer: Offer<'_>) -> Result<Published, TopicError> {
+        offer.parts.check()?;
+        // A loop that only publishes lets the tasks run that carry its messages.
+        consume_budget().await;
+        if let Some(result) = self.try_publish(offer) {
+            return result;
+        }
+        Box::pin(async {
+            self.node().await?;
+            let waited = self.wait_for(WAIT_MAX, || self.try_publish(offer)).await;
+            waited.unwrap_or_else(|| Err(TopicError::Blocked(offer.parts.topic.to_owned())))
+        })
+        .await
+    }
+
+    fn try_publish(&self, offer: Offer<'_>) -> Option<Result<Published, TopicError>> {
+        let Publishing { phase, table } = &mut *self.publishing.lock();
+        match phase {
+            Phase::Starting => None,
+            Phase::Running { name, .. } => table.publish(offer, name).transpose(),
+            Phase::Stopped => Some(Err(TopicError::Stopped)),
+        }
+    }
+
+    fn add(
+        self: &Arc<Self>,
+        request: Subscribe,
+        owner: String,
+        sink: Option<Box<dyn Sink>>,
+    ) -> Result<Arc<Subscriber>, TopicError> {
+        let mut subscribers = self.subscribers.lock();
+        if subscribers.all.len() >= SUBSCRIPTIONS_MAX {
+            return Err(TopicError::Full(format!("this node has {SUBSCRIPTIONS_MAX} subscriptions")));
+        }
+        let mut publishing = self.publishing.lock();
+        if matches!(publishing.phase, Phase::Stopped) {
+            return Err(TopicError::Stopped);
+        }
+        subscribers.last_id += 1;
+        let (id, hub) = (subscribers.last_id, Arc::downgrade(self));
+        let subscriber = Arc::new(Subscriber::new(id, request, owner, sink));
+        let credit = subscriber.credit(move |weight| {
+            let Some(hub) = hub.upgrade() else { return };
+            hub.publishing.lock().table.read_own(id, weight);
+            hub.changed.notify_waiters();
+        });
+        publishing.table.add_own(&subscriber, credit);
+        drop(publishing);
+        subscribers.all.insert(id, Arc::clone(&subscriber));
+        subscribers.tell(&Interest::Add { id, request: subscriber.request.clone() });
+        Ok(subscriber)
+    }
+
+    /// Ends a subscription. What waits for it counts as dropped.
+    pub(super) fn unsubscribe(&self, subscriber: &Subscriber) {
+        subscriber.end();
+        let mut subscribers = self.subscribers.lock();
+        if subscribers.all.remove(&subscriber.id).is_some() {
+            self.publishing.lock().table.remove_own(subscriber.id);
+            subscribers.tell(&Interest::Remove { id: subscriber.id });
+            let SubscriberRow { delivered, dropped, waiting, .. } = subscriber.row();
+            subscribers.delivered += delivered;
+            subscribers.dropped = subscribers.dropped.saturating_add(dropped).saturating_add(waiting);
+            self.ended.fetch_add(1, Relaxed);
+            self.changed.notify_waiters();
+        }
+    }
+
+    pub(super) fn subscriber(&self, id: u64) -> Option<Arc<Subscriber>> {
+        self.subscribers.lock().all.get(&id).cloned()
+    }
+
+    pub(super) fn all_subscribers(&self) -> Vec<Arc<Subscriber>> {
+        self.subscribers.lock().all.values().cloned().collect()
+    }
+
+    /// Begins to tell a node all subscriptions. Those that the node `knows` have its last values already.
+    pub(super) fn open(&self, link: &Link, knows: impl Fn(u64) -> bool) -> Receiver<Vec<Interest>> {
+        let add = |(id, subscriber): (&u64, &Arc<Subscriber>)| {
+            let request = subscriber.request.clone();
+            // A last value that comes late could be older than what the subscriber has read.
+            let is_late = knows(*id) || subscriber.is_established.load(Relaxed);
+            Interest::Add { id: *id, request: if is_late { request.live_only() } else { request } }
+        };
+        link.open(self.subscribers.lock().all.iter().map(add))
+    }
+
+    pub(super) fn enter(&self, phase: Phase) {
+        self.publishing.lock().phase = phase;
+        self.changed.notify_waiters();
+    }
+
+    /// Ends all subscriptions, and takes no further messages.
+    pub(super) fn stop(&self) {
+        self.enter(Phase::Stopped);
+        self.all_subscribers().iter().for_each(|subscriber| subscriber.end());
+        std::mem::take(&mut self.subscribers.lock().links).values().for_each(|link| link.finish());
+    }
+}
+
+impl Subscribers {
+    fn tell(&self, interest: &Interest) {
+        self.links.values().for_each(|link| link.tell(interest.clone()));
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = SubscriberRow> {
+        self.all.values().map(|subscriber| subscriber.row())
+    }
+}
+
+// === impl Topics ===
+
+impl fmt::Debug for Topics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Topics").finish_non_exhaustive()
+    }
+}

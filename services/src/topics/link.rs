@@ -1,0 +1,279 @@
+//! The subscribing side of a node: follows one other node, tells it the subscriptions of this node, and
+//! hands its messages to them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use qmesh::{NodeRef, Receiver, Sender, ServiceClient as _};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use crate::topics::{
+    Message, Parts, SERVICE, Subscribe, TopicExchangeClient,
+    filters::{FilterTree, check_topic},
+    frames::Frame,
+    hub::Hub,
+    message::WEIGHT_BYTES,
+    subscriber::{Credit, Subscriber},
+    table::{ABSENCE_MAX, ROUTES_MAX},
+};
+
+/// How many changes of subscriptions may wait for a node. Past that, the stream to it begins anew.
+const CHANGES_MAX: usize = 32_768;
+/// How long a node may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The first and the longest pause before the next attempt.
+const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(2)];
+/// After this many messages, their subscribers get a turn.
+const MESSAGES_PER_TURN: u32 = 128;
+
+/// A change of a node's subscriptions, as it tells the nodes that it follows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Interest {
+    /// The node has a subscription.
+    Add {
+        /// The node's number for the subscription. Later subscriptions have higher numbers.
+        id: u64,
+        /// What the subscription asks for.
+        request: Subscribe,
+    },
+    /// The subscription has ended.
+    Remove {
+        /// Its number.
+        id: u64,
+    },
+    /// A subscription that makes publishers wait has made room.
+    Read {
+        /// Its number.
+        id: u64,
+        /// How many messages it has read; a message counts once more for each full 64 KiB.
+        weight: usize,
+    },
+    /// The node has named all subscriptions that it had when the stream began.
+    Complete,
+}
+
+/// What the hub shares with the task that follows a node.
+#[derive(Default)]
+pub(super) struct Link {
+    interest: Mutex<Option<Sender<Vec<Interest>>>>,
+    /// The node has confirmed all subscriptions up to this id, on the present stream.
+    pub(super) confirmed: AtomicU64,
+}
+
+/// Reads the messages of one node.
+struct Reader {
+    hub: Arc<Hub>,
+    link: Arc<Link>,
+    node: Arc<str>,
+    epoch: Option<u64>,
+    has_published: bool,
+    /// The subscriptions that the node has confirmed in this epoch.
+    taps: BTreeMap<u64, Arc<Tap>>,
+    /// Those without a group that it has confirmed on the present stream.
+    tree: FilterTree<Arc<Tap>>,
+    routes: HashMap<Box<str>, Vec<Arc<Tap>>>,
+    /// How many subscriptions had ended when `taps` was last pruned.
+    ended: u64,
+}
+
+/// A subscription as one other node serves it.
+struct Tap {
+    subscriber: Arc<Subscriber>,
+    credit: Option<Arc<Credit>>,
+    /// How many of the node's messages have arrived, or were reported as missed.
+    accounted: AtomicU64,
+}
+
+impl Link {
+    pub(super) fn tell(&self, interest: Interest) {
+        let mut sender = self.interest.lock();
+        if sender.as_ref().is_some_and(|sender| sender.try_send(vec![interest]).is_err()) {
+            // Cuts the stream.
+            *sender = None;
+        }
+    }
+
+    /// Begins to tell a node the subscriptions, with these.
+    pub(super) fn open(&self, present: impl Iterator<Item = Interest>) -> Receiver<Vec<Interest>> {
+        let (sender, receiver) = qmesh::stream(CHANGES_MAX);
+        *self.interest.lock() = Some(sender);
+        present.chain([Interest::Complete]).for_each(|interest| self.tell(interest));
+        receiver
+    }
+
+    /// Tells the node that this node subscribes to nothing any more.
+    pub(super) fn finish(&self) {
+        self.interest.lock().take().into_iter().for_each(Sender::finish);
+    }
+}
+
+/// Follows a node until it has been away for too long. `run` names this run of the hub.
+pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: Arc<str>, run: u64) {
+    let client = own.client::<TopicExchangeClient>().at(&node);
+    let (taps, tree, routes) = Default::default();
+    let mut reader =
+        Reader { hub, link, node, epoch: None, has_published: false, taps, tree, routes, ended: 0 };
+    let mut pause = PAUSES[0];
+    while is_there(&own, &reader.node).await {
+        let interest = reader.hub.open(&reader.link, |id| reader.taps.contains_key(&id));
+        if let Ok(Ok(items)) = timeout(ANSWER_MAX, client.follow(run, interest).fail_fast()).await {
+            let begun = Instant::now();
+            let is_complete = reader.read(items).await.is_some();
+            reader.end_stream(is_complete);
+            pause = if begun.elapsed() > PAUSES[1] { PAUSES[0] } else { pause };
+        }
+        *reader.link.interest.lock() = None;
+        sleep(pause).await;
+        pause = (pause * 2).min(PAUSES[1]);
+    }
+}
+
+/// Waits until the node serves topics. Returns `false` if that takes too long.
+async fn is_there(own: &NodeRef, node: &str) -> bool {
+    let (mut changes, until) = (own.directory().watch(), Instant::now() + ABSENCE_MAX);
+    while !own.directory().snapshot().endpoints(SERVICE).iter().any(|record| record.name == node) {
+        if timeout_at(until, changes.next()).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+impl Reader {
+    /// Reads a stream to its end. `None` if it is cut, or has bytes that are no frames.
+    async fn read(&mut self, mut items: Receiver<Bytes>) -> Option<()> {
+        let mut messages = 0_u32;
+        while let Some(item) = items.recv().await.ok()? {
+            self.prune();
+            let mut rest = &item[..];
+            while !rest.is_empty() {
+                let frame = Frame::take(&mut rest)?;
+                self.handle(frame, &item, item.len() - rest.len())?;
+                messages = messages.wrapping_add(1);
+                if messages.is_multiple_of(MESSAGES_PER_TURN) {
+                    yield_now().await;
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Handles a frame that ends at `end` in `item`.
+    fn handle(&mut self, frame: Frame<'_>, item: &Bytes, end: usize) -> Option<()> {
+        let node = &self.node;
+        let message = |parts: Parts<'_>| {
+            // A small message that waits must not keep a large one in memory.
+            if item.len() > (parts.weight() + 1) * WEIGHT_BYTES {
+                return Message::copy_of(parts, node);
+            }
+            Message::in_bytes(item.slice(end - parts.len()..end), parts, node)
+        };
+        match frame {
+            Frame::Hello { epoch, has_published } => {
+                if self.epoch.replace(epoch) != Some(epoch) {
+                    self.taps.clear();
+                }
+                self.has_published = has_published;
+            }
+            Frame::Count { id, offered } => self.confirm(id, offered),
+            Frame::Message { picked, parts } => self.deliver(&message(parts), parts.topic, picked)?,
+            Frame::Last { id, unix_ms, parts } => {
+                check_topic(parts.topic).ok()?;
+                let wanting =
+                    self.hub.subscriber(id).filter(|subscriber| subscriber.request.wants_last_values());
+                if let Some(subscriber) = wanting {
+                    subscriber.change(|queue| queue.push_last_value(message(parts), unix_ms));
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn confirm(&mut self, id: u64, offered: u64) {
+        let is_new_on_stream = self.link.confirmed.load(Relaxed) < id;
+        if let Some(tap) = self.taps.get(&id).cloned().or_else(|| self.add_tap(id)) {
+            let missed = offered.saturating_sub(tap.accounted.swap(offered, Relaxed));
+            if missed > 0 {
+                tap.subscriber.change(|queue| queue.miss(missed));
+            }
+            if is_new_on_stream && tap.subscriber.request.group.is_none() {
+                self.tree.insert(&tap.subscriber.request.filter, Arc::clone(&tap));
+                self.routes.clear();
+            }
+        }
+        self.link.confirmed.fetch_max(id, Relaxed);
+        self.hub.changed.notify_waiters();
+    }
+
+    fn add_tap(&mut self, id: u64) -> Option<Arc<Tap>> {
+        let subscriber = self.hub.subscriber(id)?;
+        if self.has_published && subscriber.is_established.load(Relaxed) {
+            subscriber.change(|queue| queue.interrupt(&self.node));
+        }
+        let link = Arc::clone(&self.link);
+        let credit = subscriber.credit(move |weight| link.tell(Interest::Read { id, weight }));
+        let tap = Arc::new(Tap { subscriber, credit, accounted: AtomicU64::new(0) });
+        self.taps.insert(id, Arc::clone(&tap));
+        Some(tap)
+    }
+
+    fn deliver(&mut self, message: &Message, topic: &str, picked: &[u8]) -> Option<()> {
+        let plain = match self.routes.get(topic) {
+            Some(plain) => plain,
+            None => {
+                check_topic(topic).ok()?;
+                if self.routes.len() >= ROUTES_MAX {
+                    self.routes.clear();
+                }
+                let plain = self.routes.entry(topic.into()).or_default();
+                self.tree.find(topic, &mut |tap| plain.push(Arc::clone(tap)));
+                plain
+            }
+        };
+        let picked = picked.as_chunks().0.iter().filter_map(|id| self.taps.get(&u64::from_be_bytes(*id)));
+        for Tap { subscriber, credit, accounted } in plain.iter().chain(picked).map(Arc::as_ref) {
+            // Only this task changes the count.
+            accounted.store(accounted.load(Relaxed).saturating_add(1), Relaxed);
+            if !subscriber.push(message, credit.as_ref())
+                && let Some(credit) = credit
+            {
+                credit.give(message.weight());
+            }
+        }
+        Some(())
+    }
+
+    /// Forgets the subscriptions that have ended.
+    fn prune(&mut self) {
+        let ended = self.hub.ended.load(Relaxed);
+        if std::mem::replace(&mut self.ended, ended) == ended {
+            return;
+        }
+        for (id, tap) in self.taps.extract_if(.., |_, tap| tap.subscriber.has_ended()) {
+            self.tree.remove(&tap.subscriber.request.filter, &|other| other.subscriber.id == id);
+        }
+        self.routes.clear();
+    }
+
+    fn end_stream(&mut self, is_complete: bool) {
+        if !is_complete && self.link.confirmed.load(Relaxed) > 0 {
+            self.taps.values().for_each(|tap| tap.subscriber.change(|queue| queue.interrupt(&self.node)));
+        }
+        self.link.confirmed.store(0, Relaxed);
+        self.tree = FilterTree::default();
+        self.routes.clear();
+    }
+}

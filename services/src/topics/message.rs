@@ -1,0 +1,195 @@
+//! A message of a topic: as a publisher writes it, and as subscribers share it.
+
+use std::{fmt, sync::Arc};
+
+use bytes::Bytes;
+
+use crate::topics::{TopicError, filters::check_topic};
+
+/// The most bytes of headers and payload together.
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// In the bounds of queues, a message counts once more for each of these.
+pub(super) const WEIGHT_BYTES: usize = 64 << 10;
+/// The first line of the headers. They have the form of NATS, so that they pass its listener unchanged.
+const HEADERS_BEGIN: &str = "NATS/1.0\r\n";
+
+/// A message with more than a topic and a payload, for [`Topics::publish_with`](super::Topics::publish_with).
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Publication {
+    topic: String,
+    reply_to: String,
+    headers: String,
+    wrong_header: Option<String>,
+    payload: Bytes,
+    pub(super) is_retained: bool,
+}
+
+/// A message that a subscriber got. Cheap to clone.
+#[derive(Clone)]
+pub struct Message(Arc<Shared>);
+
+struct Shared {
+    /// The four parts, one after the other.
+    bytes: Bytes,
+    topic_end: usize,
+    reply_end: usize,
+    headers_end: usize,
+    publisher: Arc<str>,
+}
+
+/// The parts of a message. Those that it does not have are empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Parts<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) reply_to: &'a str,
+    pub(crate) headers: &'a [u8],
+    pub(crate) payload: &'a [u8],
+}
+
+impl Publication {
+    /// A message for a topic.
+    pub fn new(topic: impl Into<String>, payload: impl Into<Bytes>) -> Self {
+        let (topic, payload) = (topic.into(), payload.into());
+        Self {
+            topic,
+            reply_to: String::new(),
+            headers: String::new(),
+            wrong_header: None,
+            payload,
+            is_retained: false,
+        }
+    }
+
+    /// Adds a header. Its name has no spaces and no `:`, and its value has no line break.
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
+        if !is_name || value.contains(['\r', '\n']) {
+            self.wrong_header = Some(name.to_owned());
+        }
+        let before = self.headers.strip_suffix("\r\n").unwrap_or(HEADERS_BEGIN);
+        self.headers = format!("{before}{name}: {value}\r\n\r\n");
+        self
+    }
+
+    /// Names the topic on which the publisher expects answers.
+    pub fn reply_to(mut self, topic: impl Into<String>) -> Self {
+        self.reply_to = topic.into();
+        self
+    }
+
+    /// Keeps the message as the last value of its topic, for subscribers that come later. The value lives
+    /// as long as this node. An empty payload removes the last value.
+    pub const fn retain(mut self) -> Self {
+        self.is_retained = true;
+        self
+    }
+
+    pub(crate) fn parts(&self) -> Result<Parts<'_>, TopicError> {
+        if let Some(name) = &self.wrong_header {
+            let rule = "its name has no spaces and no `:`, and its value has no line break";
+            return Err(TopicError::Invalid(format!("the header {name:?} is not valid: {rule}")));
+        }
+        let Self { topic, reply_to, headers, payload, .. } = self;
+        Ok(Parts { topic, reply_to, headers: headers.as_bytes(), payload })
+    }
+}
+
+impl Parts<'_> {
+    /// Checks all but the topic, whose check is part of finding its subscribers.
+    pub(super) fn check(&self) -> Result<(), TopicError> {
+        let bytes = self.headers.len() + self.payload.len();
+        if bytes > PAYLOAD_BYTES_MAX {
+            let why = format!(
+                "the message has {bytes} bytes, and a topic takes {PAYLOAD_BYTES_MAX}; use a mailbox or a stream"
+            );
+            return Err(TopicError::Invalid(why));
+        }
+        if self.reply_to.is_empty() { Ok(()) } else { check_topic(self.reply_to) }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.topic.len() + self.reply_to.len() + self.headers.len() + self.payload.len()
+    }
+
+    pub(super) const fn weight(&self) -> usize {
+        1 + self.len() / WEIGHT_BYTES
+    }
+
+    pub(super) fn in_order(&self) -> [&[u8]; 4] {
+        [self.topic.as_bytes(), self.reply_to.as_bytes(), self.headers, self.payload]
+    }
+}
+
+impl Message {
+    pub(super) fn copy_of(parts: Parts<'_>, publisher: &Arc<str>) -> Self {
+        Self::in_bytes(parts.in_order().concat().into(), parts, publisher)
+    }
+
+    /// The message whose parts are `bytes`.
+    pub(super) fn in_bytes(bytes: Bytes, parts: Parts<'_>, publisher: &Arc<str>) -> Self {
+        let topic_end = parts.topic.len();
+        let reply_end = topic_end + parts.reply_to.len();
+        let headers_end = reply_end + parts.headers.len();
+        Self(Arc::new(Shared { bytes, topic_end, reply_end, headers_end, publisher: Arc::clone(publisher) }))
+    }
+
+    /// The topic.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        str::from_utf8(self.topic_bytes()).unwrap_or_default()
+    }
+
+    /// The payload.
+    #[must_use]
+    pub fn payload(&self) -> &[u8] {
+        &self.0.bytes[self.0.headers_end..]
+    }
+
+    /// The topic on which the publisher expects answers.
+    #[must_use]
+    pub fn reply_to(&self) -> Option<&str> {
+        str::from_utf8(&self.0.bytes[self.0.topic_end..self.0.reply_end]).ok().filter(|name| !name.is_empty())
+    }
+
+    /// The names and values of the headers, in their order.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let lines = self.0.bytes[self.0.reply_end..self.0.headers_end].split(|byte| *byte == b'\n').skip(1);
+        lines
+            .filter_map(|line| str::from_utf8(line).ok()?.split_once(':'))
+            .map(|(name, value)| (name, value.trim()))
+    }
+
+    /// The name of the node that published the message, as its certificate says.
+    #[must_use]
+    pub fn publisher(&self) -> &str {
+        &self.0.publisher
+    }
+
+    pub(crate) fn parts(&self) -> Parts<'_> {
+        let (headers, reply_to) = (&self.0.bytes[self.0.reply_end..self.0.headers_end], self.reply_to());
+        Parts {
+            topic: self.topic(),
+            reply_to: reply_to.unwrap_or_default(),
+            headers,
+            payload: self.payload(),
+        }
+    }
+
+    pub(super) fn topic_bytes(&self) -> &[u8] {
+        &self.0.bytes[..self.0.topic_end]
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        1 + self.0.bytes.len() / WEIGHT_BYTES
+    }
+}
+
+// === impl Message ===
+
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut message = f.debug_struct("Message");
+        message.field("topic", &self.topic()).field("bytes", &self.payload().len()).finish_non_exhaustive()
+    }
+}

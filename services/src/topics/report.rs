@@ -1,0 +1,115 @@
+//! What a node says of its topics, for the console, the command line and metrics.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use qmesh::{
+    NodeRef,
+    metrics::{Metric, MetricKind, Reading},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::topics::{WhenSlow, hub::Hub};
+
+/// How many subscribers a report lists: those that dropped the most.
+const ROWS_MAX: usize = 1000;
+
+/// The topics and subscribers of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The name of the node.
+    pub node: String,
+    /// Why the node gave no report, if it gave none.
+    pub silent: Option<String>,
+    /// How many messages it has published.
+    pub published: u64,
+    /// How many messages its subscribers have read.
+    pub delivered: u64,
+    /// How many messages were meant for its subscribers, and were dropped.
+    pub dropped: u64,
+    /// How many subscriptions it has.
+    pub subscriptions: u64,
+    /// The topics to which it has published.
+    pub topics: Vec<TopicRow>,
+    /// Its subscriptions.
+    pub subscribers: Vec<SubscriberRow>,
+}
+
+/// A topic to which a node publishes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopicRow {
+    /// The topic.
+    pub topic: String,
+    /// How many messages the node has published.
+    pub published: u64,
+    /// How many in the last second.
+    pub per_second: u64,
+    /// How many subscriptions in the mesh match the topic.
+    pub subscribers: u64,
+    /// Whether the node keeps a last value.
+    pub is_retained: bool,
+}
+
+/// A subscription.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SubscriberRow {
+    /// Its number on its node.
+    pub id: u64,
+    /// Who has subscribed.
+    pub owner: String,
+    /// Its filter.
+    pub filter: String,
+    /// Its queue group.
+    pub group: Option<String>,
+    /// What happens when it is slow.
+    pub when_slow: WhenSlow,
+    /// How many messages wait for it.
+    pub waiting: u64,
+    /// How many messages it has read.
+    pub delivered: u64,
+    /// How many of its messages were dropped.
+    pub dropped: u64,
+}
+
+impl Hub {
+    pub(super) fn report(&self, node: &str) -> NodeReport {
+        let mut report = self.sums();
+        report.subscribers.sort_by_key(|row| Reverse(row.dropped));
+        report.subscribers.truncate(ROWS_MAX);
+        NodeReport { node: node.to_owned(), topics: self.publishing.lock().table.rows(), ..report }
+    }
+
+    fn sums(&self) -> NodeReport {
+        let published = self.publishing.lock().table.published;
+        let all = self.subscribers.lock();
+        let subscribers: Vec<_> = all.rows().collect();
+        NodeReport {
+            published,
+            delivered: subscribers.iter().map(|row| row.delivered).fold(all.delivered, u64::saturating_add),
+            dropped: subscribers.iter().map(|row| row.dropped).fold(all.dropped, u64::saturating_add),
+            subscriptions: subscribers.len() as u64,
+            subscribers,
+            ..NodeReport::default()
+        }
+    }
+
+    /// Exports the metrics of this hub with those of its node.
+    pub(super) fn observe(self: &Arc<Self>, node: &NodeRef) {
+        let observe = |metric: Metric, read: fn(NodeReport) -> Vec<Reading>| {
+            let hub = Arc::downgrade(self);
+            node.observe(&metric, move || hub.upgrade().map_or_else(Vec::new, |hub| read(hub.sums())));
+        };
+        let (name, description) = ("qmesh.topics.messages", "Messages of topics, by what became of them.");
+        observe(Metric { name, unit: "{message}", kind: MetricKind::Counter, description }, |sums| {
+            let ends =
+                [("published", sums.published), ("delivered", sums.delivered), ("dropped", sums.dropped)];
+            ends.map(|(end, count)| Reading::labelled(count, "qmesh.end", end)).into()
+        });
+        let (name, description) = ("qmesh.topics.subscriptions", "Subscriptions of this node.");
+        observe(Metric { name, unit: "{subscription}", kind: MetricKind::Gauge, description }, |sums| {
+            vec![Reading::alone(sums.subscriptions)]
+        });
+    }
+}

@@ -1,0 +1,307 @@
+//! The service behind the topics of a node: it follows the other nodes, and serves those that follow it.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    future::{Ready, ready},
+    sync::{Arc, Once},
+    task::Poll,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
+use qmesh::{Context, Failure, NodeRef, Outcome, Reason, Receiver, Role, Server, ServiceClient as _};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, interval},
+};
+
+use crate::{
+    Content,
+    rate::RATE_PERIOD,
+    topics::{
+        Event, Header, Interest, Item, NodeReport, Publication, Published, Subscribe, Subscription,
+        TopicError, TopicExchange, TopicExchangeClient, TopicExchangeContract, TopicExchangeServer, Topics,
+        hub::{CONFIRMATION_MAX, Hub, Phase, peers},
+        link, reports,
+        table::FollowerStream,
+    },
+};
+
+/// How many subscriptions of callers without streams a node keeps.
+const WATCHES_MAX: usize = 64;
+/// How many messages wait for such a caller.
+const WATCH_CAPACITY: usize = 100;
+/// How much of a payload such a caller gets.
+const WATCH_BYTES: usize = 2048;
+/// How long such a subscription lasts after its last call.
+const WATCH_IDLE: Duration = Duration::from_secs(10);
+/// How long a node may take for its report.
+const REPORT_MAX: Duration = Duration::from_secs(2);
+
+/// The state of the service.
+struct Exchange {
+    topics: Topics,
+    watches: Arc<Mutex<BTreeMap<WatchKey, Watch>>>,
+    observed: Arc<Once>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct WatchKey {
+    caller: String,
+    number: u64,
+}
+
+struct Watch {
+    subscription: Subscription,
+    used_at: Instant,
+}
+
+/// Stops the hub when the service ends, in whichever way.
+struct Running(Arc<Hub>);
+
+/// Notes a cut when the stream to a follower is dropped.
+struct Followed {
+    hub: Arc<Hub>,
+    stream: FollowerStream,
+}
+
+impl Topics {
+    /// The service that runs these topics, for one node to [serve](qmesh::NodeBuilder::serve).
+    #[must_use]
+    pub fn server(&self) -> Server<TopicExchangeContract, impl TopicExchange + use<>> {
+        let (topics, observed) = (self.clone(), Arc::new(Once::new()));
+        let make = move || Exchange {
+            topics: topics.clone(),
+            watches: Arc::default(),
+            observed: Arc::clone(&observed),
+        };
+        TopicExchangeServer::new(make).version(env!("CARGO_PKG_VERSION")).started(Exchange::start)
+    }
+}
+
+impl Exchange {
+    fn start(&mut self, cx: &Context) -> Ready<()> {
+        let (hub, node, draining) = (Arc::clone(&self.topics.0), cx.node_ref(), cx.draining());
+        self.observed.call_once(|| hub.observe(&node));
+        hub.enter(Phase::Starting);
+        let (running, watches) = (Running(Arc::clone(&hub)), Arc::clone(&self.watches));
+        cx.spawn_vital(async move {
+            let mut links = JoinSet::new();
+            let work = async {
+                let ticking = async {
+                    become_ready(&hub, &node).await;
+                    tick(&hub, &watches).await
+                };
+                tokio::select! {
+                    biased;
+                    why = follow_all(&hub, &node, &mut links) => why,
+                    why = ticking => why,
+                }
+            };
+            let ended = tokio::select! {
+                biased;
+                () = draining => Ok(()),
+                why = work => Err(why),
+            };
+            drop(running);
+            // The other nodes hear of the end before the streams are dropped.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            ended
+        });
+        ready(())
+    }
+}
+
+/// Lets the program publish and subscribe once this node has the subscriptions of the other nodes.
+async fn become_ready(hub: &Hub, node: &NodeRef) {
+    node.knows_mesh().await;
+    let knows_all = || peers(node).iter().all(|peer| hub.publishing.lock().table.knows(peer)).then_some(());
+    hub.wait_for(CONFIRMATION_MAX, knows_all).await;
+    hub.enter(Phase::Running { node: node.clone(), name: node.name().into() });
+}
+
+/// Follows each node that serves topics. Returns only if that fails.
+async fn follow_all(hub: &Arc<Hub>, node: &NodeRef, links: &mut JoinSet<Arc<str>>) -> String {
+    let (mut changes, run) = (node.directory().watch(), node.random());
+    loop {
+        for peer in peers(node).into_iter().map(Arc::<str>::from) {
+            if let Entry::Vacant(place) = hub.subscribers.lock().links.entry(Arc::clone(&peer)) {
+                let link = Arc::clone(place.insert(Arc::default()));
+                let following = link::follow(Arc::clone(hub), node.clone(), link, Arc::clone(&peer), run);
+                links.spawn(following.map(|()| peer));
+            }
+        }
+        tokio::select! {
+            biased;
+            Some(ended) = links.join_next() => match ended {
+                Ok(peer) => drop(hub.subscribers.lock().links.remove(&peer)),
+                Err(error) => return format!("following another node failed: {error}"),
+            },
+            _ = changes.next() => hub.changed.notify_waiters(),
+        }
+    }
+}
+
+async fn tick(hub: &Hub, watches: &Mutex<BTreeMap<WatchKey, Watch>>) -> String {
+    let mut ticks = interval(RATE_PERIOD);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let now = ticks.tick().await;
+        hub.publishing.lock().table.tick(now);
+        watches.lock().retain(|_, watch| now - watch.used_at < WATCH_IDLE);
+        // A subscription that has ended gets no more messages from other nodes, even if it is not dropped.
+        hub.all_subscribers().iter().filter(|one| one.has_ended()).for_each(|one| hub.unsubscribe(one));
+    }
+}
+
+impl TopicExchange for Exchange {
+    async fn publish(
+        &self,
+        topic: String,
+        payload: Content,
+        headers: Option<Vec<Header>>,
+        retain: Option<bool>,
+    ) -> Result<Published, TopicError> {
+        let payload = payload
+            .into_bytes()
+            .ok_or_else(|| TopicError::Invalid("the payload is not base64".to_owned()))?;
+        let add = |publication: Publication, Header { name, value }: &Header| publication.header(name, value);
+        let publication = headers.iter().flatten().fold(Publication::new(topic, payload), add);
+        self.topics.publish_with(&if retain == Some(true) { publication.retain() } else { publication }).await
+    }
+
+    async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError> {
+        let subscription = self.topics.subscribe_for(request, owner(cx), None).await?;
+        let first = Event::Subscribed { unconfirmed: subscription.unconfirmed().to_vec() };
+        let events = subscription.map(|item| match item {
+            Ok(item) => Ok(event(item, usize::MAX)),
+            Err(TopicError::TooSlow) => {
+                Err(Failure::new(Outcome::Unknown, Reason::Overloaded, TopicError::TooSlow.to_string()))
+            }
+            Err(_stopped) => Err(Failure::new(Outcome::Unknown, Reason::Unavailable, "the node shuts down")),
+        });
+        Ok(Receiver::from_stream(stream::iter([Ok(first)]).chain(events)))
+    }
+
+    async fn poll(&self, cx: &Context, watch: u64, filter: String) -> Result<Vec<Event>, TopicError> {
+        let (key, mut events) = (WatchKey { caller: owner(cx), number: watch }, Vec::new());
+        let known = self.watches.lock().remove(&key).map(|watch| watch.subscription);
+        let mut subscription = match known.filter(|known| known.subscriber.request.filter == filter) {
+            Some(known) => known,
+            None => {
+                let request = Subscribe::to(filter).capacity(WATCH_CAPACITY);
+                let new = self.topics.subscribe_for(request, owner(cx), None).await?;
+                events.push(Event::Subscribed { unconfirmed: new.unconfirmed().to_vec() });
+                new
+            }
+        };
+        for _ in 0..2 * WATCH_CAPACITY {
+            let Some(item) = subscription.next().now_or_never() else { break };
+            events.push(event(item?, WATCH_BYTES));
+        }
+        let mut watches = self.watches.lock();
+        if watches.len() >= WATCHES_MAX {
+            return Err(TopicError::Full(format!("{WATCHES_MAX} others watch topics at this node")));
+        }
+        watches.insert(key, Watch { subscription, used_at: Instant::now() });
+        Ok(events)
+    }
+
+    async fn overview(&self, cx: &Context) -> Vec<NodeReport> {
+        let all = cx.client::<TopicExchangeClient>();
+        reports(all.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await)
+    }
+
+    async fn report(&self, cx: &Context) -> NodeReport {
+        self.topics.0.report(cx.node())
+    }
+
+    async fn follow(
+        &self,
+        cx: &Context,
+        run: u64,
+        mut interest: Receiver<Vec<Interest>>,
+    ) -> Result<Receiver<Bytes>, TopicError> {
+        if cx.caller().role() != Role::Node || cx.on_behalf_of().is_some() {
+            return Err(TopicError::Invalid("only nodes follow each other; call `subscribe`".to_owned()));
+        }
+        let hub = Arc::clone(&self.topics.0);
+        let stream = hub.publishing.lock().table.attach(cx.caller().name(), run, cx.node_ref().random());
+        let (reading, writing) = (Followed { hub: Arc::clone(&hub), stream }, Followed { hub, stream });
+        cx.spawn(async move {
+            while let Ok(changes) = interest.recv().await {
+                let table = &mut reading.hub.publishing.lock().table;
+                let Some(changes) = changes else { return table.detach(stream, None) };
+                if changes.into_iter().try_for_each(|change| table.hear(stream, change)).is_err() {
+                    return;
+                }
+                reading.hub.changed.notify_waiters();
+            }
+        });
+        Ok(writing.into_bytes(cx.draining()))
+    }
+}
+
+impl Followed {
+    /// The stream to the follower. It is complete only if this node drains and nothing waits any more.
+    fn into_bytes(self, draining: impl Future<Output = ()> + Send + 'static) -> Receiver<Bytes> {
+        let (mut draining, mut is_last) = (Box::pin(draining), false);
+        Receiver::from_stream(stream::poll_fn(move |cx| {
+            let Self { hub, stream } = &self;
+            if !is_last && draining.poll_unpin(cx).is_ready() {
+                // No message may follow the end of the stream.
+                hub.enter(Phase::Stopped);
+                is_last = true;
+            }
+            let next = std::task::ready!(hub.publishing.lock().table.poll_bytes(*stream, is_last, cx));
+            hub.changed.notify_waiters();
+            let cut = || Err(Failure::new(Outcome::Unknown, Reason::Cancelled, "the stream was given up"));
+            Poll::Ready(next.map(Ok).or_else(|| (!is_last).then(cut)))
+        }))
+    }
+}
+
+/// Who has called, for people.
+fn owner(cx: &Context) -> String {
+    cx.on_behalf_of().unwrap_or_else(|| cx.caller()).to_string()
+}
+
+/// An item for a tool, with at most `bytes_max` of its payload and of its headers.
+fn event(item: Item, bytes_max: usize) -> Event {
+    match item {
+        Item::Missed(count) => Event::Missed(count),
+        Item::Interrupted(node) => Event::Interrupted(node),
+        Item::Message(message) => {
+            let headers = message.headers().filter(|_| message.parts().headers.len() <= bytes_max);
+            let headers =
+                headers.map(|(name, value)| Header { name: name.into(), value: value.into() }).collect();
+            let whole = message.payload();
+            let cut = |text: &str| text.floor_char_boundary(bytes_max);
+            let length = str::from_utf8(whole).map_or(whole.len().min(bytes_max), cut);
+            let payload = Content::of(&whole[..length]);
+            Event::Message {
+                topic: message.topic().into(),
+                publisher: message.publisher().into(),
+                headers,
+                payload,
+            }
+        }
+    }
+}
+
+// === impl Running, Followed ===
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+impl Drop for Followed {
+    fn drop(&mut self) {
+        self.hub.publishing.lock().table.detach(self.stream, Some(Instant::now()));
+        self.hub.changed.notify_waiters();
+    }
+}

@@ -1,0 +1,142 @@
+//! A subscription as the node holds it: publishers on this node and links to other nodes hand it messages.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    task::{Context, Poll, Waker},
+};
+
+use parking_lot::Mutex;
+
+use crate::topics::{
+    Item, Message, Subscribe, SubscriberRow, TopicError, WhenSlow,
+    queue::{Popped, Queue},
+};
+
+/// Takes the messages of a subscription at once, in the place of its queue.
+pub(crate) trait Sink: Send + Sync {
+    /// Whether the sink wants a message that was published with this origin. 0 is no origin.
+    fn wants(&self, origin: u64) -> bool;
+    /// Takes a message. Returns whether there was room. It must not call the hub.
+    fn take(&self, message: &Message) -> bool;
+    /// Whether subscribing waits only briefly for the other nodes.
+    fn is_hurried(&self) -> bool;
+}
+
+/// One subscription.
+pub(super) struct Subscriber {
+    /// Grows with each subscription of a node.
+    pub(super) id: u64,
+    pub(super) request: Subscribe,
+    /// Who has subscribed, for people.
+    owner: String,
+    sink: Option<Box<dyn Sink>>,
+    state: Mutex<State>,
+    /// Whether `subscribe` has returned.
+    pub(super) is_established: AtomicBool,
+    has_ended: AtomicBool,
+}
+
+struct State {
+    queue: Queue<Arc<Credit>>,
+    waker: Option<Waker>,
+}
+
+/// Tells one publisher of the room that a subscriber has made, a quarter of the capacity at a time.
+pub(super) struct Credit {
+    owed: AtomicUsize,
+    step: usize,
+    tell: Box<dyn Fn(usize) + Send + Sync>,
+}
+
+impl Subscriber {
+    pub(super) fn new(id: u64, request: Subscribe, owner: String, sink: Option<Box<dyn Sink>>) -> Self {
+        let state = Mutex::new(State { queue: Queue::new(request.when_slow, request.capacity), waker: None });
+        Self { id, request, owner, sink, state, is_established: false.into(), has_ended: false.into() }
+    }
+
+    /// The credit for one publisher, if this subscriber makes publishers wait.
+    pub(super) fn credit(&self, tell: impl Fn(usize) + Send + Sync + 'static) -> Option<Arc<Credit>> {
+        let step = self.request.capacity.div_ceil(4);
+        let credit = || Arc::new(Credit { owed: AtomicUsize::new(0), step, tell: Box::new(tell) });
+        (self.request.when_slow == WhenSlow::Wait).then(credit)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Relaxed)
+    }
+
+    pub(super) fn wants(&self, origin: u64) -> bool {
+        !self.has_ended() && self.sink.as_ref().is_none_or(|sink| sink.wants(origin))
+    }
+
+    /// Hands a message over. Returns whether the subscriber has taken it.
+    pub(super) fn push(&self, message: &Message, credit: Option<&Arc<Credit>>) -> bool {
+        let Some(sink) = &self.sink else {
+            return self.change(|queue| queue.push(message.clone(), credit.cloned()));
+        };
+        let is_taken = sink.take(message);
+        let queue = &mut self.state.lock().queue;
+        *if is_taken { &mut queue.delivered } else { &mut queue.dropped } += 1;
+        is_taken
+    }
+
+    /// Changes the queue, and wakes its reader.
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Queue<Arc<Credit>>) -> T) -> T {
+        let mut state = self.state.lock();
+        let changed = change(&mut state.queue);
+        if state.queue.end.is_some() {
+            self.has_ended.store(true, Relaxed);
+        }
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
+        changed
+    }
+
+    pub(super) fn end(&self) {
+        self.change(|queue| queue.end = queue.end.take().or(Some(TopicError::Stopped)));
+    }
+
+    pub(super) fn poll_next(&self, cx: &Context<'_>) -> Poll<Result<Item, TopicError>> {
+        let mut state = self.state.lock();
+        let Some(Popped { item, credit }) = state.queue.pop() else {
+            if let Some(end) = &state.queue.end {
+                return Poll::Ready(Err(end.clone()));
+            }
+            state.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        drop(state);
+        if let (Some(credit), Item::Message(message)) = (credit, &item) {
+            credit.give(message.weight());
+        }
+        Poll::Ready(Ok(item))
+    }
+
+    pub(super) fn row(&self) -> SubscriberRow {
+        let (Subscribe { filter, group, when_slow, .. }, queue) =
+            (self.request.clone(), &self.state.lock().queue);
+        let (waiting, delivered, dropped) = (queue.len() as u64, queue.delivered, queue.dropped);
+        SubscriberRow {
+            id: self.id,
+            owner: self.owner.clone(),
+            filter,
+            group,
+            when_slow,
+            waiting,
+            delivered,
+            dropped,
+        }
+    }
+}
+
+impl Credit {
+    pub(super) fn give(&self, weight: usize) {
+        if self.owed.fetch_add(weight, Relaxed) + weight >= self.step {
+            (self.tell)(self.owed.swap(0, Relaxed));
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! A subscription as a program asks for it and reads it.
+
+use std::{
+    fmt,
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures_util::Stream;
+use serde::{Deserialize, Serialize};
+
+use crate::topics::{Message, TopicError, check_filter, hub::Hub, subscriber::Subscriber};
+
+/// How many messages wait for a subscriber, unless it says otherwise.
+const CAPACITY: usize = 1024;
+/// The largest capacity.
+const CAPACITY_MAX: usize = 1_000_000;
+/// The same for newest values: each new message is compared with those that wait.
+const NEWEST_MAX: usize = 1024;
+/// The longest name of a queue group in bytes.
+const GROUP_BYTES_MAX: usize = 256;
+
+/// What to subscribe to, and how. A filter alone converts to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[must_use]
+pub struct Subscribe {
+    pub(super) filter: String,
+    #[serde(default)]
+    pub(super) group: Option<String>,
+    #[serde(default)]
+    pub(super) when_slow: WhenSlow,
+    #[serde(default = "capacity")]
+    pub(super) capacity: usize,
+    #[serde(default)]
+    pub(super) is_live_only: bool,
+}
+
+/// What happens when the queue of a subscription is full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WhenSlow {
+    /// The oldest message is dropped, and counted.
+    #[default]
+    DropOldest,
+    /// Only the newest message of each topic waits. The others are dropped, and counted.
+    Newest,
+    /// Publishers wait. That also slows the other subscribers of the same messages.
+    Wait,
+    /// The subscription ends with [`TopicError::TooSlow`], after the messages that wait.
+    End,
+}
+
+/// What a subscription gets.
+#[derive(Clone, Debug)]
+pub enum Item {
+    /// A message. Those of one publisher come in the order in which they were published.
+    Message(Message),
+    /// This many messages were dropped.
+    Missed(u64),
+    /// The node of this name was out of reach, and messages of it may be missing. If the node comes back
+    /// within a minute, [`Missed`](Self::Missed) follows with their number.
+    Interrupted(String),
+}
+
+/// The messages of a filter. Dropping it unsubscribes. It is also a [`Stream`], whose last item is an error.
+pub struct Subscription {
+    pub(super) hub: Arc<Hub>,
+    pub(super) subscriber: Arc<Subscriber>,
+    pub(super) unconfirmed: Vec<String>,
+    pub(super) has_ended: bool,
+}
+
+const fn capacity() -> usize {
+    CAPACITY
+}
+
+impl Subscribe {
+    /// A subscription to the topics of a filter. `*` stands for one level, and `>` for all further ones.
+    pub fn to(filter: impl Into<String>) -> Self {
+        let (filter, when_slow) = (filter.into(), WhenSlow::default());
+        Self { filter, group: None, when_slow, capacity: CAPACITY, is_live_only: false }
+    }
+
+    /// Joins a queue group: one of its members takes each message. Members get no last values.
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.group = Some(name.into());
+        self
+    }
+
+    /// What happens when the queue is full (default: the oldest message is dropped).
+    pub const fn when_slow(mut self, policy: WhenSlow) -> Self {
+        self.when_slow = policy;
+        self
+    }
+
+    /// How many messages may wait (default 1024); with [`WhenSlow::Wait`], of each node that publishes. A
+    /// message counts once more for each full 64 KiB.
+    pub const fn capacity(mut self, messages: usize) -> Self {
+        self.capacity = messages;
+        self
+    }
+
+    /// Leaves out the last values that publishers have [retained](super::Publication::retain).
+    pub const fn live_only(mut self) -> Self {
+        self.is_live_only = true;
+        self
+    }
+
+    pub(super) fn check(&self) -> Result<(), TopicError> {
+        check_filter(&self.filter)?;
+        if !(1..=CAPACITY_MAX).contains(&self.capacity) {
+            return Err(TopicError::Invalid(format!("the capacity is 1 to {CAPACITY_MAX} messages")));
+        }
+        if self.when_slow == WhenSlow::Newest && self.capacity > NEWEST_MAX {
+            return Err(TopicError::Invalid(format!(
+                "newest values are kept for at most {NEWEST_MAX} topics"
+            )));
+        }
+        if self.group.as_ref().is_some_and(|group| !(1..=GROUP_BYTES_MAX).contains(&group.len())) {
+            return Err(TopicError::Invalid(format!("the name of a group has 1 to {GROUP_BYTES_MAX} bytes")));
+        }
+        Ok(())
+    }
+
+    pub(super) const fn wants_last_values(&self) -> bool {
+        !self.is_live_only && self.group.is_none()
+    }
+}
+
+impl Subscription {
+    /// The next item.
+    ///
+    /// # Errors
+    /// The subscription has ended: [`TopicError::TooSlow`] or [`TopicError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: no item is lost.
+    pub async fn next(&mut self) -> Result<Item, TopicError> {
+        poll_fn(|cx| self.subscriber.poll_next(cx)).await
+    }
+
+    /// The nodes that had not confirmed the subscription after a second. Messages that they publish before
+    /// they do are missing.
+    #[must_use]
+    pub fn unconfirmed(&self) -> &[String] {
+        &self.unconfirmed
+    }
+}
+
+// === impl Subscribe, Subscription ===
+
+impl From<&str> for Subscribe {
+    fn from(filter: &str) -> Self {
+        Self::to(filter)
+    }
+}
+
+impl From<String> for Subscribe {
+    fn from(filter: String) -> Self {
+        Self::to(filter)
+    }
+}
+
+impl Stream for Subscription {
+    type Item = Result<Item, TopicError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let next = std::task::ready!(self.subscriber.poll_next(cx));
+        self.has_ended = next.is_err();
+        Poll::Ready(Some(next))
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.hub.unsubscribe(&self.subscriber);
+    }
+}
+
+impl fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Subscription").field(&self.subscriber.request.filter).finish()
+    }
+}

@@ -1,0 +1,414 @@
+//! The publishing side of a node: who subscribes to what in the mesh, and who gets a message. Pure.
+
+mod follower;
+mod last_values;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use slab::Slab;
+use tokio::time::Instant;
+
+use self::{follower::Follower, last_values::LastValues};
+use crate::{
+    rate::Rate,
+    topics::{
+        Interest, Message, Parts, Published, Subscribe, TopicError, TopicRow, WhenSlow,
+        filters::{FilterTree, check_topic},
+        frames::Frame,
+        subscriber::{Credit, Subscriber},
+    },
+};
+
+/// How many subscriptions a node may have.
+pub(super) const SUBSCRIPTIONS_MAX: usize = 10_000;
+/// How long messages are counted for a node that is out of reach.
+pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
+/// For how many topics the subscribers are remembered.
+pub(super) const ROUTES_MAX: usize = 1024;
+/// For how many topics the messages are counted one by one.
+const COUNTED_MAX: usize = 1000;
+
+/// All subscriptions of the mesh, as this node knows them.
+#[derive(Default)]
+pub(super) struct Table {
+    targets: Slab<Target>,
+    tree: FilterTree<usize>,
+    /// The targets on this node, by the ids of their subscriptions.
+    own: BTreeMap<u64, usize>,
+    followers: Slab<Follower>,
+    routes: HashMap<Box<str>, Route>,
+    counted: Slab<Counted>,
+    last_values: LastValues,
+    /// The members of groups that the present message goes to.
+    picked: Vec<usize>,
+    /// The followers that the present message goes to.
+    reached: Vec<usize>,
+    /// How many streams to followers have begun.
+    streams: u64,
+    /// Counts the picks in groups.
+    turns: u64,
+    pub(super) published: u64,
+}
+
+/// A subscription.
+struct Target {
+    id: u64,
+    request: Subscribe,
+    place: Place,
+    /// How many messages were meant for it.
+    offered: u64,
+    /// The weight of the messages that it has not read yet, if it makes publishers wait.
+    unread: usize,
+    /// Whether its node has named it on the present stream.
+    is_live: bool,
+    /// When it was last picked in its group.
+    turn: u64,
+}
+
+enum Place {
+    Here { subscriber: Arc<Subscriber>, credit: Option<Arc<Credit>> },
+    At(usize),
+}
+
+/// The targets of one topic.
+struct Route {
+    plain: Vec<usize>,
+    groups: Vec<Vec<usize>>,
+    /// Those of `plain` that make publishers wait.
+    waited_for: Vec<usize>,
+    counted: Option<usize>,
+}
+
+struct Counted {
+    topic: String,
+    messages: Rate,
+}
+
+/// A message to be published.
+#[derive(Clone, Copy)]
+pub(super) struct Offer<'a> {
+    pub(super) parts: Parts<'a>,
+    /// The date, if the message is retained.
+    pub(super) retained_at: Option<u64>,
+    /// As in [`Sink::wants`](super::Sink::wants).
+    pub(super) origin: u64,
+}
+
+/// One stream to a follower. It is stale once the follower has opened another one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FollowerStream {
+    follower: usize,
+    number: u64,
+}
+
+impl Table {
+    /// Hands a message to all its subscribers. `None` if one of them makes the publisher wait: then none
+    /// has got the message.
+    pub(super) fn publish(
+        &mut self,
+        offer: Offer<'_>,
+        node: &Arc<str>,
+    ) -> Result<Option<Published>, TopicError> {
+        let Offer { parts, retained_at, origin } = offer;
+        let route = match self.routes.get(parts.topic) {
+            Some(route) => route,
+            None => {
+                self.add_route(parts.topic)?;
+                &self.routes[parts.topic]
+            }
+        };
+        let (targets, followers) = (&mut self.targets, &mut self.followers);
+        if route
+            .waited_for
+            .iter()
+            .any(|key| targets[*key].wants(origin) && !targets[*key].has_room(followers))
+        {
+            return Ok(None);
+        }
+        self.picked.clear();
+        for members in &route.groups {
+            let live = members.iter().filter(|key| targets[**key].wants(origin));
+            match live.min_by_key(|key| (!targets[**key].has_room(followers), targets[**key].turn)) {
+                Some(key) if targets[*key].waits() && !targets[*key].has_room(followers) => return Ok(None),
+                Some(key) => self.picked.push(*key),
+                // A member whose stream is cut gets the count of what the group has missed.
+                None => self
+                    .picked
+                    .extend(members.iter().find(|key| matches!(targets[**key].place, Place::At(_)))),
+            }
+        }
+        let mut message = None;
+        if let Some(unix_ms) = retained_at {
+            self.last_values.keep(message.insert(Message::copy_of(parts, node)), unix_ms)?;
+        }
+        self.published += 1;
+        if let Some(counted) = route.counted {
+            self.counted[counted].messages.total += 1;
+        }
+        self.turns += 1;
+        let (mut here, mut elsewhere) = (0, 0);
+        for key in route.plain.iter().chain(&self.picked) {
+            let target = &mut targets[*key];
+            target.offered += 1;
+            target.turn = self.turns;
+            let is_taken = match &target.place {
+                Place::Here { subscriber, credit } => {
+                    let mut shared = || message.get_or_insert_with(|| Message::copy_of(parts, node)).clone();
+                    let is_taken = subscriber.wants(origin) && subscriber.push(&shared(), credit.as_ref());
+                    here += u32::from(is_taken);
+                    is_taken
+                }
+                Place::At(follower) => {
+                    let picked = target.request.group.is_some().then_some(target.id);
+                    let is_taken =
+                        target.is_live && followers[*follower].offer(picked, || self.reached.push(*follower));
+                    elsewhere += u32::from(is_taken);
+                    is_taken
+                }
+            };
+            if is_taken && target.waits() {
+                target.unread += parts.weight();
+            }
+        }
+        let nodes = self.reached.drain(..).map(|follower| followers[follower].put_message(parts)).count();
+        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX) + u32::from(here > 0);
+        Ok(Some(Published { nodes, subscribers: here + elsewhere }))
+    }
+
+    fn add_route(&mut self, topic: &str) -> Result<(), TopicError> {
+        check_topic(topic)?;
+        let (mut plain, mut groups) = (Vec::new(), BTreeMap::<&str, Vec<usize>>::new());
+        self.tree.find(topic, &mut |key| match &self.targets[*key].request.group {
+            Some(group) => groups.entry(group).or_default().push(*key),
+            None => plain.push(*key),
+        });
+        let waited_for = plain.iter().copied().filter(|key| self.targets[*key].waits()).collect();
+        let groups = groups.into_values().collect();
+        // Topics for answers are used once.
+        let counted = if topic.starts_with("_INBOX.") { None } else { self.count(topic) };
+        if self.routes.len() >= ROUTES_MAX {
+            self.routes.clear();
+        }
+        self.routes.insert(topic.into(), Route { plain, groups, waited_for, counted });
+        Ok(())
+    }
+
+    fn count(&mut self, topic: &str) -> Option<usize> {
+        let known = self.counted.iter().find(|(_, counted)| counted.topic == topic).map(|(key, _)| key);
+        let has_room = self.counted.len() < COUNTED_MAX;
+        let counted = || Counted { topic: topic.to_owned(), messages: Rate::default() };
+        known.or_else(|| has_room.then(|| self.counted.insert(counted())))
+    }
+
+    /// Adds a subscription of this node, and hands it the last values.
+    pub(super) fn add_own(&mut self, subscriber: &Arc<Subscriber>, credit: Option<Arc<Credit>>) {
+        for last in self.last_values.of(&subscriber.request) {
+            subscriber.change(|queue| queue.push_last_value(last.message.clone(), last.unix_ms));
+        }
+        let place = Place::Here { subscriber: Arc::clone(subscriber), credit };
+        let key = self.add(subscriber.id, subscriber.request.clone(), place);
+        self.own.insert(subscriber.id, key);
+    }
+
+    pub(super) fn remove_own(&mut self, id: u64) {
+        if let Some(key) = self.own.remove(&id) {
+            self.remove(key);
+        }
+    }
+
+    /// Notes the room that a subscriber on this node has made.
+    pub(super) fn read_own(&mut self, id: u64, weight: usize) {
+        if let Some(key) = self.own.get(&id) {
+            self.targets[*key].unread = self.targets[*key].unread.saturating_sub(weight);
+        }
+    }
+
+    fn add(&mut self, id: u64, request: Subscribe, place: Place) -> usize {
+        self.tree.insert(&request.filter, self.targets.vacant_key());
+        self.routes.clear();
+        self.targets.insert(Target { id, request, place, offered: 0, unread: 0, is_live: true, turn: 0 })
+    }
+
+    fn remove(&mut self, key: usize) {
+        let target = self.targets.remove(key);
+        self.tree.remove(&target.request.filter, &|other| *other == key);
+        self.routes.clear();
+    }
+
+    /// Begins a stream to a node. If it is the same `run` of a known node, its counts go on. Otherwise they
+    /// begin anew, under this `epoch`.
+    pub(super) fn attach(&mut self, node: &str, run: u64, epoch: u64) -> FollowerStream {
+        let known = self.followers.iter().find(|(_, follower)| follower.node == node).map(|(key, _)| key);
+        let follower = match known {
+            Some(key) if self.followers[key].run == run => key,
+            _ => {
+                known.into_iter().for_each(|key| self.forget(key));
+                self.followers.insert(Follower::new(node, run, epoch))
+            }
+        };
+        self.streams += 1;
+        self.silence(follower);
+        self.followers[follower].begin(self.streams, self.published > 0);
+        FollowerStream { follower, number: self.streams }
+    }
+
+    /// Ends a stream. If it was cut, messages for the node's subscriptions are counted for a while.
+    pub(super) fn detach(&mut self, stream: FollowerStream, cut_at: Option<Instant>) {
+        let Some(follower) = self.follower(stream) else { return };
+        match cut_at {
+            Some(now) => {
+                follower.lose(now);
+                self.silence(stream.follower);
+            }
+            None => self.forget(stream.follower),
+        }
+    }
+
+    fn silence(&mut self, follower: usize) {
+        for key in self.followers[follower].targets.values() {
+            let target = &mut self.targets[*key];
+            (target.is_live, target.unread) = (false, 0);
+        }
+    }
+
+    fn forget(&mut self, follower: usize) {
+        let mut follower = self.followers.remove(follower);
+        follower.wake();
+        follower.targets.values().for_each(|key| self.remove(*key));
+    }
+
+    fn follower(&mut self, stream: FollowerStream) -> Option<&mut Follower> {
+        self.followers.get_mut(stream.follower).filter(|follower| follower.stream == Some(stream.number))
+    }
+
+    /// Takes a change of a follower's subscriptions.
+    pub(super) fn hear(&mut self, stream: FollowerStream, interest: Interest) -> Result<(), TopicError> {
+        let follower = self.follower(stream).ok_or(TopicError::Stopped)?;
+        match interest {
+            Interest::Add { id, request } => return self.hear_of(stream.follower, id, request),
+            Interest::Remove { id } => {
+                follower.targets.remove(&id).into_iter().for_each(|key| self.remove(key))
+            }
+            Interest::Read { id, weight } => {
+                if let Some(key) = follower.targets.get(&id).copied() {
+                    self.targets[key].unread = self.targets[key].unread.saturating_sub(weight);
+                }
+            }
+            Interest::Complete => {
+                follower.is_complete = true;
+                let targets = &mut self.followers[stream.follower].targets;
+                let stale: Vec<_> = targets.extract_if(.., |_, key| !self.targets[*key].is_live).collect();
+                stale.into_iter().for_each(|(_, key)| self.remove(key));
+            }
+        }
+        Ok(())
+    }
+
+    fn hear_of(&mut self, at: usize, id: u64, request: Subscribe) -> Result<(), TopicError> {
+        request.check()?;
+        self.followers[at].check_room()?;
+        if let Some(key) = self.followers[at].targets.get(&id).copied() {
+            self.targets[key].is_live = true;
+            self.followers[at].put(Frame::Count { id, offered: self.targets[key].offered });
+            return Ok(());
+        }
+        let follower = &mut self.followers[at];
+        if !follower.is_complete {
+            // This node may have published since the stream began.
+            follower.greet(self.published > 0);
+        }
+        let mut dropped = 0;
+        let mut last_values = self.last_values.of(&request);
+        // Before the confirmation, so that the subscriber has the values when `subscribe` returns.
+        for last in last_values.by_ref() {
+            if follower.is_full() {
+                dropped += 1;
+            } else {
+                follower.put(Frame::Last { id, unix_ms: last.unix_ms, parts: last.message.parts() });
+            }
+        }
+        drop(last_values);
+        follower.put(Frame::Count { id, offered: dropped });
+        let key = self.add(id, request, Place::At(at));
+        self.targets[key].offered = dropped;
+        self.followers[at].targets.insert(id, key);
+        Ok(())
+    }
+
+    /// The next bytes for a follower. `None` if the stream is stale, or if `is_last` and nothing waits.
+    pub(super) fn poll_bytes(
+        &mut self,
+        stream: FollowerStream,
+        is_last: bool,
+        cx: &Context<'_>,
+    ) -> Poll<Option<Bytes>> {
+        let Some(follower) = self.follower(stream) else { return Poll::Ready(None) };
+        let bytes = follower.take();
+        let follower = &mut self.followers[stream.follower];
+        if follower.closes_gap() {
+            let live =
+                follower.targets.values().map(|key| &self.targets[*key]).filter(|target| target.is_live);
+            let counts: Vec<_> =
+                live.map(|target| Frame::Count { id: target.id, offered: target.offered }).collect();
+            counts.into_iter().for_each(|count| follower.put(count));
+        }
+        if bytes.is_none() && !is_last {
+            follower.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(bytes)
+    }
+
+    /// Whether this node has all subscriptions of another one.
+    pub(super) fn knows(&self, node: &str) -> bool {
+        self.followers.iter().any(|(_, follower)| follower.node == node && follower.is_complete)
+    }
+
+    /// Computes the rates, and forgets nodes that stay away, and idle topics if there are too many.
+    pub(super) fn tick(&mut self, now: Instant) {
+        let is_gone = |follower: &Follower| follower.lost_at.is_some_and(|since| now - since >= ABSENCE_MAX);
+        let gone: Vec<_> =
+            self.followers.iter().filter(|(_, one)| is_gone(one)).map(|(key, _)| key).collect();
+        gone.into_iter().for_each(|follower| self.forget(follower));
+        self.counted.iter_mut().for_each(|(_, counted)| counted.messages.tick());
+        if self.counted.len() >= COUNTED_MAX {
+            self.counted.retain(|_, counted| counted.messages.per_second > 0);
+            self.routes.clear();
+        }
+    }
+
+    pub(super) fn rows(&self) -> Vec<TopicRow> {
+        let row = |Counted { topic, messages }: &Counted| {
+            let mut subscribers = 0;
+            self.tree.find(topic, &mut |key| subscribers += u64::from(self.targets[*key].is_live));
+            let (published, per_second, is_retained) =
+                (messages.total, messages.per_second, self.last_values.has(topic));
+            TopicRow { topic: topic.clone(), published, per_second, subscribers, is_retained }
+        };
+        self.counted.iter().map(|(_, counted)| row(counted)).collect()
+    }
+}
+
+impl Target {
+    fn waits(&self) -> bool {
+        self.request.when_slow == WhenSlow::Wait
+    }
+
+    fn wants(&self, origin: u64) -> bool {
+        match &self.place {
+            Place::Here { subscriber, .. } => subscriber.wants(origin),
+            Place::At(_) => self.is_live,
+        }
+    }
+
+    fn has_room(&self, followers: &Slab<Follower>) -> bool {
+        let is_crowded = matches!(self.place, Place::At(follower) if followers[follower].is_crowded());
+        self.unread < self.request.capacity && !is_crowded
+    }
+}

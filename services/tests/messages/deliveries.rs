@@ -1,0 +1,168 @@
+//! Sending, leases, order and bounds, at one instance.
+
+use std::time::Duration;
+
+use qmesh::Outcome;
+use qmesh_services::mailbox::{Durability, MailboxError, Message, PAYLOAD_BYTES_MAX, Receive};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scene::{Scene, secs, text, texts};
+
+#[tokio::test(start_paused = true)]
+async fn a_message_waits_for_its_recipient_with_all_that_it_has() {
+    let scene = Scene::new();
+    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    let payload: Vec<u8> = (0..251).cycle().take(PAYLOAD_BYTES_MAX).collect();
+    let message =
+        Message::to("bob", payload).key("k").content_type("image/png").header("a", "b").ttl(secs(99));
+    let receipt = ada.mail.send(message.clone()).await.unwrap();
+    assert_eq!((&receipt.id, receipt.durability, &*receipt.node), (&message.id, Durability::Synced, "post"));
+    assert_eq!(
+        ada.mail.send(Message::to("bob", "").buffered()).await.unwrap().durability,
+        Durability::Buffered
+    );
+    let error = ada.mail.send(Message::to("bob", vec![0; PAYLOAD_BYTES_MAX + 1])).await.unwrap_err();
+    assert!(matches!(error, MailboxError::Invalid(_)), "{error}");
+
+    let bob = scene.user("bob").await;
+    assert_eq!(bob.peek("bob").await[0].message, message);
+    let delivery = bob.mail.receive("bob").await.unwrap().next().await.unwrap();
+    assert_eq!((&delivery.message, &*delivery.sender, delivery.attempts), (&message, "node/ada", 1));
+    delivery.ack().await.unwrap();
+    assert_eq!((bob.mail.purge("bob").await, bob.peek("bob").await), (Ok(1), vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_is_accepted_once_within_ten_minutes_also_after_an_ack_and_a_restart() {
+    let scene = Scene::new();
+    let (post, ada, bob) =
+        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+    let order = || Message::to("bob", "a pear").id("order-7");
+    assert!(!ada.mail.send(order()).await.unwrap().is_repeat);
+    bob.ready().await.remove(0).ack().await.unwrap();
+    post.shutdown().await;
+    let _post = scene.post("post", |_| {}).await;
+    sleep(secs(590)).await;
+    assert!(ada.mail.send(order()).await.unwrap().is_repeat);
+    assert!(!bob.mail.send(order()).await.unwrap().is_repeat, "another sender has ids of its own");
+    sleep(secs(20)).await;
+    assert!(!ada.mail.send(order()).await.unwrap().is_repeat);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_lasts_while_its_delivery_lives_and_a_late_ack_changes_nothing() {
+    let scene = Scene::new();
+    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    bob.send(&["slow"]).await;
+    let first = bob.mail.fetch(Receive::of("bob").lease(secs(3)), secs(0)).await.unwrap().remove(0);
+    sleep(secs(30)).await;
+    assert!(bob.ready().await.is_empty(), "the lease is renewed");
+
+    scene.network.cut("bob", "post");
+    sleep(secs(10)).await;
+    scene.network.heal_all();
+    sleep(secs(5)).await;
+    let second = bob.ready().await.remove(0);
+    assert_eq!(first.ack().await, Err(MailboxError::LeaseLost));
+    assert_eq!((second.attempts, bob.peek("bob").await.len()), (2, 1));
+    second.ack().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_and_a_drop_do_not_count_and_a_panic_does() {
+    let scene = Scene::new();
+    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    bob.send(&["one"]).await;
+    let mut deliveries = bob.mail.receive("bob").await.unwrap();
+    for _ in 0..6 {
+        deliveries.next().await.unwrap().release().await.unwrap();
+        assert_eq!(deliveries.next().await.unwrap().attempts, 1);
+    }
+    let delivery = deliveries.next().await.unwrap();
+    assert!(bob.node.spawn(async move { panic!("{delivery:?} is poison") }).await.is_err());
+    assert_eq!(deliveries.next().await.unwrap().attempts, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_prefetch_is_the_credit_and_a_receiver_that_goes_gives_back_what_it_took_ahead() {
+    let scene = Scene::new();
+    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    bob.send(&["1", "2", "3", "4"]).await;
+    let mut deliveries = bob.mail.receive(Receive::of("bob").prefetch(2)).await.unwrap();
+    let (first, second) = (deliveries.next().await.unwrap(), deliveries.next().await.unwrap());
+    assert!(timeout(secs(5), deliveries.next()).await.is_err());
+    first.ack().await.unwrap();
+    sleep(secs(1)).await;
+    assert_eq!(bob.mail.overview().await.unwrap()[0].mailboxes[0].leased, 2);
+    deliveries.close().await;
+    let rest = bob.ready().await;
+    assert_eq!((texts(&rest), rest[0].attempts), (vec!["3", "4"], 1));
+    second.ack().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_comes_again_holds_up_only_those_with_its_key() {
+    let scene = Scene::new();
+    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    for name in ["a1", "a2", "b1", "b2"] {
+        bob.mail.send(Message::to("bob", name).key(&name[..1])).await.unwrap();
+    }
+    bob.send(&["free"]).await;
+    let mut first = bob.ready().await;
+    assert_eq!(texts(&first), ["a1", "b1", "free"]);
+    first.remove(0).fail("not now").await.unwrap();
+    first.remove(0).ack().await.unwrap();
+    let next = bob.ready().await;
+    assert_eq!(texts(&next), ["b2"]);
+    let mut again = bob.mail.fetch("bob", secs(5)).await.unwrap();
+    assert_eq!(texts(&again), ["a1"]);
+    again.remove(0).ack().await.unwrap();
+    assert_eq!(texts(&bob.ready().await), ["a2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delay_holds_a_message_back_and_a_fetch_waits_for_it() {
+    let scene = Scene::new();
+    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    bob.mail.send(Message::to("bob", "later").delay(secs(20)).ttl(secs(1))).await.unwrap();
+    let sent_at = Instant::now();
+    assert!(bob.mail.fetch("bob", secs(15)).await.unwrap().is_empty());
+    assert_eq!(text(&bob.mail.fetch("bob", secs(60)).await.unwrap()[0]), "later");
+    assert!(sent_at.elapsed().abs_diff(secs(20)) < Duration::from_millis(100), "{:?}", sent_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_mailbox_refuses_by_number_and_bytes_for_all_and_for_each_sender() {
+    let scene = Scene::new();
+    let limit = |limits: &mut qmesh_services::mailbox::Limits| {
+        (limits.messages, limits.sender_messages, limits.bytes, limits.sender_bytes) = (3, 2, 9000, 6000);
+    };
+    let (_post, ada, bob) =
+        (scene.post("post", limit).await, scene.user("ada").await, scene.user("bob").await);
+    let steps =
+        [(&ada, 5000, true), (&ada, 2000, false), (&bob, 5000, false), (&ada, 1, true), (&ada, 1, false)];
+    for (sender, bytes, fits) in steps.into_iter().chain([(&bob, 1, true), (&bob, 1, false)]) {
+        match sender.mail.send(Message::to("bob", vec![0; bytes])).await {
+            Ok(_) => assert!(fits, "{bytes}"),
+            Err(full) => {
+                assert!(!fits && full.to_string().starts_with("not executed: full"), "{bytes}: {full}");
+                assert_eq!(full.outcome(), Outcome::NotExecuted);
+            }
+        }
+    }
+    bob.ready().await.remove(0).ack().await.unwrap();
+    ada.send(&["room again"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_is_nearly_full_refuses_sends_and_takes_acks() {
+    let scene = Scene::new();
+    let (post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    bob.send(&["before"]).await;
+    post.shutdown().await;
+    let _post = scene.post("post", |limits| limits.disk_reserve = u64::MAX).await;
+    sleep(secs(3)).await;
+    let full = bob.mail.send(Message::to("bob", "after")).await.unwrap_err();
+    assert!(matches!(&full, MailboxError::Full(why) if why.contains("disk")), "{full}");
+    bob.ready().await.remove(0).ack().await.unwrap();
+}

@@ -1,0 +1,184 @@
+//! Several instances: mailboxes that move under load, owners that are away, and a store that all share.
+
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use qmesh::Node;
+use qmesh_services::mailbox::{
+    DeadReason, MailboxClient, MailboxError, MailboxService, Message, Postgres, Receive, Settings,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scene::{Scene, User, secs, text};
+
+const MAILBOXES: usize = 8;
+
+fn names() -> impl Iterator<Item = String> {
+    (0..MAILBOXES).map(|number| format!("box-{number}"))
+}
+
+/// Sends numbers to all mailboxes while `changes` goes on, and receives them more slowly. Each number has to
+/// come first in its turn, and never after its ack. Returns the nodes that stored messages.
+async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -> BTreeSet<String> {
+    let is_over = &Cell::new(false);
+    let flows = names().map(|name| async move {
+        let (total, mut nodes) = (Cell::new(None), BTreeSet::new());
+        let send = async {
+            let mut number = 0_u32;
+            while !is_over.get() {
+                let message = Message::to(&name, number.to_string());
+                let receipt = loop {
+                    match ada.mail.send(message.clone()).await {
+                        Ok(receipt) => break receipt,
+                        Err(_) => sleep(Duration::from_millis(100)).await,
+                    }
+                };
+                nodes.insert(receipt.node);
+                number += 1;
+                sleep(Duration::from_millis(100)).await;
+            }
+            total.set(Some(number));
+        };
+        let receive = async {
+            let mut deliveries = bob.mail.receive(Receive::of(&name).prefetch(4)).await.unwrap();
+            let (mut next, mut acked) = (0_u32, BTreeSet::new());
+            while total.get() != Some(next) {
+                let Ok(delivery) = timeout(secs(1), deliveries.next()).await else { continue };
+                let delivery = delivery.unwrap();
+                let number: u32 = text(&delivery).parse().unwrap();
+                assert!(
+                    number <= next && !acked.contains(&number),
+                    "{name}: {number} came, and {next} is next"
+                );
+                next = next.max(number + 1);
+                sleep(Duration::from_millis(if is_over.get() { 0 } else { 130 })).await;
+                acked.extend(delivery.ack().await.ok().map(|()| number));
+            }
+            assert!(next > 20, "{name} got {next} messages");
+        };
+        timeout(secs(120), async { tokio::join!(send, receive) })
+            .await
+            .unwrap_or_else(|_| panic!("{name} lacks messages"));
+        nodes
+    });
+    let changes = async {
+        changes.await;
+        is_over.set(true);
+    };
+    tokio::join!(join_all(flows), changes).0.into_iter().flatten().collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_move_first_and_in_order_when_nodes_join_leave_and_crash_under_load() {
+    for crash_after_ms in [0, 230, 260, 420] {
+        let scene = Scene::new();
+        scene
+            .network
+            .set_default_link(qmesh::testing::Link { delay: Duration::from_millis(3), ..Default::default() });
+        let (first, ada, bob) =
+            (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+        let mut last = Vec::new();
+        let changes = async {
+            sleep(secs(3)).await;
+            let mut second = scene.post("north", |_| {}).await;
+            if crash_after_ms > 0 {
+                sleep(Duration::from_millis(crash_after_ms)).await;
+                scene.crash(second).await;
+                second = scene.post("north", |_| {}).await;
+            }
+            sleep(secs(2)).await;
+            last.push(scene.post("south", |_| {}).await);
+            sleep(secs(2)).await;
+            first.shutdown().await;
+            sleep(secs(1)).await;
+            second.shutdown().await;
+            sleep(secs(1)).await;
+        };
+        let nodes = Box::pin(under_load(&ada, &bob, changes)).await;
+        assert_eq!(nodes.into_iter().collect::<Vec<_>>(), ["north", "post", "south"], "{crash_after_ms}");
+    }
+}
+
+/// Two instances, and a mailbox of each.
+async fn two(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
+    let nodes = [scene.post("post", |_| {}).await, scene.post("north", |_| {}).await];
+    sleep(secs(3)).await;
+    let mut found = [String::new(), String::new()];
+    for name in names() {
+        let receipt = ada.mail.send(Message::to(&name, "1")).await.unwrap();
+        found[usize::from(receipt.node == "north")] = name;
+    }
+    (nodes, found)
+}
+
+#[tokio::test(start_paused = true)]
+async fn while_an_owner_is_away_senders_learn_it_at_once_or_a_second_node_keeps_the_message() {
+    let scene = Scene::new();
+    let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
+    let ([_post, north], [here, there]) = two(&scene, &ada).await;
+    bob.mail.configure(&there, Settings::default().sender("node/ada")).await.unwrap();
+    drop(north);
+    sleep(secs(3)).await;
+    let asked_at = Instant::now();
+    assert_eq!(ada.mail.send(Message::to(&there, "x")).await, Err(MailboxError::Away("north".to_owned())));
+    assert!(asked_at.elapsed() < Duration::from_millis(50));
+    ada.mail.send(Message::to(&here, "the other mailboxes work")).await.unwrap();
+    assert_eq!(bob.mail.overview().await.unwrap()[0].away, ["north"]);
+
+    let kept = Message::to(&there, "2").or_second_node();
+    let receipt = ada.mail.send(kept.clone()).await.unwrap();
+    assert_eq!((&*receipt.node, receipt.is_on_second_node), ("post", true));
+    scene.user("eve").await.mail.send(Message::to(&there, "spam").or_second_node()).await.unwrap();
+    let _north = scene.post("north", |_| {}).await;
+    while ada.mail.send(Message::to(&there, "3")).await.is_err() {
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert!(ada.mail.send(kept).await.unwrap().is_repeat);
+    assert_eq!(bob.peek(&there).await.iter().map(text).collect::<Vec<_>>(), ["1", "2", "3"]);
+    assert_eq!(
+        bob.peek(&format!("{there}.dead")).await[0].dead.as_ref().unwrap().reason,
+        DeadReason::Refused
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_forgotten_brings_its_messages_back() {
+    let scene = Scene::new();
+    let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
+    let ([post, north], [here, there]) = two(&scene, &ada).await;
+    let client = bob.node.client::<MailboxClient>();
+    assert!(client.forget("north").await.is_err(), "it is not away");
+    drop((post, north));
+    sleep(secs(3)).await;
+    let _post = scene.post("post", |_| {}).await;
+    sleep(secs(3)).await;
+    assert_eq!(bob.peek(&here).await.len(), 1, "a node serves its own mailboxes without the others");
+    assert_eq!(bob.mail.peek(&there, 1).await, Err(MailboxError::Away("north".to_owned())));
+    client.forget("north").await.unwrap();
+    ada.mail.send(Message::to(&there, "2")).await.unwrap();
+    let _north = scene.post("north", |_| {}).await;
+    sleep(secs(3)).await;
+    assert_eq!(bob.peek(&there).await.iter().map(text).collect::<Vec<_>>(), ["1", "2"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn with_postgres_any_node_serves_any_mailbox_also_after_crashes() {
+    let (scene, database) = (Scene::new(), qmesh_trial::postgres::Server::start());
+    let post = async |name| {
+        let service = MailboxService::new(Postgres::at(&database.url()).unwrap()).owners("node/bob", "*");
+        scene.builder(name).serve(service.server()).start().await.unwrap()
+    };
+    let (first, ada, bob) = (post("post").await, scene.user("ada").await, scene.user("bob").await);
+    let mut last = None;
+    let changes = async {
+        sleep(secs(2)).await;
+        last = Some(post("north").await);
+        sleep(secs(2)).await;
+        drop(first);
+        sleep(secs(2)).await;
+        database.restart();
+        sleep(secs(3)).await;
+    };
+    assert_eq!(Box::pin(under_load(&ada, &bob, changes)).await.len(), 2);
+}

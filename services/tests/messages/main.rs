@@ -1,0 +1,13 @@
+//! Mailboxes and topics, as programs use them.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by it")]
+
+mod access;
+mod dead_letters;
+mod deliveries;
+mod instances;
+mod scene;
+mod stored;
+mod subscribing;
+mod topic_faults;
+mod topics;

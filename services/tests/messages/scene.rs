@@ -1,0 +1,95 @@
+//! A mesh in memory, with a folder for the files of its mailboxes.
+
+use std::{path::PathBuf, time::Duration};
+
+use qmesh::{Authority, MemoryNetwork, NodeBuilder, prelude::*};
+use qmesh_services::{
+    mailbox::{Delivery, Embedded, Envelope, Limits, MailboxService, Mailboxes, Message},
+    topics::Topics,
+};
+use tempfile::TempDir;
+
+pub(crate) struct Scene {
+    pub(crate) network: MemoryNetwork,
+    pub(crate) identity: Identity,
+    folder: TempDir,
+}
+
+/// A node, and its client of mailboxes.
+pub(crate) struct User {
+    pub(crate) node: Node,
+    pub(crate) mail: Mailboxes,
+}
+
+impl Scene {
+    pub(crate) fn new() -> Self {
+        let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
+        Self { network: MemoryNetwork::new(3), identity, folder: tempfile::tempdir().unwrap() }
+    }
+
+    pub(crate) fn builder(&self, name: &str) -> NodeBuilder {
+        let node =
+            Node::builder(name).identity(self.identity.clone()).memory(&self.network).config(Config::local());
+        ["post", "ada", "bob"].into_iter().fold(node, |node, seed| node.seed(Address::memory(seed)))
+    }
+
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// The service for a node, with the file of that name. `bob` owns all mailboxes.
+    pub(crate) fn service(&self, name: &str) -> MailboxService {
+        MailboxService::new(Embedded::file(self.file(name))).owners("node/bob", "*")
+    }
+
+    pub(crate) async fn post(&self, name: &str, limits: impl FnOnce(&mut Limits)) -> Node {
+        self.builder(name).serve(self.service(name).limits(limits).server()).start().await.unwrap()
+    }
+
+    /// Ends a node as a crash does.
+    pub(crate) async fn crash(&self, node: Node) {
+        self.network.crash(node.name());
+        drop(node);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+
+    pub(crate) async fn user(&self, name: &str) -> User {
+        let node = self.builder(name).start().await.unwrap();
+        User { mail: Mailboxes::new(&node), node }
+    }
+
+    pub(crate) async fn topics(&self, name: &str) -> (Node, Topics) {
+        let topics = Topics::new();
+        (self.builder(name).serve(topics.server()).start().await.unwrap(), topics)
+    }
+}
+
+impl User {
+    /// Sends each text to bob.
+    pub(crate) async fn send(&self, texts: &[&'static str]) {
+        for text in texts {
+            self.mail.send(Message::to("bob", *text)).await.unwrap();
+        }
+    }
+
+    /// The messages of bob that are ready.
+    pub(crate) async fn ready(&self) -> Vec<Delivery> {
+        self.mail.fetch("bob", Duration::ZERO).await.unwrap()
+    }
+
+    pub(crate) async fn peek(&self, mailbox: &str) -> Vec<Envelope> {
+        self.mail.peek(mailbox, u32::MAX).await.unwrap()
+    }
+}
+
+pub(crate) fn text(envelope: &Envelope) -> &str {
+    str::from_utf8(&envelope.payload).unwrap()
+}
+
+pub(crate) fn texts(deliveries: &[Delivery]) -> Vec<&str> {
+    deliveries.iter().map(|delivery| text(delivery)).collect()
+}
+
+pub(crate) const fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}

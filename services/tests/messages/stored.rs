@@ -1,0 +1,106 @@
+//! What outlives a node: files of earlier versions, and times while its clock jumps.
+
+use std::time::Duration;
+
+use qmesh::testing::{Fault, Mesh};
+use qmesh_services::mailbox::{DeadReason, Embedded, MailboxService, Mailboxes, Message, Settings};
+use tokio::time::sleep;
+
+use crate::scene::{Scene, secs, text};
+
+const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
+
+/// Writes a file of the present format to `QMESH_WRITE_MAILBOXES`, for the test below. A new format gets a new file.
+#[tokio::test(start_paused = true)]
+#[ignore = "makes a fixture, and checks nothing"]
+async fn write_a_file_of_the_present_format() {
+    let scene = Scene::new();
+    let (post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    let message = |id: &'static str| Message::to("bob", id).id(id).ttl(FOR_EVER);
+    bob.mail.configure("bob", Settings::default().receiver("node/ada").sender("node/shop-*")).await.unwrap();
+    for id in ["acked", "rejected", "failed"] {
+        bob.mail.send(message(id)).await.unwrap();
+    }
+    let mut batch = bob.ready().await;
+    batch.remove(0).ack().await.unwrap();
+    batch.remove(0).reject("no").await.unwrap();
+    batch.remove(0).fail("later").await.unwrap();
+    // The tables take over what the journal has.
+    post.shutdown().await;
+    let post = scene.post("post", |_| {}).await;
+    sleep(secs(3)).await;
+    let whole = message("whole").key("k").content_type("text/plain").header("a", "b");
+    bob.mail.clone().signing().send(whole).await.unwrap();
+    bob.mail.send(message("delayed").delay(FOR_EVER)).await.unwrap();
+    bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOR_EVER)).await.unwrap();
+    // As a crash leaves it, so that the journal has messages.
+    let left = std::fs::read(scene.file("post")).unwrap();
+    post.shutdown().await;
+    let packed = zstd::encode_all(&left[..], 19).unwrap();
+    std::fs::write(std::env::var_os("QMESH_WRITE_MAILBOXES").unwrap(), packed).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_of_format_1_opens_whole() {
+    let scene = Scene::new();
+    std::fs::write(scene.file("post"), zstd::decode_all(&include_bytes!("mailboxes-1.db.zst")[..]).unwrap())
+        .unwrap();
+    let (_post, ada, bob) =
+        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+    let live = ada.peek("bob").await;
+    assert_eq!(
+        live.iter().map(|one| (text(one), one.attempts)).collect::<Vec<_>>(),
+        [("failed", 1), ("whole", 0), ("delayed", 0)]
+    );
+    let whole = &live[1];
+    assert_eq!(
+        (&*whole.sender, whole.key.as_deref(), whole.content_type.as_deref()),
+        ("node/bob", Some("k"), Some("text/plain"))
+    );
+    assert!(whole.headers["a"] == "b" && whole.signature.is_some());
+    let dead = bob.peek("bob.dead").await.remove(0).dead.unwrap();
+    assert_eq!((dead.reason, &*dead.detail), (DeadReason::Rejected, "no"));
+    assert_eq!(bob.peek("bob/large").await[0].payload, vec![7; 20_000]);
+    assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the rule for senders is there");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_jumps_loses_and_reorders_nothing() {
+    const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("file");
+    let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
+        0 => node.serve(MailboxService::new(Embedded::file(&file)).server()),
+        _ => node,
+    });
+    let mesh = mesh.build().await;
+    let mail = Mailboxes::new(&mesh.node(1));
+    let send = async |text: &'static str| {
+        mail.send(Message::to("node-1", text).id(text).ttl(secs(3600))).await.unwrap()
+    };
+    let peek = async |name| {
+        mail.peek(name, 9).await.unwrap().iter().map(|one| text(one).to_owned()).collect::<Vec<_>>()
+    };
+    send("1").await;
+    let leased = mail.fetch("node-1", secs(0)).await.unwrap().remove(0);
+    send("2").await;
+    mesh.inject(Fault::ClockJump(0, YEAR_MS)).await;
+    sleep(secs(5)).await;
+    assert!(send("1").await.is_repeat);
+    leased.ack().await.unwrap();
+
+    mesh.inject(Fault::ClockJump(0, -YEAR_MS - 3_600_000)).await;
+    mesh.restart(0).await;
+    sleep(secs(10)).await;
+    send("3").await;
+    assert_eq!(peek("node-1").await, ["2", "3"], "the order holds although the clock went back");
+
+    mesh.inject(Fault::ClockJump(0, YEAR_MS / 100)).await;
+    mesh.restart(0).await;
+    sleep(secs(10)).await;
+    assert_eq!(
+        peek("node-1.dead").await,
+        ["2", "3"],
+        "their time is over by the new clock, and they are kept"
+    );
+}

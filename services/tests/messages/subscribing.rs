@@ -1,0 +1,59 @@
+//! A mailbox that subscribes to topics.
+
+use qmesh::Node;
+use qmesh_services::{
+    mailbox::{Receive, Settings},
+    topics::{Publication, Topics},
+};
+use tokio::time::sleep;
+
+use crate::scene::{Scene, secs, text};
+
+async fn post(scene: &Scene) -> Node {
+    let topics = Topics::new();
+    let service = scene.service("post").topics(&topics).limits(|limits| limits.messages = 100);
+    scene.builder("post").serve(topics.server()).serve(service.server()).start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_misses_nothing_although_it_is_full_and_tells_of_the_time_in_which_its_node_was_down() {
+    let scene = Scene::new();
+    let (first, (_ada, topics), bob) =
+        (post(&scene).await, scene.topics("ada").await, scene.user("bob").await);
+    sleep(secs(2)).await;
+    bob.mail.configure("bob", Settings::default().topic("orders.>")).await.unwrap();
+    let publish = async {
+        for number in 0..1500 {
+            let order = Publication::new("orders.eu", number.to_string()).header("shop", "7");
+            assert_eq!(topics.publish_with(&order).await.unwrap().subscribers, 1);
+        }
+    };
+    let receive = async {
+        sleep(secs(3)).await;
+        let mut number = 0;
+        while number < 1500 {
+            let batch = bob.mail.fetch(Receive::of("bob").prefetch(100), secs(5)).await.unwrap();
+            assert!(!batch.is_empty());
+            for delivery in &batch {
+                assert_eq!((text(delivery), &*delivery.sender), (&*number.to_string(), "node/ada"));
+                assert_eq!(
+                    (&*delivery.headers["qmesh-topic"], &*delivery.headers["shop"]),
+                    ("orders.eu", "7")
+                );
+                number += 1;
+            }
+            futures_util::future::try_join_all(batch.into_iter().map(|delivery| delivery.ack()))
+                .await
+                .unwrap();
+        }
+    };
+    tokio::join!(publish, receive);
+
+    first.shutdown().await;
+    let _post = post(&scene).await;
+    sleep(secs(5)).await;
+    topics.publish("orders.us", b"after").await.unwrap();
+    sleep(secs(1)).await;
+    let stored = bob.peek("bob").await;
+    assert_eq!((&*stored[0].headers["qmesh-missed"], text(stored.last().unwrap())), ("unknown", "after"));
+}

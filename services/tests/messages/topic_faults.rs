@@ -1,0 +1,123 @@
+//! Topics in meshes under seeded faults: for each subscriber, published = delivered + dropped.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use qmesh::testing::{Fault, FaultPlan, Mesh, each_seed, seeds};
+use qmesh_services::topics::{Item, Subscribe, Subscription, Topics, WhenSlow};
+use tokio::time::{sleep, timeout};
+
+use crate::scene::{Scene, secs};
+
+/// These nodes publish and subscribe, and suffer all faults but their own end. One more node also crashes.
+const STEADY: usize = 3;
+const MESSAGES: u64 = 400;
+
+#[derive(Debug, Default)]
+struct Books {
+    delivered: u64,
+    missed: u64,
+}
+
+/// Reads until nothing comes any more, and checks the order of each publisher.
+async fn read(mut subscription: Subscription, pause: Duration) -> Books {
+    let (mut books, mut next) = (Books::default(), BTreeMap::new());
+    while let Ok(item) = timeout(secs(30), subscription.next()).await {
+        match item.unwrap() {
+            Item::Message(message) => {
+                let number = u64::from_be_bytes(message.payload().try_into().unwrap());
+                let before = next.insert(message.publisher().to_owned(), number + 1);
+                assert!(
+                    before.is_none_or(|next| number >= next),
+                    "{number} of {} is late",
+                    message.publisher()
+                );
+                books.delivered += 1;
+                sleep(pause).await;
+            }
+            Item::Missed(count) => books.missed += count,
+            Item::Interrupted(_) => {}
+        }
+    }
+    books
+}
+
+#[test]
+fn every_message_is_delivered_or_counted_as_dropped() {
+    let missed_by_fast = std::cell::Cell::new(0);
+    let replay = std::env::var("QMESH_SEED").ok();
+    each_seed(seeds(0..8, replay.clone()), |seed| {
+        let missed_by_fast = &missed_by_fast;
+        async move {
+            let hubs = Arc::<Mutex<BTreeMap<usize, Topics>>>::default();
+            let made = Arc::clone(&hubs);
+            let mesh = Mesh::builder().nodes(STEADY + 1).seed(seed).furnish(move |site, node| {
+                let topics = Topics::new();
+                made.lock().insert(site.number(), topics.clone());
+                node.serve(topics.server())
+            });
+            let mesh = mesh.build().await;
+            let steady: Vec<_> = hubs.lock().values().take(STEADY).cloned().collect();
+            let mut readers = Vec::new();
+            for topics in &steady {
+                for (policy, pause) in [
+                    (WhenSlow::DropOldest, 0),
+                    (WhenSlow::DropOldest, 50),
+                    (WhenSlow::Newest, 50),
+                    (WhenSlow::Wait, 5),
+                ] {
+                    let request =
+                        Subscribe::to("n.*").when_slow(policy).capacity(if pause == 0 { 4096 } else { 16 });
+                    readers
+                        .push(read(topics.subscribe(request).await.unwrap(), Duration::from_millis(pause)));
+                }
+            }
+            let mut plan = FaultPlan::draw(seed, STEADY + 1, 12, secs(10));
+            let ends = |fault: &Fault| matches!(fault, Fault::Crash(node) | Fault::Stop(node) | Fault::Restart(node) if *node < STEADY);
+            plan.steps.retain(|(_, fault)| !ends(fault));
+            let publish = async |topics: &Topics| {
+                for number in 0..MESSAGES {
+                    while topics.publish(&format!("n.{}", number % 3), &number.to_be_bytes()).await.is_err() {
+                    }
+                    sleep(Duration::from_millis(25)).await;
+                }
+            };
+            let faults = async {
+                mesh.play(&plan).await;
+                mesh.mend().await;
+            };
+            let (books, ..) = tokio::join!(join_all(readers), join_all(steady.iter().map(publish)), faults);
+            for (reader, books) in books.iter().enumerate() {
+                assert_eq!(
+                    books.delivered + books.missed,
+                    MESSAGES * STEADY as u64,
+                    "reader {reader}: {books:?}"
+                );
+            }
+            missed_by_fast.set(missed_by_fast.get() + books[0].missed);
+        }
+    });
+    assert!(missed_by_fast.get() > 0 || replay.is_some(), "no fault has cost a message");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_that_dies_is_an_item_and_a_node_that_stands_still_slows_nobody() {
+    let scene = Scene::new();
+    let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut far = there.subscribe("n").await.unwrap();
+    here.publish("other", b"").await.unwrap();
+    scene.network.cut("ada", "bob");
+    let (payload, mut taken) = (vec![0; 1 << 20], 0);
+    for _ in 0..30 {
+        taken += timeout(Duration::ZERO, here.publish("n", &payload)).await.unwrap().unwrap().subscribers;
+    }
+    assert!((15..25).contains(&taken), "the queue for a node is bounded: it took {taken}");
+    scene.network.heal_all();
+    let mut accounted = 0;
+    while accounted < 30 {
+        accounted += if let Item::Missed(count) = far.next().await.unwrap() { count } else { 1 };
+    }
+    drop(ada);
+    assert!(matches!(far.next().await, Ok(Item::Interrupted(node)) if node == "ada"));
+}

@@ -1,0 +1,208 @@
+//! Publishing and subscribing in a mesh that works.
+
+use std::time::Duration;
+
+use qmesh_services::topics::{
+    Interest, Item, Publication, Subscribe, Subscription, TopicError, TopicExchangeClient, WhenSlow,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scene::{Scene, secs};
+
+/// All items that come within a second, as texts.
+async fn items(subscription: &mut Subscription) -> Vec<String> {
+    let mut items = Vec::new();
+    while let Ok(item) = timeout(secs(1), subscription.next()).await {
+        items.push(match &item {
+            Ok(Item::Message(message)) => String::from_utf8_lossy(message.payload()).into_owned(),
+            other => format!("{other:?}"),
+        });
+        if item.is_err() {
+            break;
+        }
+    }
+    items
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_reaches_those_that_match_with_its_headers_and_publishing_counts_them() {
+    let scene = Scene::new();
+    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut all = here.subscribe("orders.>").await.unwrap();
+    let mut created = there.subscribe("orders.*.created").await.unwrap();
+    let mut other = there.subscribe("stock").await.unwrap();
+    let order =
+        Publication::new("orders.eu.created", "pear").header("a", "1").header("a", "2").reply_to("answers");
+    let published = here.publish_with(&order).await.unwrap();
+    assert_eq!((published.nodes, published.subscribers), (2, 2));
+    let Item::Message(message) = created.next().await.unwrap() else { panic!("nothing was missed") };
+    assert_eq!(
+        (message.topic(), message.publisher(), message.reply_to()),
+        ("orders.eu.created", "ada", Some("answers"))
+    );
+    assert_eq!(message.headers().collect::<Vec<_>>(), [("a", "1"), ("a", "2")]);
+    assert_eq!((items(&mut all).await, items(&mut other).await), (vec!["pear".to_owned()], vec![]));
+    drop(created);
+    sleep(secs(1)).await;
+    assert_eq!(here.publish_with(&order).await.unwrap().nodes, 1);
+    for wrong in [
+        Publication::new("orders.*", ""),
+        Publication::new("a", "").header("a", "b\r\nc: d"),
+        Publication::new("a", vec![0; 2 << 20]),
+    ] {
+        assert!(matches!(here.publish_with(&wrong).await, Err(TopicError::Invalid(_))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_copy_crosses_to_a_node_and_none_where_nobody_listens() {
+    let scene = Scene::new();
+    let (_ada, topics) = scene.topics("ada").await;
+    let mut followers = Vec::new();
+    // These nodes follow ada by hand, so that the test sees the bytes that come.
+    for (name, filter) in [("bob", "films"), ("eve", "books")] {
+        let node = scene.builder(name).start().await.unwrap();
+        let (interest, changes) = qmesh::stream(1);
+        let stream = node.client::<TopicExchangeClient>().follow(1, changes).await.unwrap();
+        let added = (1..=20).map(|id| Interest::Add { id, request: Subscribe::to(filter) });
+        interest.send(added.chain([Interest::Complete]).collect()).await.unwrap();
+        followers.push((node, interest, stream));
+    }
+    sleep(secs(1)).await;
+    assert_eq!(topics.publish("films", &vec![0; 1 << 20]).await.unwrap().subscribers, 20);
+    let mut mebibytes = Vec::new();
+    for (_node, _interest, stream) in &mut followers {
+        let mut bytes = 0;
+        while let Ok(piece) = timeout(Duration::from_millis(200), stream.recv()).await {
+            bytes += piece.unwrap().unwrap().len();
+        }
+        mebibytes.push(bytes >> 20);
+    }
+    assert_eq!(mebibytes, [1, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscribing_names_the_nodes_that_did_not_confirm_within_a_second() {
+    let scene = Scene::new();
+    let ((_ada, topics), _bob, _eve) =
+        (scene.topics("ada").await, scene.topics("bob").await, scene.topics("eve").await);
+    sleep(secs(3)).await;
+    assert_eq!(topics.subscribe("a").await.unwrap().unconfirmed(), [""; 0]);
+    scene.network.cut_one_way("ada", "eve");
+    let asked_at = Instant::now();
+    assert_eq!(topics.subscribe("a").await.unwrap().unconfirmed(), ["eve"]);
+    assert_eq!(asked_at.elapsed().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_member_of_each_queue_group_takes_a_message() {
+    let scene = Scene::new();
+    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut members = Vec::new();
+    for (topics, group) in [(&here, "workers"), (&there, "workers"), (&there, "workers"), (&there, "audit")] {
+        members.push(topics.subscribe(Subscribe::to("jobs").group(group)).await.unwrap());
+    }
+    for number in 0..9 {
+        assert_eq!(here.publish("jobs", number.to_string().as_bytes()).await.unwrap().subscribers, 2);
+    }
+    let mut taken = Vec::new();
+    for member in &mut members {
+        taken.push(items(member).await.concat());
+    }
+    taken.sort();
+    assert_eq!(taken, ["012345678", "036", "147", "258"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_comes_later_gets_the_last_value_once_and_then_what_follows() {
+    let scene = Scene::new();
+    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    for (topics, topic, value) in
+        [(&there, "t.a", "old"), (&here, "t.a", "a"), (&here, "t.b", "b"), (&here, "t.b", "")]
+    {
+        topics.publish_with(&Publication::new(topic, value).retain()).await.unwrap();
+        // Last values of two nodes are ordered by the system's clock.
+        std::thread::sleep(Duration::from_millis(3));
+    }
+    for topics in [&here, &there] {
+        let mut late = topics.subscribe("t.*").await.unwrap();
+        let mut live = topics.subscribe(Subscribe::to("t.*").live_only()).await.unwrap();
+        here.publish("t.a", b"next").await.unwrap();
+        assert_eq!(
+            (items(&mut late).await.join(" "), items(&mut live).await.concat()),
+            ("a next".into(), "next".into())
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_slow_subscriber_gets_what_it_asked_for_and_slows_no_other() {
+    let scene = Scene::new();
+    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    for topics in [&here, &there] {
+        let slow = async |policy| {
+            topics.subscribe(Subscribe::to("n.*").capacity(2).when_slow(policy)).await.unwrap()
+        };
+        let mut all =
+            [slow(WhenSlow::DropOldest).await, slow(WhenSlow::Newest).await, slow(WhenSlow::End).await];
+        let mut roomy = topics.subscribe("n.*").await.unwrap();
+        for (topic, value) in [("n.a", b"1"), ("n.b", b"2"), ("n.b", b"3"), ("n.b", b"4")] {
+            here.publish(topic, value).await.unwrap();
+        }
+        assert_eq!(items(&mut roomy).await.concat(), "1234");
+        assert_eq!(items(&mut all[0]).await, ["Ok(Missed(2))", "3", "4"]);
+        assert_eq!(items(&mut all[1]).await, ["1", "Ok(Missed(2))", "4"]);
+        assert_eq!(
+            items(&mut all[2]).await.iter().filter(|item| !item.contains("Missed")).collect::<Vec<_>>(),
+            ["1", "2", "Err(TooSlow)"]
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_that_asks_for_it_makes_the_publisher_wait_and_misses_nothing() {
+    let scene = Scene::new();
+    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    for topics in [&here, &there] {
+        let mut slow =
+            topics.subscribe(Subscribe::to("n").capacity(3).when_slow(WhenSlow::Wait)).await.unwrap();
+        let publish = async |values: &[u8]| {
+            for value in values {
+                here.publish("n", &[*value]).await.unwrap();
+            }
+        };
+        publish(b"123").await;
+        assert_eq!(here.publish("n", b"x").await, Err(TopicError::Blocked("n".to_owned())));
+        assert_eq!(here.publish("other", b"").await.unwrap().subscribers, 0);
+        assert_eq!(tokio::join!(publish(b"456789"), items(&mut slow)).1.concat(), "123456789");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_shuts_down_delivers_what_it_has_published() {
+    let scene = Scene::new();
+    let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let (mut own, mut far) = (here.subscribe("x").await.unwrap(), there.subscribe("n").await.unwrap());
+    here.publish("n", b"last").await.unwrap();
+    ada.shutdown().await;
+    assert_eq!(items(&mut far).await, ["last"]);
+    assert_eq!(
+        (items(&mut own).await, here.publish("n", b"").await),
+        (vec!["Err(Stopped)".into()], Err(TopicError::Stopped))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_whose_members_are_cut_off_learns_how_many_it_has_missed() {
+    let scene = Scene::new();
+    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut member = there.subscribe(Subscribe::to("jobs").group("workers")).await.unwrap();
+    scene.network.cut("ada", "bob");
+    sleep(secs(5)).await;
+    for _ in 0..3 {
+        assert_eq!(here.publish("jobs", b"").await.unwrap().subscribers, 0);
+    }
+    scene.network.heal_all();
+    sleep(secs(15)).await;
+    assert_eq!(items(&mut member).await, ["Ok(Interrupted(\"ada\"))", "Ok(Missed(3))"]);
+}
