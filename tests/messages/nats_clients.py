@@ -182,6 +182,18 @@ async def check_calls(node: Node) -> None:
     await client.close()
 
 
+async def check_rules(here: Mesh) -> None:
+    """The node of the service has no rules, and the node of the listener has."""
+    rules = '[[allow]]\ncallers = ["client/anonymous"]\ncalls = ["topics.Topics/subscribe", "echo.Echo/say"]\n'
+    rules += '[[allow]]\ncallers = ["node/*", "client/cli"]\ncalls = ["*"]\n'
+    node = here.serve("topic", "serve", "--name", "strict", "--nats", "0", "--without-proof", "anonymous", "--authorize", here.file("rules.toml", rules))
+    wait("the node knows the service", lambda: "echo.Echo" in json.dumps(here.ask(node, "services")))
+    client = await connect(node.ports["nats"])
+    agree("a call that the rules allow", await call(client, "say", b'{"text":"hello"}'), (None, "hello"))
+    agree("another call", (await call(client, "fail", b'{"reason":""}'))[0], "403")
+    await client.close()
+
+
 async def check_used_up(nodes: list[Node]) -> None:
     """Until a node hears that a subscription is used up, it sends messages there that another member of the group should get."""
     asker, taker = [await connect(node.ports["nats"]) for node in nodes]
@@ -274,6 +286,7 @@ def main() -> None:
         print("requests call services")
         check_scripts(here, nodes)
         asyncio.run(check_used_up(nodes))
+        asyncio.run(check_rules(here))
 
 
 if __name__ == "__main__":

@@ -89,7 +89,7 @@ impl Mailboxes {
             let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
             Box::pin(client.send_large(message, acting, payload).fail_fast()).await
         };
-        self.at_owner(&message.recipient, Repeat::Always, |client| send(client)).await
+        self.at_owner(&message.recipient, Repeat::Always, &send).await
     }
 
     /// Receives messages as they come. The receiver goes on by itself when the mailbox moves, or is away for

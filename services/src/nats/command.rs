@@ -114,7 +114,8 @@ fn publish<'a>(
     let Some(body) = rest.split_off(..bytes + 2) else { return Ok(None) };
     let body = body.strip_suffix(b"\r\n").and_then(|body| body.split_at_checked(headers));
     let (headers, payload) = body.ok_or(Violation::Malformed)?;
-    if !headers.is_empty() && !(headers.starts_with(b"NATS/1.0") && headers.ends_with(b"\r\n\r\n")) {
+    let is_block = headers.starts_with(b"NATS/1.0") && headers.ends_with(b"\r\n\r\n");
+    if !headers.is_empty() && !is_block {
         return Err(Violation::Malformed);
     }
     Ok(Some(Command::Publish(Parts { topic, reply_to, headers, payload })))

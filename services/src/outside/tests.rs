@@ -24,10 +24,19 @@ fn a_caller_without_proof_needs_a_rule_and_a_wrong_token_never_gets_in() {
 
 #[test]
 fn a_wrong_line_of_tokens_is_named_without_its_token() {
-    for wrong in ["TOKEN", "TOKEN ada", "Ada TOKEN", "anonymous TOKEN", "a TOKEN\nb TOKEN", "a TOKEN more"] {
+    for wrong in [
+        "TOKEN",
+        "TOKEN ada",
+        "Ada TOKEN",
+        "anonymous TOKEN",
+        "a TOKEN\nb TOKEN",
+        "a TOKEN more",
+        "# c\ra \"TOKEN\"",
+    ] {
         let error = Callers::new().tokens(&wrong.replace("TOKEN", TOKEN)).unwrap_err().to_string();
         assert!(error.starts_with("line ") && !error.contains(TOKEN), "{error}");
     }
+    assert!(Callers::new().tokens("# none\n").is_err());
     qmesh_trial::seeded::run(&"[ a-c#\n\r\t/]{0,60}|\\PC{0,40}", |text| drop(Callers::new().tokens(&text)));
 }
 
@@ -50,6 +59,7 @@ fn a_jwt_names_its_subject_if_key_issuer_audience_and_time_are_right() {
     let changes = changes.into_iter().chain([
         ("nbf", json!(1_u64 << 32)),
         ("sub", json!("anonymous")),
+        ("sub", json!("cli")),
         ("sub", json!("A B")),
     ]);
     let wrong = changes.map(|change| token(&key, "EdDSA", change));

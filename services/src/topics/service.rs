@@ -279,7 +279,7 @@ fn event(item: Item, bytes_max: usize) -> Event {
                 headers.map(|(name, value)| Header { name: name.into(), value: value.into() }).collect();
             let whole = message.payload();
             let cut = |text: &str| text.floor_char_boundary(bytes_max);
-            let length = str::from_utf8(whole).map_or(whole.len().min(bytes_max), cut);
+            let length = str::from_utf8(whole).map_or_else(|_| whole.len().min(bytes_max), cut);
             let payload = Content::of(&whole[..length]);
             Event::Message {
                 topic: message.topic().into(),

@@ -105,6 +105,7 @@ async fn receive_for_ever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
 
 /// Kills the node again and again while eight senders and two receivers work, and compares the ledger.
 /// `before` and `after` run around each kill.
+#[expect(clippy::print_stdout, reason = "says how much was tested")]
 async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), after: impl Fn(&mut StdRng)) {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
     let (seconds, mut random) =
@@ -140,6 +141,7 @@ async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), a
     until(|| missing() == 0).await;
     assert!(receivers.try_join_next().is_none(), "a receiver has failed");
     let ledger = ledger.lock().unwrap();
+
     println!("{kills} kills, {} synced, {} acknowledged", ledger.synced.len(), ledger.acknowledged.len());
     assert_eq!(ledger.delivered_after_ack, BTreeSet::new());
     assert_eq!(ledger.refused.intersection(&ledger.delivered).next(), None);

@@ -164,7 +164,7 @@ impl Leases {
             stream.parts = Some(parts?);
             Ok(stream)
         };
-        Box::pin(self.0.0.mailboxes.at_owner(&request.mailbox, Repeat::Always, |client| open(client))).await
+        Box::pin(self.0.0.mailboxes.at_owner(&request.mailbox, Repeat::Always, &open)).await
     }
 
     /// Tells the mailbox of all deliveries and streams that were dropped.

@@ -273,7 +273,7 @@ impl Store for Postgres {
     }
 
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
-        in_time(self.connected()?.apply(&batch)).await
+        Box::pin(in_time(self.connected()?.apply(&batch))).await
     }
 
     async fn close(&mut self) -> Result<(), StoreError> {
