@@ -110,6 +110,18 @@ impl Codec {
         Ok(encoder.into_bytes())
     }
 
+    /// As [`encode`](Self::encode), but appends the value to a buffer.
+    ///
+    /// # Errors
+    /// As [`encode`](Self::encode). The buffer is then as it was.
+    pub fn append<T: Serialize + ?Sized>(self, value: &T, buffer: &mut Vec<u8>) -> Result<(), EncodeError> {
+        let (mut encoder, length) = (Encoder::with_capacity(0), buffer.len());
+        std::mem::swap(encoder.bytes(), buffer);
+        let written = self.write(value, Role::Value, &mut encoder);
+        *buffer = encoder.into_bytes();
+        written.map(drop).inspect_err(|_| buffer.truncate(length))
+    }
+
     /// Encodes the arguments of a call in a form that the service can read.
     pub(crate) fn encode_arguments<T: Serialize + DeserializeOwned>(
         self,

@@ -36,6 +36,19 @@ fn a_field_can_be_added_on_either_side() {
     }
 }
 
+#[test]
+fn appending_keeps_the_buffer_also_if_the_value_fails() {
+    for codec in Codec::ALL {
+        let mut buffer = b"before".to_vec();
+        codec.append(&("room", 3), &mut buffer).unwrap();
+        // A cell that is borrowed fails after the first element is written.
+        let cell = RefCell::new(0);
+        let _borrowed = cell.borrow_mut();
+        codec.append(&("room", &cell), &mut buffer).unwrap_err();
+        assert_eq!(buffer, [&b"before"[..], &codec.encode(&("room", 3)).unwrap()].concat(), "{codec:?}");
+    }
+}
+
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Known {
     One(u8),
