@@ -28,7 +28,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 from nats.errors import Error, NoRespondersError
-from nodes import PATIENCE, Mesh, Node, agree, mesh, run, seeds, wait
+from nodes import PATIENCE, Mesh, Node, agree, run, seeds, stage, wait
 
 STEPS = 150
 CLIENTS = 4
@@ -270,11 +270,11 @@ async def check_tls(here: Mesh) -> None:
 
 
 def main() -> None:
-    with mesh() as here:
+    with stage(Mesh) as here:
         asyncio.run(check_tokens(here))
         asyncio.run(check_tls(here))
         print("tokens and certificates give names")
-    with mesh() as here:
+    with stage(Mesh) as here:
         here.serve("serve", "echo.Echo")
         nodes = [here.serve("topic", "serve", "--name", name, "--nats", "0", "--without-proof", "anonymous") for name in ("one", "two")]
 

@@ -1,18 +1,15 @@
 """What the tests of messages share: nodes with ports for outside clients, and commands to them."""
 
-import contextlib
 import json
 import os
 import sys
-import tempfile
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tunnels"))
-from programs import PATIENCE, Stage, accepts, free_port, run, wait
+from programs import PATIENCE, Stage, accepts, free_port, run, stage, wait
 
-__all__ = ["PATIENCE", "Mesh", "Node", "agree", "mesh", "run", "seeds", "wait"]
+__all__ = ["PATIENCE", "Mesh", "Node", "agree", "run", "seeds", "stage", "wait"]
 
 
 @dataclass
@@ -56,20 +53,6 @@ class Mesh(Stage):
         with open(f"{self.folder}/{name}", "w") as file:
             file.write(text)
             return file.name
-
-
-@contextlib.contextmanager
-def mesh() -> Iterator[Mesh]:
-    """A mesh of the binary that is the first argument. Its logs are shown if the test fails."""
-    with tempfile.TemporaryDirectory(prefix="qmesh-messages-") as folder:
-        here = Mesh(sys.argv[1], folder)
-        try:
-            yield here
-        except BaseException:
-            here.show_logs()
-            raise
-        finally:
-            here.end()
 
 
 def seeds(default: int) -> range:

@@ -22,7 +22,7 @@ from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from nodes import PATIENCE, Mesh, Node, agree, mesh, seeds
+from nodes import PATIENCE, Mesh, Node, agree, seeds, stage
 
 ALICE = Ed25519PrivateKey.from_private_bytes(bytes([7]) * 32)
 # The recipient of the signed envelopes. The name of its mailbox is this key in hexadecimal digits.
@@ -214,7 +214,7 @@ async def check_tokens(relay: Relay) -> None:
 
 async def main() -> None:
     check_encoder()
-    with mesh() as here:
+    with stage(Mesh) as here:
         relay = Relay(here, "--without-proof", "anonymous")
         async with relay.client() as client:
             await check_commands(client)
@@ -224,7 +224,7 @@ async def main() -> None:
             for seed in seeds(3):
                 await check_seed(relay, client, seed)
         await check_dropped_connection(relay)
-    with mesh() as here:
+    with stage(Mesh) as here:
         await check_tokens(Relay(here, "--tokens", here.file("tokens", f"billing {TOKEN}\n")))
     print(f"{2 * MESSAGES * len(seeds(3))} random envelopes came back as they were sent")
 

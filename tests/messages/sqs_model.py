@@ -19,7 +19,7 @@ from typing import Any
 
 import boto3
 from botocore.config import Config
-from nodes import Mesh, Node, agree, mesh, seeds
+from nodes import Mesh, Node, agree, seeds, stage
 
 ATTEMPTS = 3
 STEPS = 40
@@ -163,7 +163,7 @@ def play(seed: int, queue: Queue | Mailbox) -> Outcome:
 def main() -> None:
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     seen: Counter[str] = Counter()
-    with mesh() as here:
+    with stage(Mesh) as here:
         node = here.serve("mailbox", "serve", "--attempts", str(ATTEMPTS), "--first-pause", "0s")
         port = here.reference("moto", sys.executable, "-m", "moto.server", "--host", "127.0.0.1", "--port")
         for seed in seeds(3):

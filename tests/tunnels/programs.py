@@ -26,7 +26,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 PATIENCE = 30
 BULK_BYTES = 256 << 20
@@ -130,10 +130,14 @@ class Stage:
                 print(f"--- {os.path.basename(log)}", *lines.read().splitlines()[-15:], sep="\n", file=sys.stderr)
 
 
+AnyStage = TypeVar("AnyStage", bound=Stage)
+
+
 @contextlib.contextmanager
-def stage(qmesh: str) -> Iterator[Stage]:
-    with tempfile.TemporaryDirectory(prefix="qmesh-tunnels-") as folder:
-        here = Stage(qmesh, folder)
+def stage(kind: type[AnyStage]) -> Iterator[AnyStage]:
+    """A stage for the binary that is the first argument. Its logs are shown if the test fails."""
+    with tempfile.TemporaryDirectory(prefix="qmesh-stage-") as folder:
+        here = kind(sys.argv[1], folder)
         try:
             yield here
         except BaseException:
@@ -291,7 +295,7 @@ def check_bulk(here: Stage) -> tuple[str, str, str]:
 
 def main() -> None:
     seconds = int(sys.argv[2]) if len(sys.argv) > 2 else 3
-    with stage(sys.argv[1]) as here:
+    with stage(Stage) as here:
         check_half_close(here)
         check_web(here)
         figures = [*check_databases(here, seconds), *check_redis(here, seconds), check_bulk(here)]
