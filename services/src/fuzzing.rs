@@ -5,7 +5,7 @@
 //! other pieces.
 
 pub use crate::{
-    mailbox::store::services_journal,
+    mailbox::store::{services_block, services_journal},
     nats::fuzzing::services_nats,
     qight::fuzzing::services_qight,
     topics::fuzzing::services_topic_frames,
@@ -24,6 +24,7 @@ mod tests {
         try_all(
             "services_",
             &[
+                target("services_block", services_block, 64 << 10),
                 target("services_journal", services_journal, 4 << 20),
                 target("services_nats", services_nats, 1 << 10),
                 target("services_qight", services_qight, 16 << 10),

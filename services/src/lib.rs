@@ -36,6 +36,7 @@ pub mod fuzzing;
 pub mod mailbox;
 pub mod nats;
 pub mod outside;
+mod overview;
 mod pattern;
 mod port;
 pub mod qight;

@@ -25,6 +25,7 @@
 //! # }
 //! ```
 
+mod accept;
 mod access;
 mod client;
 mod cluster;
@@ -44,8 +45,11 @@ mod postbox;
 mod report;
 mod service;
 mod signature;
+mod sorted;
 pub(crate) mod store;
 mod subscriptions;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use qmesh::{Context, Receiver};
@@ -82,6 +86,14 @@ pub trait Mailbox {
         message: Message,
         acting: Option<Acting>,
     ) -> Result<Receipt, MailboxError>;
+
+    /// As `send`, for up to 256 messages to one mailbox. Says for each message whether its id was known. The caller
+    /// also needs the right to call `send`.
+    async fn send_many(
+        &self,
+        cx: &Context,
+        messages: Arc<Vec<Message>>,
+    ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError>;
 
     /// As `send`, for a payload that does not fit into a call: it follows in [`pieces`].
     async fn send_large(

@@ -39,7 +39,7 @@ mod subscription;
 mod table;
 
 use bytes::Bytes;
-use qmesh::{Context, FromNode, Receiver};
+use qmesh::{Context, Receiver};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
@@ -162,16 +162,4 @@ pub enum TopicError {
     /// No node runs this [`Topics`]: the node shuts down, or does not serve [`Topics::server`].
     #[error("the topics of this node do not run: the node shuts down, or does not serve `Topics::server`")]
     Stopped,
-}
-
-/// The reports of the nodes that answered, and an empty report with the reason for each other node.
-fn reports(answers: Vec<FromNode<Result<NodeReport, qmesh::Failure>>>) -> Vec<NodeReport> {
-    let report = |FromNode { node, answer }: FromNode<Result<_, qmesh::Failure>>| {
-        answer.unwrap_or_else(|why| NodeReport {
-            node,
-            silent: Some(why.to_string()),
-            ..NodeReport::default()
-        })
-    };
-    answers.into_iter().map(report).collect()
 }

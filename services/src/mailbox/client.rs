@@ -2,6 +2,7 @@
 
 mod deliveries;
 mod delivery;
+mod outbox;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -9,8 +10,11 @@ use parking_lot::Mutex;
 use qmesh::{CallError, Failure, NodeRef, Outcome, Reason, Receiver, ServiceClient as _};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::delivery::Leases;
 pub use self::{deliveries::Deliveries, delivery::Delivery};
+use self::{
+    delivery::Leases,
+    outbox::{Outbox, Shared, Way},
+};
 use crate::mailbox::{
     Acting, Assembler, Envelope, MailboxClient, MailboxError, Message, NodeReport, Receipt, Receive, SERVICE,
     Settings, limits::millis, members::rank, names::Name, pieces, post::unix_ms,
@@ -30,16 +34,10 @@ const KNOWN_MAX: usize = 10_000;
 pub struct Mailboxes {
     node: NodeRef,
     any: MailboxClient,
-    known: Arc<Mutex<BTreeMap<String, Instance>>>,
+    /// By mailbox: the instance that had it last.
+    known: Arc<Mutex<BTreeMap<String, Arc<Outbox>>>>,
     is_signing: bool,
     acting: Option<Acting>,
-}
-
-/// The instance on one node.
-#[derive(Clone)]
-struct Instance {
-    node: Arc<str>,
-    client: MailboxClient,
 }
 
 /// Whether a call is made again if its outcome is unknown.
@@ -70,6 +68,9 @@ impl Mailboxes {
 
     /// Sends a message, and repeats the send for up to ten seconds while its outcome is unknown.
     ///
+    /// Sends to one mailbox that overlap share calls, if they come from this client or its clones. A shared call has
+    /// a trace of its own.
+    ///
     /// # Errors
     /// [`MailboxError::outcome`] says whether the message may be stored. It is always safe to send a clone
     /// of the message again within ten minutes.
@@ -81,6 +82,30 @@ impl Mailboxes {
             message = message.signed_by(&self.node.credentials(), unix_ms(&self.node));
         }
         message.check()?;
+        let outbox = self.known.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
+        let way = match outbox {
+            Some(outbox) => outbox.offer(message, &self.node),
+            None => Way::Alone(message, None),
+        };
+        let (message, error) = match way {
+            Way::Alone(message, _own_call) => return Box::pin(self.send_alone(message)).await,
+            Way::Together(call) => match call.wait().await {
+                Shared::Answered(result) => return result,
+                Shared::Returned(message, error) => (*message, error),
+            },
+        };
+        // Alone, the message finds the instance, and gets an answer of its own.
+        if error.outcome() != Outcome::Unknown {
+            Box::pin(self.send_alone(message)).await
+        } else if self.may_try_again(&message.recipient, &error) {
+            // An attempt that may have run outweighs all later ones.
+            Box::pin(self.send_alone(message)).await.map_err(|_later| error)
+        } else {
+            Err(error)
+        }
+    }
+
+    async fn send_alone(&self, message: Message) -> Result<Receipt, MailboxError> {
         let send = async |client: MailboxClient| {
             let (mut message, acting) = (message.clone(), self.acting.clone());
             if pieces(message.payload.clone()).nth(1).is_none() {
@@ -252,7 +277,7 @@ impl Mailboxes {
             known.clear();
         }
         let client = self.any.at(node);
-        known.insert(mailbox.to_owned(), Instance { node: node.into(), client: client.clone() });
+        known.insert(mailbox.to_owned(), Arc::new(Outbox::new(node, client.clone())));
         client
     }
 
@@ -263,7 +288,7 @@ impl Mailboxes {
             let snapshot = self.node.directory().snapshot();
             let (live, known) = (snapshot.endpoints(SERVICE), self.known.lock().get(mailbox).cloned());
             if let Some(known) =
-                known.as_ref().filter(|known| live.iter().any(|record| *record.name == *known.node))
+                known.as_ref().filter(|known| live.iter().any(|record| record.name == known.node))
             {
                 return Ok(known.client.clone());
             }
@@ -272,7 +297,7 @@ impl Mailboxes {
                 return Ok(self.remember(mailbox, &record.name));
             }
             if let Some(known) = known {
-                return Err(MailboxError::Away(known.node.to_string()));
+                return Err(MailboxError::Away(known.node.clone()));
             }
             if timeout_at(until, changes.get_or_insert_with(|| self.node.directory().watch()).next())
                 .await

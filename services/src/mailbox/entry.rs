@@ -51,9 +51,9 @@ pub(super) enum Fate {
 
 /// The part of a message that never changes.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Body {
+pub(super) struct Body<M> {
     pub(super) unix_ms: u64,
-    pub(super) message: Message,
+    pub(super) message: M,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -61,7 +61,25 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    Codec::MessagePack.encode(value).expect("texts, numbers and bytes can be encoded").into()
+    let mut bytes = Vec::with_capacity(128);
+    append(value, &mut bytes);
+    bytes.into()
+}
+
+pub(super) fn append(value: &impl Serialize, bytes: &mut Vec<u8>) {
+    Codec::MessagePack.append(value, bytes).expect("texts, numbers and bytes can be encoded");
+}
+
+/// Encodes values into one allocation, which has room for `capacity` bytes at first.
+pub(super) fn encode_each(values: impl Iterator<Item = impl Serialize>, capacity: usize) -> Vec<Bytes> {
+    let mut all = Vec::with_capacity(capacity);
+    let lengths = Vec::from_iter(values.map(|value| {
+        let start = all.len();
+        append(&value, &mut all);
+        all.len() - start
+    }));
+    let mut all = Bytes::from(all);
+    lengths.into_iter().map(|length| all.split_to(length)).collect()
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
@@ -76,6 +94,6 @@ pub(super) fn envelope(row: &Row) -> Result<Option<Envelope>, StoreError> {
         Fate::Stuck(dead) | Fate::Dead(dead) => Some(*dead),
         Fate::Done => return Ok(None),
     };
-    let Body { unix_ms, message } = decode(&row.body)?;
+    let Body::<Message> { unix_ms, message } = decode(&row.body)?;
     Ok(Some(Envelope { sender: sender.to_string(), unix_ms, attempts, dead, message }))
 }

@@ -129,7 +129,7 @@ impl Message {
     pub fn to(recipient: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         Self {
             recipient: recipient.into(),
-            id: format!("{:032x}", rand::random::<u128>()),
+            id: data_encoding::HEXLOWER.encode(&rand::random::<u128>().to_le_bytes()),
             payload: payload.into(),
             ttl_ms: None,
             delay_ms: None,
@@ -210,12 +210,10 @@ impl Message {
                 return invalid(format!("the {what} of a message has 1 to {LABEL_BYTES_MAX} bytes"));
             }
         }
-        let headers = self.headers.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
-        let signature = self.signature.as_ref().map_or(0, |signature| signature.len());
         let sizes = [
             ("payload", self.payload.len(), PAYLOAD_BYTES_MAX),
-            ("headers", headers, HEADER_BYTES_MAX),
-            ("signature", signature, HEADER_BYTES_MAX),
+            ("headers", self.header_bytes(), HEADER_BYTES_MAX),
+            ("signature", self.signature_bytes(), HEADER_BYTES_MAX),
         ];
         match sizes.into_iter().find(|(_, bytes, limit)| bytes > limit) {
             Some((what, bytes, limit)) => {
@@ -223,6 +221,27 @@ impl Message {
             }
             None => Ok(()),
         }
+    }
+
+    /// The size of the parts that can be large.
+    pub(super) fn bytes(&self) -> usize {
+        self.payload.len() + self.header_bytes() + self.signature_bytes()
+    }
+
+    fn header_bytes(&self) -> usize {
+        self.headers.iter().map(|(name, value)| name.len() + value.len() + 2).sum()
+    }
+
+    fn signature_bytes(&self) -> usize {
+        self.signature.as_ref().map_or(0, |signature| signature.len())
+    }
+}
+
+impl Receipt {
+    /// The receipt for a message that the node of its mailbox has stored as it was asked to.
+    pub(super) fn of(message: Message, node: &str, is_repeat: bool) -> Self {
+        let durability = if message.is_buffered { Durability::Buffered } else { Durability::Synced };
+        Self { id: message.id, durability, node: node.to_owned(), is_repeat, is_on_second_node: false }
     }
 }
 

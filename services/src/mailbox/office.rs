@@ -7,14 +7,13 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::mailbox::{
     Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, StoreError,
-    entry::{Entry, encode},
+    entry::encode,
     members::{Members, Place, Stored, rank},
-    postbox::{Counts, Postbox, SETTINGS, Turn},
+    postbox::{Arrival, Counts, Postbox, SETTINGS, Turn},
 };
 
 /// The mailbox whose only row has the list of members. No message can have this recipient.
@@ -176,26 +175,36 @@ impl Office {
         result
     }
 
-    /// Stores a message, unless its id is known. Returns whether it was.
-    pub(super) fn accept(&mut self, mailbox: &str, entry: Entry, body: Bytes) -> Result<bool, MailboxError> {
-        if self.mailboxes.get(mailbox).is_some_and(|postbox| postbox.has_accepted(&entry)) {
-            return Ok(true);
-        }
-        let (now, bytes) = (entry.at, entry.bytes);
-        self.last_at = (self.last_at + 1).max(now * 1000);
+    /// Stores messages, but for those whose id is known. Says for each whether it was.
+    pub(super) fn accept(
+        &mut self,
+        mailbox: &str,
+        arrivals: Vec<Arrival>,
+        now: u64,
+    ) -> Vec<Result<bool, MailboxError>> {
+        let (count, bytes) = (arrivals.len(), arrivals.iter().map(|arrival| arrival.entry.bytes).sum());
+        let first = (self.last_at + 1).max(now * 1000);
+        self.last_at = first + count as u64 - 1;
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
-        let seq = Seq { at: self.last_at, origin: u32::from_be_bytes(origin) };
-        let accepted = self.check_mailbox(mailbox).and_then(|()| self.check_room(bytes));
-        let accepted = accepted
-            .and_then(|()| self.step(mailbox, now, |postbox, turn| postbox.accept(seq, entry, body, turn)));
-        accepted.inspect_err(|_full| self.counts.refused += 1)?;
-        self.add_bytes(bytes);
-        Ok(false)
+        let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
+        let room = self.check_mailbox(mailbox).and_then(|()| self.check_room(count, bytes));
+        let results = match &room {
+            Err(full) if !self.mailboxes.contains_key(mailbox) => vec![Err(full.clone()); count],
+            _ => self.step(mailbox, now, |postbox, turn| {
+                seqs.zip(arrivals).map(|(seq, arrival)| postbox.accept(seq, arrival, &room, turn)).collect()
+            }),
+        };
+        self.counts.refused += results.iter().filter(|result| result.is_err()).count() as u64;
+        if results.contains(&Ok(false)) {
+            // The bodies share one buffer.
+            self.add_bytes(bytes);
+        }
+        results
     }
 
     /// Checks that the instance and its disk have room for more.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), MailboxError> {
-        if self.rows >= self.limits.rows {
+    pub(super) fn check_room(&self, rows: usize, bytes: u64) -> Result<(), MailboxError> {
+        if self.rows + rows > self.limits.rows {
             return Err(MailboxError::Full(format!(
                 "{} has {} messages and recent ids",
                 self.name, self.rows

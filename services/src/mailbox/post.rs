@@ -18,12 +18,12 @@ use tokio::{
 
 use crate::{
     mailbox::{
-        Durability, Limits, MailboxClient, MailboxError, Message, Receipt, Store, StoreError,
-        access::{Instances, Rights},
-        entry::{Body, Entry, Fate, decode, encode},
+        Limits, MailboxClient, MailboxError, Store, StoreError,
+        access::Instances,
+        entry::decode,
         limits::millis,
         members::{Members, Place},
-        office::{Commit, MEMBERS, Office, OfficePhase},
+        office::{MEMBERS, Office, OfficePhase},
     },
     rate::RATE_PERIOD,
 };
@@ -32,8 +32,6 @@ use crate::{
 const ARRIVAL_MAX: Duration = Duration::from_secs(5);
 /// The pause before another instance is asked again.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
-/// How far the time in a signature may be from the clock of the instance.
-const SKEW_MAX: Duration = Duration::from_secs(300);
 
 /// A store that outlives restarts of the service.
 pub(super) type SharedStore = Arc<tokio::sync::Mutex<Box<dyn Store>>>;
@@ -52,12 +50,6 @@ pub(super) struct Post {
     work: Notify,
     /// Notified when the phase, the members or the directory have changed, or a mailbox has arrived.
     pub(super) changed: Notify,
-}
-
-/// A message in memory, whose receipt waits for the store.
-pub(super) struct Accepted {
-    commit: Commit,
-    receipt: Receipt,
 }
 
 impl Post {
@@ -248,71 +240,6 @@ impl Post {
                 sleep(ASK_PAUSE).await;
             }
         }
-    }
-
-    /// Takes a valid message into memory. Later messages come after it.
-    pub(super) async fn accept(
-        self: &Arc<Self>,
-        message: Message,
-        rights: &Rights,
-    ) -> Result<Accepted, MailboxError> {
-        let stored_ms = unix_ms(&self.node);
-        let unix_ms = message.signature.as_ref().map_or(stored_ms, |signature| signature.unix_ms);
-        if unix_ms.abs_diff(stored_ms) > millis(SKEW_MAX) {
-            let why = format!(
-                "the time of the signature is more than 5 min from the clock of {}",
-                self.node.name()
-            );
-            return Err(MailboxError::Invalid(why));
-        }
-        let body = Body { unix_ms, message };
-        let (encoded, message) = (encode(&body), &body.message);
-        let mailbox = &message.recipient;
-        let store = |office: &mut Office, is_on_second_node: bool| {
-            rights.check_send(mailbox, office.settings(mailbox))?;
-            let (at, ttl) =
-                (self.now(), message.ttl_ms.unwrap_or_else(|| millis(office.limits.time_to_live)));
-            let due = message.delay_ms.map_or(0, |delay| at.saturating_add(delay));
-            let entry = Entry {
-                sender: rights.caller.as_str().into(),
-                id: message.id.as_str().into(),
-                key: message.key.as_deref().map(Arc::from),
-                at,
-                bytes: encoded.len() as u64,
-                ttl,
-                ends: at.max(due).saturating_add(ttl),
-                due,
-                attempts: 0,
-                fate: Fate::Live,
-                unchecked: is_on_second_node && !rights.is_owner(),
-            };
-            let is_repeat = office.accept(mailbox, entry, encoded.clone())?;
-            let durability = if message.is_buffered { Durability::Buffered } else { Durability::Synced };
-            let receipt = Receipt {
-                id: message.id.clone(),
-                durability,
-                node: office.name.clone(),
-                is_repeat,
-                is_on_second_node,
-            };
-            Ok(Accepted { commit: office.commit(mailbox, [], !message.is_buffered), receipt })
-        };
-        match self.enter(mailbox, |office| store(office, false)).await {
-            Err(MailboxError::Away(owner)) if message.allows_second_node => {
-                self.with(|office| match office.members.second_node(mailbox) {
-                    Some(second) if second == office.name => store(office, true),
-                    Some(second) => Err(MailboxError::Elsewhere(second.to_owned())),
-                    None => Err(MailboxError::Away(owner)),
-                })
-            }
-            accepted => accepted,
-        }
-    }
-}
-
-impl Accepted {
-    pub(super) async fn receipt(self) -> Result<Receipt, MailboxError> {
-        self.commit.wait().await.map(|_no_rows| self.receipt)
     }
 }
 

@@ -60,6 +60,12 @@ pub(super) struct Postbox {
     pub(super) moving: Arc<tokio::sync::Mutex<()>>,
 }
 
+/// A new message, and the change that stores it.
+pub(super) struct Arrival {
+    pub(super) entry: Entry,
+    pub(super) change: Change,
+}
+
 /// What a step of a mailbox may use.
 pub(super) struct Turn<'a> {
     /// Milliseconds since 1970, by a clock that never jumps.
@@ -114,25 +120,25 @@ impl Postbox {
         }
     }
 
-    pub(super) fn has_accepted(&self, entry: &Entry) -> bool {
-        self.recent.has_recent_id(entry, entry.at)
-    }
-
-    /// Stores a new message.
+    /// Stores a new message if the instance has `room`, unless its id is known. Returns whether it was.
     pub(super) fn accept(
         &mut self,
         seq: Seq,
-        entry: Entry,
-        body: Bytes,
+        Arrival { entry, change }: Arrival,
+        room: &Result<(), MailboxError>,
         turn: &mut Turn<'_>,
-    ) -> Result<(), MailboxError> {
-        self.check_room(&entry, turn.limits)?;
-        self.write(seq, Change::Set { entry: encode(&entry), body: Some(body) }, turn);
-        self.recent.insert(seq, &entry, turn.now);
+    ) -> Result<bool, MailboxError> {
+        let id = self.recent.id_of(&entry);
+        if self.recent.has_id(id, turn.now) {
+            return Ok(true);
+        }
+        room.clone().and_then(|()| self.check_room(&entry, turn.limits))?;
+        self.write(seq, change, turn);
+        self.recent.insert(seq, id, turn.now);
         self.add_live(seq, entry, turn);
         self.sent.total += 1;
         turn.counts.accepted += 1;
-        Ok(())
+        Ok(false)
     }
 
     fn check_room(&self, entry: &Entry, limits: &Limits) -> Result<(), MailboxError> {
@@ -170,13 +176,13 @@ impl Postbox {
             bytes = bytes.saturating_sub(item.entry.bytes);
             has_room
         };
-        let later = self.queue(side).items.range(after..).filter(|(seq, _)| **seq != after);
-        later.take(count).take_while(|(_, item)| fits(item)).map(|(seq, _)| *seq).collect()
+        let later = self.queue(side).items.after(after);
+        later.take(count).take_while(|(_, item)| fits(item)).map(|(seq, _)| seq).collect()
     }
 
     /// Deletes all messages of a side, and returns their number.
     pub(super) fn purge(&mut self, side: Side, turn: &mut Turn<'_>) -> u64 {
-        let all: Vec<_> = self.queue(side).items.keys().copied().collect();
+        let all: Vec<_> = self.queue(side).items.keys().collect();
         all.iter().for_each(|seq| self.finish(side, *seq, turn));
         self.bury_stuck(turn);
         all.len() as u64
@@ -185,12 +191,12 @@ impl Postbox {
     /// Sends dead letters again, as far as there is room. Each gets all its attempts and its time to live anew.
     pub(super) fn retry(&mut self, id: Option<&str>, turn: &mut Turn<'_>) -> Result<u64, MailboxError> {
         let wanted = self.dead.items.iter().filter(|(_, item)| id.is_none_or(|id| *item.entry.id == *id));
-        let wanted: Vec<_> = wanted.map(|(seq, _)| *seq).collect();
+        let wanted: Vec<_> = wanted.map(|(seq, _)| seq).collect();
         let mut count = 0;
         for seq in wanted {
             // A message that waits for this room makes room in turn, so a full mailbox cannot block both.
             if self.stuck.is_empty()
-                && let Err(full) = self.check_room(&self.dead.items[&seq].entry, turn.limits)
+                && let Err(full) = self.check_room(&self.dead.items[seq].entry, turn.limits)
             {
                 return if count == 0 { Err(full) } else { Ok(count) };
             }
@@ -234,7 +240,7 @@ impl Postbox {
     }
 
     fn end_phase(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
-        match self.queue(side).items[&seq].phase {
+        match self.queue(side).items[seq].phase {
             Phase::Leased(_) => self.fail(side, seq, "the lease ran out", turn),
             Phase::Aside | Phase::Waiting | Phase::Paused => self.line_up(side, seq, turn),
         }
@@ -261,7 +267,7 @@ impl Postbox {
     /// Puts a message that no receiver has into the phase that its entry and the time call for.
     fn line_up(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
         self.unlease(side, seq);
-        let Entry { due, ends, attempts, .. } = self.queue(side).items[&seq].entry;
+        let Entry { due, ends, attempts, .. } = self.queue(side).items[seq].entry;
         let ends = (side == Side::Live).then_some(ends);
         if side == Side::Live && attempts >= turn.limits.attempts {
             return self.kill(seq, DeadReason::Attempts, "its node ended during the last attempt", turn);
@@ -290,7 +296,7 @@ impl Postbox {
     fn bury_stuck(&mut self, turn: &mut Turn<'_>) {
         let Limits { dead_messages, dead_bytes, .. } = *turn.limits;
         while let Some(seq) = self.stuck.first().copied()
-            && self.dead.usage.fits(self.live.items[&seq].entry.bytes, dead_messages, dead_bytes)
+            && self.dead.usage.fits(self.live.items[seq].entry.bytes, dead_messages, dead_bytes)
             && let Some(mut entry) = self.remove(Side::Live, seq)
         {
             if let Fate::Stuck(dead) = entry.fate {
@@ -332,7 +338,7 @@ impl Postbox {
 
     /// Changes the entry of a message, in memory and in the store.
     fn change(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>, change: impl FnOnce(&mut Entry)) {
-        let Some(item) = self.queue_mut(side).items.get_mut(&seq) else { return };
+        let Some(item) = self.queue_mut(side).items.get_mut(seq) else { return };
         change(&mut item.entry);
         let entry = encode(&item.entry);
         self.write(seq, Change::Set { entry, body: None }, turn);
@@ -343,7 +349,7 @@ impl Postbox {
     }
 
     fn side_of(&self, seq: Seq) -> Option<Side> {
-        [Side::Live, Side::Dead].into_iter().find(|side| self.queue(*side).items.contains_key(&seq))
+        [Side::Live, Side::Dead].into_iter().find(|side| self.queue(*side).items.contains(seq))
     }
 
     const fn queue(&self, side: Side) -> &Queue {
@@ -368,7 +374,7 @@ impl Postbox {
     }
 
     pub(super) fn row(&self, now: u64) -> MailboxRow {
-        let oldest_ms = self.live.items.values().next().map_or(0, |item| now.saturating_sub(item.entry.at));
+        let oldest_ms = self.live.items.first().map_or(0, |(_, item)| now.saturating_sub(item.entry.at));
         MailboxRow {
             name: self.name.to_string(),
             messages: self.live.usage.messages,

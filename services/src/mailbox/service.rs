@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use qmesh::{Context, Decision, FromNode, Receiver, RestartPolicy, Server, ServiceClient as _};
+use qmesh::{Caller, Context, Decision, Receiver, RestartPolicy, Server, ServiceClient as _};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{sleep, timeout},
@@ -17,8 +17,8 @@ use tokio::{
 use crate::{
     mailbox::{
         Acting, Lease, Limits, Mailbox, MailboxContract, MailboxError, MailboxServer, Meeting, Message,
-        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, Settings, Settlement, Standing, Store,
-        StoreError,
+        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, SERVICE, Settings, Settlement, Standing,
+        Store, StoreError,
         access::{Instances, Owners, Rights, check_operator},
         deliver,
         lease::{Ending, PREFETCH_MAX},
@@ -30,19 +30,20 @@ use crate::{
         report::{Observed, observe},
         subscriptions::Subscriptions,
     },
+    overview::{REPORT_MAX, reports},
     pattern::check_callers,
     topics::{self, Topics},
 };
 
 /// How many calls may wait for the store.
 const QUEUE: usize = 8192;
+/// How many messages one call may send.
+const SENT_TOGETHER_MAX: usize = 256;
 /// How many payloads in pieces arrive at a time, and how long each may take with its wait.
 const UPLOADS_MAX: usize = 64;
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
 /// How often the subscriptions are compared with the mailboxes that are here.
 const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
-/// How long an instance may take for its report.
-const REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// An instance that keeps mailboxes. Give its [`server`](Self::server) to a node.
 ///
@@ -215,6 +216,14 @@ impl Keeper {
         Rights::of(cx, Name::parse(mailbox)?, acting, &self.setup.service.owners, &self.post().instances)
     }
 
+    /// Checks that the rules of the node let the caller call another method, whose work this call does.
+    fn check_rules(&self, cx: &Context, service: &str, method: &str, what: &str) -> Result<(), MailboxError> {
+        let is_denied =
+            |caller: &&Caller| self.post().node.decide(caller, service, method) != Decision::Allow;
+        let denied = std::iter::once(cx.caller()).chain(cx.on_behalf_of()).find(is_denied);
+        denied.map_or(Ok(()), |caller| Err(MailboxError::Refused(format!("{caller} may not {what}"))))
+    }
+
     /// Does a step of a mailbox that `check` allows, and waits until the store has its changes.
     async fn change<T>(
         &self,
@@ -245,6 +254,22 @@ impl Mailbox for Keeper {
         self.post().accept(message, &rights).await?.receipt().await
     }
 
+    async fn send_many(
+        &self,
+        cx: &Context,
+        messages: Arc<Vec<Message>>,
+    ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError> {
+        let Some(Message { recipient, .. }) = messages.first() else { return Ok(Vec::new()) };
+        if messages.len() > SENT_TOGETHER_MAX || messages.iter().any(|other| other.recipient != *recipient) {
+            let why = format!("a call sends at most {SENT_TOGETHER_MAX} messages, all to one mailbox");
+            return Err(MailboxError::Invalid(why));
+        }
+        messages.iter().try_for_each(Message::check)?;
+        let rights = self.rights(cx, recipient, None)?;
+        self.check_rules(cx, SERVICE, "send", "send messages")?;
+        self.post().accept_many(recipient, &messages, &rights).await
+    }
+
     async fn send_large(
         &self,
         cx: &Context,
@@ -253,6 +278,7 @@ impl Mailbox for Keeper {
         payload: Receiver<Bytes>,
     ) -> Result<Receipt, MailboxError> {
         message.check()?;
+        self.check_rules(cx, SERVICE, "send", "send messages")?;
         let upload = async {
             let _place = self.setup.uploads.acquire().await;
             join(payload, PAYLOAD_BYTES_MAX).await
@@ -339,12 +365,8 @@ impl Mailbox for Keeper {
         settings.check()?;
         let configure =
             self.change(mailbox, |_| Ok(()), |postbox, turn| postbox.configure(settings.clone(), turn));
-        let may_subscribe =
-            |caller| post.node.decide(caller, topics::SERVICE, "subscribe") == Decision::Allow;
-        if !settings.topics.is_empty()
-            && !std::iter::once(cx.caller()).chain(cx.on_behalf_of()).all(may_subscribe)
-        {
-            return Err(MailboxError::Refused(format!("{} may not subscribe to topics", rights.caller)));
+        if !settings.topics.is_empty() {
+            self.check_rules(cx, topics::SERVICE, "subscribe", "subscribe to topics")?;
         }
         match subscriptions {
             Some(subscriptions) => Box::pin(subscriptions.update(post, Some(mailbox), configure)).await?,
@@ -357,16 +379,9 @@ impl Mailbox for Keeper {
     }
 
     async fn overview(&self) -> Vec<NodeReport> {
-        let reports =
+        let answers =
             self.post().client.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
-        let report = |FromNode { node, answer }: FromNode<Result<_, qmesh::Failure>>| {
-            answer.unwrap_or_else(|why| NodeReport {
-                node,
-                silent: Some(why.to_string()),
-                ..NodeReport::default()
-            })
-        };
-        reports.into_iter().map(report).collect()
+        reports(answers, |node, why| NodeReport { node, silent: Some(why), ..NodeReport::default() })
     }
 
     async fn report(&self) -> NodeReport {

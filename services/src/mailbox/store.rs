@@ -10,11 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 #[cfg(any(test, feature = "__fuzzing"))]
-pub use self::embedded::services_journal;
+pub use self::embedded::{services_block, services_journal};
 pub use self::{embedded::Embedded, postgres::Postgres};
-
-/// The version of the rows and tables. Every later version of qmesh reads it.
-const FORMAT: u32 = 1;
 
 /// The storage of one instance. One task uses it at a time. After an error the service restarts, and calls
 /// [`open`](Self::open) again.
@@ -117,12 +114,13 @@ impl StoreError {
     }
 }
 
-fn check_format(found: u32) -> Result<(), StoreError> {
-    if found == FORMAT {
+/// Checks that a store has the `latest` format of its kind, or an earlier one.
+fn check_format(found: u32, latest: u32) -> Result<(), StoreError> {
+    if (1..=latest).contains(&found) {
         return Ok(());
     }
     Err(StoreError(format!(
-        "the mailboxes have format {found}, and this version reads {FORMAT}; use a later version"
+        "the mailboxes have format {found}, and this version reads up to {latest}; use a later version"
     )))
 }
 

@@ -19,12 +19,13 @@ use tokio::{
 
 use crate::{
     Content,
+    overview::{REPORT_MAX, reports},
     rate::RATE_PERIOD,
     topics::{
         Event, Header, Interest, Item, NodeReport, Publication, Published, Subscribe, Subscription,
         TopicError, TopicExchange, TopicExchangeClient, TopicExchangeContract, TopicExchangeServer, Topics,
         hub::{CONFIRMATION_MAX, Hub, Phase, peers},
-        link, reports,
+        link,
         table::FollowerStream,
     },
 };
@@ -37,8 +38,6 @@ const WATCH_CAPACITY: usize = 100;
 const WATCH_BYTES: usize = 2048;
 /// How long such a subscription lasts after its last call.
 const WATCH_IDLE: Duration = Duration::from_secs(10);
-/// How long a node may take for its report.
-const REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// The state of the service.
 struct Exchange {
@@ -211,7 +210,8 @@ impl TopicExchange for Exchange {
 
     async fn overview(&self, cx: &Context) -> Vec<NodeReport> {
         let all = cx.client::<TopicExchangeClient>();
-        reports(all.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await)
+        let answers = all.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
+        reports(answers, |node, why| NodeReport { node, silent: Some(why), ..NodeReport::default() })
     }
 
     async fn report(&self, cx: &Context) -> NodeReport {

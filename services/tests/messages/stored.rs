@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use qmesh::testing::{Fault, Mesh};
 use qmesh_services::mailbox::{DeadReason, Embedded, MailboxService, Mailboxes, Message, Settings};
 use tokio::time::sleep;
@@ -25,6 +26,7 @@ async fn write_a_file_of_the_present_format() {
     batch.remove(0).ack().await.unwrap();
     batch.remove(0).reject("no").await.unwrap();
     batch.remove(0).fail("later").await.unwrap();
+    bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOR_EVER)).await.unwrap();
     // The tables take over what the journal has.
     post.shutdown().await;
     let post = scene.post("post", |_| {}).await;
@@ -32,7 +34,6 @@ async fn write_a_file_of_the_present_format() {
     let whole = message("whole").key("k").content_type("text/plain").header("a", "b");
     bob.mail.clone().signing().send(whole).await.unwrap();
     bob.mail.send(message("delayed").delay(FOR_EVER)).await.unwrap();
-    bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOR_EVER)).await.unwrap();
     // As a crash leaves it, so that the journal has messages.
     let left = std::fs::read(scene.file("post")).unwrap();
     post.shutdown().await;
@@ -42,9 +43,19 @@ async fn write_a_file_of_the_present_format() {
 
 #[tokio::test(start_paused = true)]
 async fn a_file_of_format_1_opens_whole() {
+    opens_whole(include_bytes!("mailboxes-1.db.zst")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_of_format_2_opens_whole() {
+    opens_whole(include_bytes!("mailboxes-2.db.zst")).await;
+}
+
+async fn opens_whole(packed: &[u8]) {
     let scene = Scene::new();
-    std::fs::write(scene.file("post"), zstd::decode_all(&include_bytes!("mailboxes-1.db.zst")[..]).unwrap())
-        .unwrap();
+    std::fs::write(scene.file("post"), zstd::decode_all(packed).unwrap()).unwrap();
+    // The first start gives the file the present format.
+    scene.post("post", |_| {}).await.shutdown().await;
     let (_post, ada, bob) =
         (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     let live = ada.peek("bob").await;
@@ -62,6 +73,25 @@ async fn a_file_of_format_1_opens_whole() {
     assert_eq!((dead.reason, &*dead.detail), (DeadReason::Rejected, "no"));
     assert_eq!(bob.peek("bob/large").await[0].payload, vec![7; 20_000]);
     assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the rule for senders is there");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_file_shrinks_when_its_messages_are_gone() {
+    for (count, bytes) in [(300, 100_000), (15_000, 2000 - 128)] {
+        let scene = Scene::new();
+        let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+        let send = || bob.mail.send(Message::to("bob/many", vec![7; bytes]));
+        for _ in 0..count / 100 {
+            try_join_all((0..100).map(|_| send())).await.unwrap();
+        }
+        bob.send(&["kept"]).await;
+        let size = || std::fs::metadata(scene.file("post")).unwrap().len() >> 20;
+        let full = size();
+        bob.mail.purge("bob/many").await.unwrap();
+        sleep(secs(5)).await;
+        assert!(size() < full / 2, "{full} MiB have become {}", size());
+        assert_eq!(text(&bob.peek("bob").await[0]), "kept");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,7 +29,7 @@ impl Postbox {
     }
 
     fn place(&mut self, seq: Seq, entry: Entry, turn: &mut Turn<'_>) {
-        let is_remembered = self.recent.insert(seq, &entry, turn.now);
+        let is_remembered = self.recent.insert(seq, self.recent.id_of(&entry), turn.now);
         match entry.fate {
             Fate::Done if is_remembered => self.done += 1,
             Fate::Done => self.write(seq, Change::Delete, turn),
@@ -50,7 +50,7 @@ impl Postbox {
                 self.configure(settings, turn);
                 // This instance may have been the second node for the mailbox.
                 let unchecked = self.live.items.iter().filter(|(_, item)| item.entry.unchecked);
-                for seq in unchecked.map(|(seq, _)| *seq).collect::<Vec<_>>() {
+                for seq in unchecked.map(|(seq, _)| seq).collect::<Vec<_>>() {
                     self.check_sender(seq, turn);
                 }
             }
@@ -63,7 +63,7 @@ impl Postbox {
             }
             return Ok(());
         }
-        if self.recent.has_row(seq) || self.recent.has_recent_id(&entry, turn.now) {
+        if self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(&entry), turn.now) {
             return Ok(());
         }
         self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, turn);
@@ -74,7 +74,7 @@ impl Postbox {
 
     /// Applies the rule for senders to a message that a second node has taken without knowing the rule.
     fn check_sender(&mut self, seq: Seq, turn: &mut Turn<'_>) {
-        let Some(item) = self.live.items.get(&seq).filter(|item| item.entry.unchecked) else { return };
+        let Some(item) = self.live.items.get(seq).filter(|item| item.entry.unchecked) else { return };
         let is_refused = !self.settings.allow_sender(&item.entry.sender);
         self.change(Side::Live, seq, turn, |entry| entry.unchecked = false);
         if is_refused {

@@ -5,18 +5,18 @@ use std::{
     sync::Arc,
 };
 
-use crate::mailbox::{Seq, entry::Entry};
+use crate::mailbox::{Seq, entry::Entry, sorted::Sorted};
 
 /// The messages of a mailbox, or its dead letters.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    pub(super) items: BTreeMap<Seq, Item>,
+    pub(super) items: Sorted<Seq, Item>,
     pub(super) usage: Usage,
     /// The messages that may be delivered now. Of each key, one at most.
-    ready: BTreeSet<Seq>,
+    ready: Sorted<Seq>,
     keys: BTreeMap<Arc<str>, KeyLine>,
     /// When the phase of a message ends.
-    timers: BTreeSet<(u64, Seq)>,
+    timers: Sorted<(u64, Seq)>,
 }
 
 #[derive(Debug)]
@@ -69,51 +69,55 @@ impl Queue {
 
     pub(super) fn remove(&mut self, seq: Seq) -> Option<Entry> {
         self.enter(seq, Phase::Aside, None);
-        let entry = self.items.remove(&seq)?.entry;
+        let entry = self.items.remove(seq)?.entry;
         self.usage.remove(entry.bytes);
         Some(entry)
     }
 
     /// Puts a message into a phase, which ends at `timer`.
     pub(super) fn enter(&mut self, seq: Seq, phase: Phase, timer: Option<u64>) {
-        let Some(item) = self.items.get_mut(&seq) else { return };
+        let Some(item) = self.items.get_mut(seq) else { return };
         if let Some(before) = std::mem::replace(&mut item.timer, timer) {
-            self.timers.remove(&(before, seq));
+            self.timers.remove((before, seq));
         }
-        self.timers.extend(timer.map(|at| (at, seq)));
+        if let Some(at) = timer {
+            self.timers.insert((at, seq), ());
+        }
         let before = std::mem::replace(&mut item.phase, phase);
         let Some(key) = &item.entry.key else {
             if phase == Phase::Waiting {
-                self.ready.insert(seq);
+                self.ready.insert(seq, ());
             } else if before == Phase::Waiting {
-                self.ready.remove(&seq);
+                self.ready.remove(seq);
             }
             return;
         };
         let line = self.keys.entry(Arc::clone(key)).or_default();
         if let Some(next) = line.next() {
-            self.ready.remove(&next);
+            self.ready.remove(next);
         }
         line.waiting.remove(&seq);
         line.waiting.extend((phase == Phase::Waiting).then_some(seq));
         line.busy = line.busy + usize::from(phase.is_busy()) - usize::from(before.is_busy());
-        self.ready.extend(line.next());
+        if let Some(next) = line.next() {
+            self.ready.insert(next, ());
+        }
         if line.busy == 0 && line.waiting.is_empty() {
             self.keys.remove(key);
         }
     }
 
     pub(super) fn first_ready(&self) -> Option<Seq> {
-        self.ready.first().copied()
+        self.ready.first().map(|(seq, ())| seq)
     }
 
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.first().map(|((at, _), ())| at)
     }
 
     /// A message whose phase is over.
     pub(super) fn first_due(&self, now: u64) -> Option<Seq> {
-        self.timers.first().filter(|(at, _)| *at <= now).map(|(_, seq)| *seq)
+        self.timers.first().and_then(|((at, seq), ())| (at <= now).then_some(seq))
     }
 }
 

@@ -92,7 +92,7 @@ impl Postbox {
         let (mut leases, mut round_bytes) = (Vec::new(), 0);
         loop {
             let next =
-                self.queue(side).first_ready().map(|seq| (seq, self.queue(side).items[&seq].entry.bytes));
+                self.queue(side).first_ready().map(|seq| (seq, self.queue(side).items[seq].entry.bytes));
             let receiving = self.receivers.get_mut(&receiver).filter(|receiving| receiving.is_open)?;
             let has_room = receiving.usage.fits(0, prefetch.into(), HELD_BYTES_MAX)
                 && round_bytes < ROUND_BYTES
@@ -113,7 +113,7 @@ impl Postbox {
     pub(in crate::mailbox) fn settle(&mut self, settlement: &Settlement, turn: &mut Turn<'_>) -> bool {
         let Lease { seq, token } = settlement.lease;
         let Some(side) = self.side_of(seq) else { return false };
-        let Phase::Leased(holder) = self.queue(side).items[&seq].phase else { return false };
+        let Phase::Leased(holder) = self.queue(side).items[seq].phase else { return false };
         if holder.token != token {
             return false;
         }
@@ -142,7 +142,7 @@ impl Postbox {
 
     pub(super) fn fail(&mut self, side: Side, seq: Seq, why: &str, turn: &mut Turn<'_>) {
         turn.counts.failed += 1;
-        let attempts = self.queue(side).items[&seq].entry.attempts;
+        let attempts = self.queue(side).items[seq].entry.attempts;
         if side == Side::Live && attempts >= turn.limits.attempts {
             return self.kill(seq, DeadReason::Attempts, why, turn);
         }
@@ -153,7 +153,7 @@ impl Postbox {
 
     /// Gives a receiver its credit back, if it has the message. The caller puts the message into its next phase.
     pub(super) fn unlease(&mut self, side: Side, seq: Seq) {
-        let Some(item) = self.queue(side).items.get(&seq) else { return };
+        let Some(item) = self.queue(side).items.get(seq) else { return };
         let (Phase::Leased(Holder { receiver, .. }), bytes) = (item.phase, item.entry.bytes) else { return };
         let Some(receiving) = self.receivers.get_mut(&receiver) else { return };
         if receiving.leased.remove(&seq) {

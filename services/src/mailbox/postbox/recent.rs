@@ -1,11 +1,11 @@
 //! The ids that a mailbox has accepted within the last ten minutes. Pure.
 
 use std::{
-    collections::{BTreeMap, HashSet},
-    hash::{BuildHasher as _, RandomState},
+    collections::HashSet,
+    hash::{BuildHasher as _, BuildHasherDefault, Hash, Hasher, RandomState},
 };
 
-use crate::mailbox::{Seq, entry::Entry};
+use crate::mailbox::{Seq, entry::Entry, sorted::Sorted};
 
 /// How long an id is remembered, in milliseconds.
 const REMEMBERED_MS: u64 = 10 * 60 * 1000;
@@ -14,57 +14,88 @@ const REMEMBERED_MS: u64 = 10 * 60 * 1000;
 #[derive(Debug, Default)]
 pub(super) struct RecentIds {
     key: RandomState,
-    hashes: HashSet<[u64; 2]>,
-    rows: BTreeMap<Seq, Remembered>,
+    hashes: HashSet<IdHash, BuildHasherDefault<AlreadyHashed>>,
+    rows: Sorted<Seq, Id>,
 }
 
-#[derive(Debug)]
-struct Remembered {
-    hash: [u64; 2],
+/// The sender and id of a message, and until when they count.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Id {
+    hash: IdHash,
     until: u64,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct IdHash([u64; 2]);
+
+/// Gives the set the first half of an [`IdHash`].
+#[derive(Default)]
+struct AlreadyHashed(u64);
+
 impl RecentIds {
-    fn hash(&self, entry: &Entry) -> [u64; 2] {
-        [0_u8, 1].map(|half| self.key.hash_one((half, &entry.sender, &entry.id)))
+    pub(super) fn id_of(&self, entry: &Entry) -> Id {
+        let mut hasher = self.key.build_hasher();
+        (&entry.sender, &entry.id).hash(&mut hasher);
+        let hash = IdHash([0, 1].map(|half| {
+            hasher.write_u8(half);
+            hasher.finish()
+        }));
+        Id { hash, until: entry.at.saturating_add(REMEMBERED_MS) }
     }
 
-    /// Whether the entry is recent, and another recent one has its sender and id.
-    pub(super) fn has_recent_id(&self, entry: &Entry, now: u64) -> bool {
-        entry.at.saturating_add(REMEMBERED_MS) > now && self.hashes.contains(&self.hash(entry))
+    /// Whether the id is recent, and another recent message has it.
+    pub(super) fn has_id(&self, id: Id, now: u64) -> bool {
+        id.until > now && self.hashes.contains(&id.hash)
     }
 
     pub(super) fn has_row(&self, seq: Seq) -> bool {
-        self.rows.contains_key(&seq)
+        self.rows.contains(seq)
     }
 
     /// Remembers the id of a row, unless its time is over. Returns whether it does.
-    pub(super) fn insert(&mut self, seq: Seq, entry: &Entry, now: u64) -> bool {
-        // A clock that was set back must not make the time longer.
-        let (hash, until) = (self.hash(entry), entry.at.min(now) + REMEMBERED_MS);
+    pub(super) fn insert(&mut self, seq: Seq, Id { hash, until }: Id, now: u64) -> bool {
         let is_new = until > now && self.hashes.insert(hash);
         if is_new {
-            self.rows.insert(seq, Remembered { hash, until });
+            // A clock that was set back must not make the time longer.
+            self.rows.insert(seq, Id { hash, until: until.min(now + REMEMBERED_MS) });
         }
         is_new
     }
 
     pub(super) fn remove(&mut self, seq: Seq) {
-        if let Some(Remembered { hash, .. }) = self.rows.remove(&seq) {
+        if let Some(Id { hash, .. }) = self.rows.remove(seq) {
             self.hashes.remove(&hash);
         }
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = Seq> {
-        self.rows.keys().copied()
+        self.rows.keys()
     }
 
     /// When the first id may be used again, rounded up to a second, so that many are forgotten together.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.rows.values().next().map(|first| first.until.next_multiple_of(1000))
+        self.rows.first().map(|(_, first)| first.until.next_multiple_of(1000))
     }
 
     pub(super) fn first_due(&self, now: u64) -> Option<Seq> {
-        self.rows.first_key_value().filter(|(_, first)| first.until <= now).map(|(seq, _)| *seq)
+        self.rows.first().filter(|(_, first)| first.until <= now).map(|(seq, _)| seq)
+    }
+}
+
+// === impl IdHash, AlreadyHashed ===
+
+impl Hash for IdHash {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.0[0]);
+    }
+}
+
+impl Hasher for AlreadyHashed {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.first_chunk().map_or(0, |hash| u64::from_ne_bytes(*hash));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }

@@ -1,7 +1,12 @@
 //! Mailboxes in one file: a journal in front of the tables of redb.
 
+mod block;
+mod commit;
+#[cfg(target_os = "linux")]
+mod direct;
 mod file;
 mod journal;
+mod recent;
 mod rows;
 mod tables;
 
@@ -18,7 +23,7 @@ use redb::backends::FileBackend;
 use tokio::time::{Instant, sleep};
 
 #[cfg(any(test, feature = "__fuzzing"))]
-pub use self::journal::services_journal;
+pub use self::{block::services_block, journal::services_journal};
 use self::{file::Disk, rows::Rows};
 use crate::mailbox::store::{Applied, Batch, Row, Store, StoreError};
 
@@ -76,7 +81,10 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 fn open_file(path: &Path) -> Result<Result<Rows, StoreError>, redb::Error> {
     let file = file::open(path)?;
-    Rows::open(Disk::new(FileBackend::new(file.try_clone()?)), Some(file))
+    let disk = Disk::new(FileBackend::new(file.try_clone()?));
+    #[cfg(target_os = "linux")]
+    let disk = disk.writing_by(direct::Direct::open(path, file.try_clone()?));
+    Rows::open(disk, Some(file))
 }
 
 // === impl Embedded ===

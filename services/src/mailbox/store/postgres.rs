@@ -21,10 +21,10 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use crate::mailbox::store::{
-    Applied, Batch, Change, FORMAT, Row, RowKey, Seq, Store, StoreError, check_format,
-};
+use crate::mailbox::store::{Applied, Batch, Change, Row, RowKey, Seq, Store, StoreError, check_format};
 
+/// The version of the tables. Every later version of qmesh reads it.
+const FORMAT: u32 = 1;
 /// How long the database may take for one batch, or for the rows of one mailbox.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
@@ -247,7 +247,7 @@ impl Store for Postgres {
         let first = "INSERT INTO qmesh_format SELECT $1 WHERE NOT EXISTS (SELECT FROM qmesh_format) ON CONFLICT DO NOTHING";
         in_time(client.query_typed(first, &[(&FORMAT.cast_signed(), Type::INT4)])).await?;
         let found = in_time(client.query_one("SELECT max(version) FROM qmesh_format", &[])).await?;
-        check_format(found.try_get::<_, i32>(0).map_err(failed)?.cast_unsigned())?;
+        check_format(found.try_get::<_, i32>(0).map_err(failed)?.cast_unsigned(), FORMAT)?;
         self.connected = Some(Connected { client, holder: rand::random(), _driver: driver });
         Ok(())
     }

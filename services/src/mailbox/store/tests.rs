@@ -65,7 +65,7 @@ async fn suite<S: Store>(make: impl Fn() -> S) {
         [row("kept", "1"), row("emptied", "")]
     );
 
-    for size in [1, 3903, 3904, 3905, 4096, 16_500, (4 << 20) + 17] {
+    for size in [1, 2048, 2049, 3903, 3904, 3905, 4096, 16_500, (4 << 20) + 17] {
         let body: Bytes = (0..251_u8).cycle().take(size).collect();
         let read =
             apply(&mut store, vec![(key("sizes", 1), set("", Some(body.clone())))], &[key("sizes", 1)]).await;
@@ -123,6 +123,38 @@ async fn the_journal_and_the_tables_agree_with_a_map_also_after_a_power_cut() {
             assert!(apply(&mut store, vec![(key, change)], &keys).await == expected);
         }
         disk = disk.after_power_cut(&mut rng);
+    }
+}
+
+#[tokio::test]
+async fn blocks_of_many_small_rows_agree_with_a_map_also_after_a_power_cut() {
+    let (mut rng, mut disk, mut model) = (StdRng::seed_from_u64(3), Disk::default(), BTreeMap::new());
+    for round in 1..=12 {
+        let mut store = Embedded::on(disk.clone()).unwrap();
+        let keys =
+            Vec::from_iter(["a", "b"].iter().flat_map(|name| (0..round * 100).map(|at| key(name, at))));
+        // Whole runs of rows change, so that blocks grow, split and vanish.
+        for _ in 0..10 {
+            let first = rng.random_range(0..keys.len());
+            let (run, kind) = (keys[first..].iter().take(rng.random_range(1..300)), rng.random_range(0..4));
+            let changes = run.step_by(rng.random_range(1..3)).map(|key| {
+                let entry = Bytes::from(vec![rng.random(); rng.random_range(0..200)]);
+                let body = (kind > 1).then(|| Bytes::from(vec![rng.random(); rng.random_range(0..2300)]));
+                let kept = model.remove(key).map(|(_, body)| body).unwrap_or_default();
+                if kind == 0 {
+                    return (key.clone(), Change::Delete);
+                }
+                model.insert(key.clone(), (entry.clone(), body.clone().unwrap_or(kept)));
+                (key.clone(), Change::Set { entry, body })
+            });
+            apply(&mut store, changes.collect(), &[]).await;
+        }
+        disk = disk.after_power_cut(&mut rng);
+        let mut store = Embedded::on(disk.clone()).unwrap();
+        let expected: Vec<_> = keys.iter().map(|key| model.get(key).cloned()).collect();
+        assert!(apply(&mut store, Vec::new(), &keys).await == expected, "round {round}");
+        let loaded = store.load("b").await.unwrap().into_iter().map(|row| row.seq);
+        assert!(loaded.eq(model.keys().filter(|key| &*key.mailbox == "b").map(|key| key.seq)));
     }
 }
 

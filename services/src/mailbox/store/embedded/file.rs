@@ -11,14 +11,20 @@ use std::{
     },
 };
 
+#[cfg(target_os = "linux")]
+use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use crate::mailbox::store::{FORMAT, StoreError, check_format};
+#[cfg(target_os = "linux")]
+use super::direct::Direct;
+use crate::mailbox::store::{StoreError, check_format};
 
 /// A page of redb has a power of two of bytes, and at least this many. The head has one page.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// Where the journal is. The pages of redb come after it.
 pub(super) const JOURNAL: Range<u64> = PAGE_BYTES as u64..4 << 20;
+/// The version of the file. Every later version of qmesh reads it.
+const FORMAT: u32 = 2;
 /// The first bytes of the head. The format follows.
 const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
 
@@ -26,6 +32,8 @@ const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     bytes: Arc<dyn StorageBackend>,
+    #[cfg(target_os = "linux")]
+    direct: Option<Arc<Mutex<Direct>>>,
     has_failed: Arc<AtomicBool>,
 }
 
@@ -35,19 +43,54 @@ pub(super) struct Pages(pub(super) Disk);
 
 impl Disk {
     pub(super) fn new(bytes: impl StorageBackend) -> Self {
-        Self { bytes: Arc::new(bytes), has_failed: Arc::default() }
+        Self {
+            bytes: Arc::new(bytes),
+            #[cfg(target_os = "linux")]
+            direct: None,
+            has_failed: Arc::default(),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    pub(super) fn writing_by(self, direct: Option<Direct>) -> Self {
+        Self { direct: direct.map(|direct| Arc::new(Mutex::new(direct))), ..self }
+    }
+
+    fn len(&self) -> Result<u64, BackendError> {
+        self.flush(0, usize::MAX)?;
+        self.bytes.len()
     }
 
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.flush(offset, out.len())?;
         self.bytes.read(offset, out)
     }
 
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        #[cfg(target_os = "linux")]
+        if let Some(direct) = &self.direct {
+            return self.change(|| Ok(direct.lock().write(offset, data)?));
+        }
         self.change(|| self.bytes.write(offset, data))
     }
 
     pub(super) fn sync_data(&self) -> Result<(), BackendError> {
+        self.flush(0, usize::MAX)?;
         self.change(|| self.bytes.sync_data())
+    }
+
+    /// Makes sure that the system has all writes to these bytes.
+    #[cfg(target_os = "linux")]
+    fn flush(&self, offset: u64, length: usize) -> Result<(), BackendError> {
+        match self.direct.as_deref().map(Mutex::lock) {
+            Some(mut direct) if direct.has_any(offset, length) => self.change(|| Ok(direct.flush()?)),
+            _ => Ok(()),
+        }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    const fn flush(&self, _offset: u64, _length: usize) -> Result<(), BackendError> {
+        Ok(())
     }
 
     /// After one failure nothing is written or synced any more, not even when redb is dropped.
@@ -71,20 +114,26 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Writes the head of a new file, and checks the head of any other.
+/// Checks the head of a file, and gives a new file the present format.
 pub(super) fn check_head(disk: &Disk) -> io::Result<Result<(), StoreError>> {
-    let (length, mut head) = (disk.bytes.len()?, [0; PAGE_BYTES]);
+    let (length, mut head) = (disk.len()?, [0; PAGE_BYTES]);
     disk.read(0, &mut head[..usize::try_from(length).map_or(PAGE_BYTES, |length| length.min(PAGE_BYTES))])?;
     // A power cut while the file was made may have left zeros.
     if length <= JOURNAL.start && head == [0; PAGE_BYTES] {
-        head[..20].copy_from_slice(&[&MAGIC[..], &FORMAT.to_le_bytes()].concat());
-        disk.write(0, &head)?;
-        disk.sync_data()?;
+        return write_head(disk).map(Ok);
     }
     Ok(match head.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk) {
-        Some(format) => check_format(u32::from_le_bytes(*format)),
+        Some(format) => check_format(u32::from_le_bytes(*format), FORMAT),
         None => Err(StoreError::new("this is no file of mailboxes; name another file")),
     })
+}
+
+/// Gives the file the present format. Earlier versions of qmesh refuse it from now on.
+pub(super) fn write_head(disk: &Disk) -> io::Result<()> {
+    let mut head = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
+    head.resize(PAGE_BYTES, 0);
+    disk.write(0, &head)?;
+    Ok(disk.sync_data()?)
 }
 
 #[cfg(unix)]
@@ -102,7 +151,7 @@ pub(super) fn free_bytes(_file: &File) -> io::Result<Option<u64>> {
 impl StorageBackend for Pages {
     /// A torn page at the end does not count.
     fn len(&self) -> Result<u64, BackendError> {
-        let bytes = self.0.bytes.len()?.saturating_sub(JOURNAL.end);
+        let bytes = self.0.len()?.saturating_sub(JOURNAL.end);
         Ok(bytes - bytes % PAGE_BYTES as u64)
     }
 
@@ -111,6 +160,7 @@ impl StorageBackend for Pages {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        self.0.flush(0, usize::MAX)?;
         self.0.change(|| self.0.bytes.set_len(JOURNAL.end + len))
     }
 

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::file::{Disk, JOURNAL, PAGE_BYTES};
 use crate::mailbox::{
-    entry::{decode, encode},
+    entry::{append, decode},
     store::{Change, RowKey, Seq},
 };
 
@@ -28,18 +28,20 @@ pub(super) struct Journal {
     epoch: u64,
     /// How many bytes its records have.
     length: usize,
+    /// The records' bytes in their last page. A write has whole pages, so it begins with these.
+    tail: Vec<u8>,
     /// Whether a record is not synced yet.
     is_dirty: bool,
 }
 
 /// A change in a record: mailbox, `at`, `origin`, entry and body. A row without an entry is deleted.
 #[derive(Serialize, Deserialize)]
-struct Noted(Arc<str>, u64, u32, Option<Bytes>, Option<Bytes>);
+struct Noted<M, B>(M, u64, u32, Option<B>, Option<B>);
 
 impl Journal {
     /// An empty journal.
     pub(super) const fn new(disk: Disk, epoch: u64) -> Self {
-        Self { disk, epoch, length: 0, is_dirty: false }
+        Self { disk, epoch, length: 0, tail: Vec::new(), is_dirty: false }
     }
 
     /// Gives the journal of a new file its room on the disk.
@@ -64,12 +66,18 @@ impl Journal {
         if changes.iter().map(size).sum::<usize>() > BATCH_BYTES_MAX {
             return Ok(false);
         }
-        let record = record(&encode(&changes.iter().map(Noted::of).collect::<Vec<_>>()), self.epoch);
-        if self.length + record.len() > CAPACITY {
+        let (start, noted) = (self.length - self.tail.len(), Vec::from_iter(changes.iter().map(Noted::of)));
+        put_record(&mut self.tail, self.epoch, |record| append(&noted, record));
+        let end = start + self.tail.len();
+        if end > CAPACITY {
+            self.tail.truncate(self.length - start);
             return Ok(false);
         }
-        self.disk.write(JOURNAL.start + self.length as u64, &record)?;
-        (self.length, self.is_dirty) = (self.length + record.len(), true);
+        self.tail.resize(self.tail.len().next_multiple_of(PAGE_BYTES), 0);
+        self.disk.write(JOURNAL.start + start as u64, &self.tail)?;
+        self.tail.truncate(end - start);
+        self.tail.drain(..self.tail.len() - end % PAGE_BYTES);
+        (self.length, self.is_dirty) = (end, true);
         Ok(true)
     }
 
@@ -78,17 +86,21 @@ impl Journal {
     }
 
     /// Begins anew, after the tables have stored all batches and this epoch.
-    pub(super) const fn restart(&mut self, epoch: u64) {
+    pub(super) fn restart(&mut self, epoch: u64) {
+        self.tail.clear();
         (self.epoch, self.length, self.is_dirty) = (epoch, 0, false);
     }
 }
 
-fn record(batch: &[u8], epoch: u64) -> Vec<u8> {
-    let length = u32::try_from(batch.len()).unwrap_or(u32::MAX);
-    let mut record = [&[0; 8], &length.to_le_bytes()[..], batch].concat();
-    let checksum = xxh3_64_with_seed(&record[8..], epoch);
-    record[..8].copy_from_slice(&checksum.to_le_bytes());
-    record
+/// Appends a record, whose batch `put_batch` appends.
+fn put_record(bytes: &mut Vec<u8>, epoch: u64, put_batch: impl FnOnce(&mut Vec<u8>)) {
+    let start = bytes.len();
+    bytes.extend([0; 12]);
+    put_batch(bytes);
+    let (checksum, checked) = bytes[start..].split_at_mut(8);
+    let length = u32::try_from(checked.len() - 4).unwrap_or(u32::MAX);
+    checked[..4].copy_from_slice(&length.to_le_bytes());
+    checksum.copy_from_slice(&xxh3_64_with_seed(checked, epoch).to_le_bytes());
 }
 
 /// Takes the first record, and returns its batch.
@@ -103,7 +115,7 @@ fn take_record<'a>(bytes: &mut &'a [u8], epoch: u64) -> Option<&'a [u8]> {
 fn changes(mut bytes: &[u8], epoch: u64) -> io::Result<Vec<(RowKey, Change)>> {
     let mut changes = Vec::new();
     while let Some(batch) = take_record(&mut bytes, epoch) {
-        let batch: Vec<Noted> = decode(batch).map_err(io::Error::other)?;
+        let batch: Vec<Noted<Arc<str>, Bytes>> = decode(batch).map_err(io::Error::other)?;
         changes.extend(batch.into_iter().map(|Noted(mailbox, at, origin, entry, body)| {
             let change = entry.map_or(Change::Delete, |entry| Change::Set { entry, body });
             (RowKey { mailbox, seq: Seq { at, origin } }, change)
@@ -112,13 +124,12 @@ fn changes(mut bytes: &[u8], epoch: u64) -> io::Result<Vec<(RowKey, Change)>> {
     Ok(changes)
 }
 
-impl Noted {
-    fn of((RowKey { mailbox, seq }, change): &(RowKey, Change)) -> Self {
-        let (entry, body) = match change {
-            Change::Set { entry, body } => (Some(entry.clone()), body.clone()),
-            Change::Delete => (None, None),
-        };
-        Self(Arc::clone(mailbox), seq.at, seq.origin, entry, body)
+impl<'a> Noted<&'a str, &'a Bytes> {
+    fn of((RowKey { mailbox, seq }, change): &'a (RowKey, Change)) -> Self {
+        match change {
+            Change::Set { entry, body } => Self(mailbox, seq.at, seq.origin, Some(entry), body.as_ref()),
+            Change::Delete => Self(mailbox, seq.at, seq.origin, None, None),
+        }
     }
 }
 
@@ -128,6 +139,11 @@ impl Noted {
 /// If a record is lost, or the bytes count as a record.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_journal(bytes: &[u8]) {
+    let record = |batch: &[u8], epoch| {
+        let mut record = Vec::new();
+        put_record(&mut record, epoch, |record| record.extend_from_slice(batch));
+        record
+    };
     let whole = record(bytes, 1);
     let journal = [&whole[..], &record(bytes, 2), bytes].concat();
     let mut rest = &journal[..];

@@ -1,7 +1,6 @@
 //! The rows of an open file: the latest changes in the journal and in memory, and all others in the tables.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
     fs::File,
     hash::{BuildHasher as _, RandomState},
 };
@@ -9,11 +8,12 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    file::{Disk, Pages, check_head, free_bytes},
+    file::{Disk, Pages, check_head, free_bytes, write_head},
     journal::Journal,
+    recent::{Latest, Recent},
     tables::{Reader, Tables},
 };
-use crate::mailbox::store::{Applied, Batch, Change, Row, RowKey, StoreError};
+use crate::mailbox::store::{Applied, Batch, Row, RowKey, StoreError};
 
 /// A smaller file is never compacted.
 const COMPACT_BYTES_MIN: u64 = 12 << 20;
@@ -21,8 +21,7 @@ const COMPACT_BYTES_MIN: u64 = 12 << 20;
 pub(super) struct Rows {
     tables: Tables,
     journal: Journal,
-    /// What the batches of the journal have made of each row.
-    recent: BTreeMap<RowKey, Change>,
+    recent: Recent,
     /// For the size of the file, and the free bytes of its disk.
     file: Option<File>,
     /// Whether the last batch was empty.
@@ -36,13 +35,15 @@ impl Rows {
             return Ok(Err(refused));
         }
         let tables = Tables::open(Pages(disk.clone()))?;
+        // Only now is the file locked, so that no earlier version of qmesh has it open.
+        write_head(&disk)?;
         let changes = match tables.epoch()? {
             Some(epoch) => Journal::replay(&disk, epoch)?,
             None => Journal::allocate(&disk).map(|()| Vec::new())?,
         };
         let mut rows =
-            Self { tables, journal: Journal::new(disk, 0), recent: BTreeMap::new(), file, is_idle: false };
-        rows.note(changes);
+            Self { tables, journal: Journal::new(disk, 0), recent: Recent::default(), file, is_idle: false };
+        rows.recent.note(&changes);
         // Also without changes: whole records may lie behind a torn one.
         rows.begin_epoch()?;
         Ok(Ok(rows))
@@ -54,7 +55,7 @@ impl Rows {
     ) -> Result<Applied, redb::Error> {
         let was_idle = std::mem::replace(&mut self.is_idle, changes.is_empty() && reads.is_empty());
         let is_in_journal = changes.is_empty() || self.journal.append(&changes)?;
-        self.note(changes);
+        self.recent.note(&changes);
         if !is_in_journal {
             self.begin_epoch()?;
         } else if is_synced {
@@ -79,26 +80,12 @@ impl Rows {
         self.tables.close()
     }
 
-    fn note(&mut self, changes: Vec<(RowKey, Change)>) {
-        for (key, change) in changes {
-            match (self.recent.entry(key), change) {
-                (Entry::Occupied(mut known), Change::Set { entry, body: None }) => {
-                    let body = match known.get_mut() {
-                        Change::Set { body, .. } => body.take(),
-                        Change::Delete => Some(Bytes::new()),
-                    };
-                    known.insert(Change::Set { entry, body });
-                }
-                (place, change) => drop(place.insert_entry(change)),
-            }
-        }
-    }
-
     /// Moves the recent changes into the tables, and so empties the journal.
     fn begin_epoch(&mut self) -> Result<(), redb::Error> {
         // Senders cannot guess it, so no payload can pass for a record.
         let epoch = RandomState::new().hash_one(());
-        self.tables.commit(&std::mem::take(&mut self.recent), epoch)?;
+        self.tables.commit(&self.recent, epoch)?;
+        self.recent.clear();
         self.journal.restart(epoch);
         Ok(())
     }
@@ -111,12 +98,12 @@ impl Rows {
         };
         let read = |key| {
             let Some(change) = self.recent.get(key) else { return stored(key) };
-            let Change::Set { entry, body } = change else { return Ok(None) };
+            let Latest::Set { entry, body } = change else { return Ok(None) };
             let body = match body {
-                Some(body) => body.clone(),
+                Some(body) => Bytes::copy_from_slice(body),
                 None => stored(key)?.map(|row| row.body).unwrap_or_default(),
             };
-            Ok(Some(Row { seq: key.seq, entry: entry.clone(), body }))
+            Ok(Some(Row { seq: key.seq, entry: Bytes::copy_from_slice(entry), body }))
         };
         keys.iter().map(read).collect()
     }

@@ -1,106 +1,102 @@
-//! The tables of redb: entries, and bodies in pieces.
+//! The tables of redb: rows in blocks, and large bodies in pieces.
 
-use std::{
-    collections::BTreeMap,
-    ops::Bound::{Excluded, Unbounded},
+use std::ops::{
+    Bound::{Excluded, Unbounded},
+    RangeInclusive,
 };
 
 use bytes::Bytes;
 use redb::{
     Builder, CompactionMode, Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _,
-    ReadableTableMetadata as _, TableDefinition, TableError,
+    StorageBackend as _, TableDefinition, TableError,
 };
 
-use super::file::{PAGE_BYTES, Pages};
-use crate::mailbox::store::{Change, Row, RowKey, Seq, StoreError};
+use super::{block::rows, commit::Writer, file::Pages, recent::Recent};
+use crate::mailbox::store::{Row, RowKey, Seq, StoreError};
 
 /// How much of the file is kept in memory.
 const CACHE_BYTES: usize = 32 << 20;
-/// What a page needs beside a piece of a body: its own header, and the key.
-const PAGE_OVERHEAD: usize = 192;
-/// A file with more entries or pieces of bodies is not compacted: that would hold up the mailboxes for long.
-const COMPACT_ROWS_MAX: u64 = 100_000;
+/// A file with more bytes of rows is not compacted: that would hold up the mailboxes for long.
+const COMPACT_BYTES_MAX: u64 = 64 << 20;
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
-/// By mailbox and `Seq`.
-const ENTRIES: TableDefinition<'_, EntryKey, &[u8]> = TableDefinition::new("entries");
+/// By mailbox and the `Seq` of the block's last row.
+pub(super) const BLOCKS: TableDefinition<'_, BlockKey, &[u8]> = TableDefinition::new("blocks");
 /// By mailbox, `Seq` and the number of the piece.
-const BODIES: TableDefinition<'_, PieceKey, &[u8]> = TableDefinition::new("bodies");
+pub(super) const BODIES: TableDefinition<'_, PieceKey, &[u8]> = TableDefinition::new("bodies");
+/// By mailbox and `Seq`. Only format 1 has this table.
+pub(super) const ENTRIES: TableDefinition<'_, BlockKey, &[u8]> = TableDefinition::new("entries");
 
-type EntryKey = (&'static str, u64, u32);
-type PieceKey = (&'static str, u64, u32, u8);
+pub(super) type BlockKey = (&'static str, u64, u32);
+pub(super) type PieceKey = (&'static str, u64, u32, u8);
 
 pub(super) struct Tables {
     database: Database,
-    /// How many pieces of bodies were deleted since the file was compacted.
-    deleted: u64,
+    /// The bytes of all blocks and bodies: now, and the most since the file was compacted.
+    stored_bytes: u64,
+    most_bytes: u64,
 }
 
 /// The tables as of one commit.
 pub(super) struct Reader {
-    entries: ReadOnlyTable<EntryKey, &'static [u8]>,
+    blocks: ReadOnlyTable<BlockKey, &'static [u8]>,
     bodies: ReadOnlyTable<PieceKey, &'static [u8]>,
+}
+
+/// The keys of the block that a row belongs to, and of all later blocks of its mailbox.
+pub(super) const fn blocks_from(mailbox: &str, seq: Seq) -> RangeInclusive<(&str, u64, u32)> {
+    (mailbox, seq.at, seq.origin)..=(mailbox, u64::MAX, u32::MAX)
 }
 
 impl Tables {
     pub(super) fn open(pages: Pages) -> Result<Self, redb::Error> {
-        Ok(Self {
-            database: Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages)?,
-            deleted: 1,
-        })
+        // redb grows its file by doubling it.
+        let most_bytes = pages.len().map_err(std::io::Error::other)? / 2;
+        let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages)?;
+        let tables = Self { database, stored_bytes: 0, most_bytes };
+        Ok(Self { stored_bytes: tables.meta("bytes")?.unwrap_or(0), ..tables })
     }
 
     /// The epoch of the journal. A new file has none.
     pub(super) fn epoch(&self) -> Result<Option<u64>, redb::Error> {
+        self.meta("epoch")
+    }
+
+    fn meta(&self, name: &str) -> Result<Option<u64>, redb::Error> {
         match self.database.begin_read()?.open_table(META) {
             Err(TableError::TableDoesNotExist(_)) => Ok(None),
-            meta => Ok(meta?.get("epoch")?.map(|epoch| epoch.value())),
+            meta => Ok(meta?.get(name)?.map(|number| number.value())),
         }
     }
 
     /// Stores and syncs changes, together with the next epoch of the journal.
-    pub(super) fn commit(
-        &mut self,
-        changes: &BTreeMap<RowKey, Change>,
-        epoch: u64,
-    ) -> Result<(), redb::Error> {
+    pub(super) fn commit(&mut self, changes: &Recent, epoch: u64) -> Result<(), redb::Error> {
         let transaction = self.database.begin_write()?;
-        transaction.open_table(META)?.insert("epoch", epoch)?;
-        let (mut entries, mut bodies) = (transaction.open_table(ENTRIES)?, transaction.open_table(BODIES)?);
-        for (RowKey { mailbox, seq }, change) in changes {
-            let key = (&**mailbox, seq.at, seq.origin);
-            let (existed, body) = match change {
-                Change::Set { entry, body } => (entries.insert(key, &**entry)?.is_some(), body.as_deref()),
-                Change::Delete => (entries.remove(key)?.is_some(), Some(&[][..])),
-            };
-            let Some(body) = body else { continue };
-            let mut number = 0;
-            while existed && bodies.remove((key.0, key.1, key.2, number))?.is_some() {
-                (number, self.deleted) = (number + 1, self.deleted + 1);
-            }
-            for (number, piece) in (0..).zip(pieces(body)) {
-                bodies.insert((key.0, key.1, key.2, number), piece)?;
-            }
+        let mut writer = Writer::new(&transaction, self.stored_bytes)?;
+        // Format 1 did not count its bytes.
+        if self.stored_bytes == 0 {
+            writer.upgrade(&transaction)?;
         }
-        drop((entries, bodies));
+        changes.iter().try_for_each(|(mailbox, rows)| writer.change(mailbox, rows))?;
+        self.stored_bytes = writer.stored_bytes;
+        self.most_bytes = self.most_bytes.max(self.stored_bytes);
+        let mut meta = transaction.open_table(META)?;
+        meta.insert("epoch", epoch)?;
+        meta.insert("bytes", self.stored_bytes)?;
+        drop((writer, meta));
         Ok(transaction.commit()?)
     }
 
     pub(super) fn reader(&self) -> Result<Reader, redb::Error> {
         let transaction = self.database.begin_read()?;
-        Ok(Reader { entries: transaction.open_table(ENTRIES)?, bodies: transaction.open_table(BODIES)? })
+        Ok(Reader { blocks: transaction.open_table(BLOCKS)?, bodies: transaction.open_table(BODIES)? })
     }
 
-    /// Compacts the file if hardly any message is left, or four of five were deleted.
+    /// Compacts the file if four of five bytes were deleted.
     pub(super) fn compact_if_drained(&mut self) -> Result<(), redb::Error> {
-        let Reader { entries, bodies } = self.reader()?;
-        let pieces = bodies.len()?;
-        let is_drained =
-            pieces <= (self.deleted / 4).max(16) && pieces.max(entries.len()?) <= COMPACT_ROWS_MAX;
-        drop((entries, bodies));
-        if self.deleted > 0 && is_drained {
+        if self.stored_bytes < (self.most_bytes / 5).min(COMPACT_BYTES_MAX) {
             self.database.compact(CompactionMode::Balanced)?;
-            self.deleted = 0;
+            self.most_bytes = self.stored_bytes;
         }
         Ok(())
     }
@@ -110,23 +106,19 @@ impl Tables {
     }
 }
 
-/// Cuts a body into pieces that fill their pages. As a whole, a body of 16 KiB would take 32 KiB.
-fn pieces(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let page = 1 << (body.len() + PAGE_OVERHEAD).ilog2();
-        let length = if page < PAGE_BYTES { body.len() } else { page - PAGE_OVERHEAD };
-        body.split_off(..length).filter(|piece| !piece.is_empty())
-    })
-}
-
 impl Reader {
     pub(super) fn row(&self, RowKey { mailbox, seq }: &RowKey) -> Result<Option<Row>, redb::Error> {
-        let Some(entry) = self.entries.get((&**mailbox, seq.at, seq.origin))? else { return Ok(None) };
-        let (mut body, piece) = (Vec::new(), |number| (&**mailbox, seq.at, seq.origin, number));
-        for piece in self.bodies.range(piece(0)..=piece(u8::MAX))? {
-            body.extend_from_slice(piece?.1.value());
+        let found = self.blocks.range(blocks_from(mailbox, *seq))?.next().transpose()?;
+        let block = found.as_ref().map_or(&[][..], |(_, block)| block.value());
+        let Some(row) = rows(block)?.into_iter().find(|row| row.seq == *seq) else { return Ok(None) };
+        let mut body = row.body.unwrap_or_default().to_vec();
+        if row.body.is_none() {
+            let piece = |number| (&**mailbox, seq.at, seq.origin, number);
+            for piece in self.bodies.range(piece(0)..=piece(u8::MAX))? {
+                body.extend_from_slice(piece?.1.value());
+            }
         }
-        Ok(Some(Row { seq: *seq, entry: Bytes::copy_from_slice(entry.value()), body: body.into() }))
+        Ok(Some(Row { seq: *seq, entry: Bytes::copy_from_slice(row.entry), body: body.into() }))
     }
 
     /// The names of all mailboxes that have rows.
@@ -134,7 +126,7 @@ impl Reader {
         let mut names = Vec::<String>::new();
         loop {
             let after = names.last().map_or(Unbounded, |name| Excluded((name.as_str(), u64::MAX, u32::MAX)));
-            let next = self.entries.range((after, Unbounded))?.next().transpose()?;
+            let next = self.blocks.range((after, Unbounded))?.next().transpose()?;
             let Some(name) = next.map(|(key, _)| key.value().0.to_owned()) else { return Ok(names) };
             names.push(name);
         }
@@ -142,16 +134,14 @@ impl Reader {
 
     /// The rows of a mailbox, without their bodies.
     pub(super) fn entries(&self, mailbox: &str) -> Result<Vec<Row>, redb::Error> {
-        let mut rows = Vec::new();
-        for found in self.entries.range((mailbox, 0, 0)..=(mailbox, u64::MAX, u32::MAX))? {
-            let (key, entry) = found?;
-            let (_, at, origin) = key.value();
-            rows.push(Row {
-                seq: Seq { at, origin },
-                entry: Bytes::copy_from_slice(entry.value()),
+        let mut entries = Vec::new();
+        for found in self.blocks.range(blocks_from(mailbox, Seq::default()))? {
+            entries.extend(rows(found?.1.value())?.into_iter().map(|row| Row {
+                seq: row.seq,
+                entry: Bytes::copy_from_slice(row.entry),
                 body: Bytes::new(),
-            });
+            }));
         }
-        Ok(rows)
+        Ok(entries)
     }
 }

@@ -1,0 +1,146 @@
+//! Takes messages into their mailbox. Their receipts wait for the store.
+
+use std::{slice, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use crate::mailbox::{
+    Change, MailboxError, Message, Receipt,
+    access::Rights,
+    entry::{Body, Entry, Fate, encode_each},
+    limits::millis,
+    office::{Commit, Office},
+    post::{Post, unix_ms},
+    postbox::Arrival,
+};
+
+/// How far the time in a signature may be from the clock of the instance.
+const SKEW_MAX: Duration = Duration::from_secs(300);
+/// About how many bytes an entry has, and a body beside the large parts of its message.
+const USUAL_BYTES: usize = 128;
+
+/// A message in memory, whose receipt waits for the store.
+pub(super) struct Accepted {
+    commit: Commit,
+    receipt: Receipt,
+}
+
+/// Valid messages of one sender to one mailbox.
+struct Sent<'a> {
+    mailbox: &'a str,
+    messages: &'a [Message],
+    bodies: Vec<Bytes>,
+    rights: &'a Rights,
+}
+
+/// What a mailbox has made of messages.
+struct Taken {
+    /// Whether the id of each message was known.
+    results: Vec<Result<bool, MailboxError>>,
+    commit: Commit,
+    is_on_second_node: bool,
+}
+
+impl Post {
+    /// Takes a valid message into memory. Later messages come after it.
+    pub(super) async fn accept(
+        self: &Arc<Self>,
+        message: Message,
+        rights: &Rights,
+    ) -> Result<Accepted, MailboxError> {
+        let mailbox = &message.recipient;
+        let mut sent = self.encode(mailbox, slice::from_ref(&message), rights)?;
+        let taken = match self.enter(mailbox, |office| sent.store(office, self.now(), false)).await {
+            Err(MailboxError::Away(owner)) if message.allows_second_node => {
+                self.with(|office| match office.members.second_node(mailbox) {
+                    Some(second) if second == office.name => sent.store(office, self.now(), true),
+                    Some(second) => Err(MailboxError::Elsewhere(second.to_owned())),
+                    None => Err(MailboxError::Away(owner)),
+                })
+            }
+            taken => taken,
+        };
+        let Taken { mut results, commit, is_on_second_node } = taken?;
+        let receipt = Receipt::of(message, self.node.name(), results.remove(0)?);
+        Ok(Accepted { commit, receipt: Receipt { is_on_second_node, ..receipt } })
+    }
+
+    /// Stores valid messages, at least one. Says for each whether its id was known.
+    pub(super) async fn accept_many(
+        self: &Arc<Self>,
+        mailbox: &str,
+        messages: &[Message],
+        rights: &Rights,
+    ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError> {
+        let mut sent = self.encode(mailbox, messages, rights)?;
+        let taken = self.enter(mailbox, |office| sent.store(office, self.now(), false)).await?;
+        taken.commit.wait().await.map(|_no_rows| taken.results)
+    }
+
+    fn encode<'a>(
+        &self,
+        mailbox: &'a str,
+        messages: &'a [Message],
+        rights: &'a Rights,
+    ) -> Result<Sent<'a>, MailboxError> {
+        let stored_ms = unix_ms(&self.node);
+        let bodies = messages.iter().map(|message| Body {
+            unix_ms: message.signature.as_ref().map_or(stored_ms, |signature| signature.unix_ms),
+            message,
+        });
+        if bodies.clone().any(|body| body.unix_ms.abs_diff(stored_ms) > millis(SKEW_MAX)) {
+            return Err(MailboxError::Invalid(format!(
+                "the time of the signature is more than 5 min from the clock of {}",
+                self.node.name()
+            )));
+        }
+        let capacity = messages.iter().map(|message| message.bytes() + USUAL_BYTES).sum();
+        Ok(Sent { mailbox, messages, bodies: encode_each(bodies, capacity), rights })
+    }
+}
+
+impl Sent<'_> {
+    fn store(
+        &mut self,
+        office: &mut Office,
+        now: u64,
+        is_on_second_node: bool,
+    ) -> Result<Taken, MailboxError> {
+        let Self { mailbox, messages, rights, .. } = *self;
+        rights.check_send(mailbox, office.settings(mailbox))?;
+        let (sender, usual_ttl) = (Arc::from(rights.caller.as_str()), millis(office.limits.time_to_live));
+        let entry = |(message, body): (&Message, &Bytes)| {
+            let ttl = message.ttl_ms.unwrap_or(usual_ttl);
+            let due = message.delay_ms.map_or(0, |delay| now.saturating_add(delay));
+            Entry {
+                sender: Arc::clone(&sender),
+                id: message.id.as_str().into(),
+                key: message.key.as_deref().map(Arc::from),
+                at: now,
+                bytes: body.len() as u64,
+                ttl,
+                ends: now.max(due).saturating_add(ttl),
+                due,
+                attempts: 0,
+                fate: Fate::Live,
+                unchecked: is_on_second_node && !rights.is_owner(),
+            }
+        };
+        let entries = Vec::from_iter(messages.iter().zip(&self.bodies).map(entry));
+        let changes = encode_each(entries.iter(), entries.len() * USUAL_BYTES)
+            .into_iter()
+            .zip(std::mem::take(&mut self.bodies))
+            .map(|(entry, body)| Change::Set { entry, body: Some(body) });
+        let arrivals = entries.into_iter().zip(changes).map(|(entry, change)| Arrival { entry, change });
+        let results = office.accept(mailbox, arrivals.collect(), now);
+        let is_synced =
+            messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
+        Ok(Taken { results, commit: office.commit(mailbox, [], is_synced), is_on_second_node })
+    }
+}
+
+impl Accepted {
+    pub(super) async fn receipt(self) -> Result<Receipt, MailboxError> {
+        self.commit.wait().await.map(|_no_rows| self.receipt)
+    }
+}

@@ -1,0 +1,174 @@
+//! Sends to one mailbox that overlap share calls.
+//!
+//! A send that finds no other one under way makes its own call. The others gather until a task has its turn, and
+//! leave together. No send waits for a timer, or for the receipt of another send.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use qmesh::{Failure, NodeRef, Outcome, Reason};
+use tokio::sync::{Notify, oneshot};
+
+use crate::mailbox::{MailboxClient, MailboxError, Message, Receipt};
+
+/// How many messages and bytes share a call. With several small calls, the sender, the instance and the disk work at
+/// the same time.
+const CALL_MESSAGES: usize = 64;
+const CALL_BYTES: usize = 64 << 10;
+
+/// The sends to one mailbox at one instance.
+pub(super) struct Outbox {
+    /// The node of the instance.
+    pub(super) node: String,
+    pub(super) client: MailboxClient,
+    state: Mutex<State>,
+    /// Wakes the task.
+    arrived: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    has_own_call: bool,
+    has_task: bool,
+    waiting: VecDeque<Waiting>,
+}
+
+struct Waiting {
+    message: Message,
+    done: oneshot::Sender<Shared>,
+}
+
+/// How a message travels.
+pub(super) enum Way {
+    /// In a call of its own. Further sends share calls while the guard lives.
+    Alone(Message, Option<OwnCall>),
+    Together(SharedCall),
+}
+
+/// Marks that a send makes its own call.
+pub(super) struct OwnCall(Arc<Outbox>);
+
+/// A message in a call that it shares.
+pub(super) struct SharedCall(oneshot::Receiver<Shared>);
+
+/// What became of a message in a shared call.
+pub(super) enum Shared {
+    Answered(Result<Receipt, MailboxError>),
+    /// The call has failed as a whole.
+    Returned(Box<Message>, MailboxError),
+}
+
+/// Makes the calls. If its node ends first, dropping it tells the sends that wait.
+struct Task(Option<Arc<Outbox>>);
+
+impl Outbox {
+    pub(super) fn new(node: &str, client: MailboxClient) -> Self {
+        Self { node: node.to_owned(), client, state: Mutex::default(), arrived: Notify::new() }
+    }
+
+    /// Takes a message for a shared call, or gives it back.
+    pub(super) fn offer(self: Arc<Self>, message: Message, own: &NodeRef) -> Way {
+        if message.bytes() > CALL_BYTES {
+            return Way::Alone(message, None);
+        }
+        let mut state = self.state.lock();
+        if !state.has_task && !std::mem::replace(&mut state.has_own_call, true) {
+            drop(state);
+            return Way::Alone(message, Some(OwnCall(self)));
+        }
+        let (done, shared) = oneshot::channel();
+        state.waiting.push_back(Waiting { message, done });
+        let (is_first, has_task) = (state.waiting.len() == 1, std::mem::replace(&mut state.has_task, true));
+        drop(state);
+        if !has_task {
+            drop(own.spawn(Task(Some(self)).run()));
+        } else if is_first {
+            self.arrived.notify_one();
+        }
+        Way::Together(SharedCall(shared))
+    }
+
+    /// Sends messages in one call, and answers each send.
+    async fn call(&self, batch: Vec<Waiting>) {
+        let (messages, senders): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|Waiting { message, done }| (message, done)).unzip();
+        let messages = Arc::new(messages);
+        let mut results = match self.client.send_many(Arc::clone(&messages)).fail_fast().await {
+            Ok(results) if results.len() == messages.len() => Ok(results.into_iter()),
+            Ok(_) => Err(Failure::new(Outcome::Unknown, Reason::BadReply, "receipts are missing").into()),
+            Err(error) => Err(MailboxError::from(error)),
+        };
+        for (message, done) in Arc::unwrap_or_clone(messages).into_iter().zip(senders) {
+            let shared = match &mut results {
+                Ok(results) => {
+                    let result = results.next().expect("there is one for each message");
+                    Shared::Answered(result.map(|is_repeat| Receipt::of(message, &self.node, is_repeat)))
+                }
+                Err(error) => Shared::Returned(Box::new(message), error.clone()),
+            };
+            // The send may have been dropped.
+            drop(done.send(shared));
+        }
+    }
+}
+
+impl State {
+    /// The messages of the next call.
+    fn take_batch(&mut self) -> Option<Vec<Waiting>> {
+        let mut bytes = 0;
+        let fits = |waiting: &&Waiting| {
+            bytes += waiting.message.bytes();
+            bytes <= CALL_BYTES
+        };
+        let count = self.waiting.iter().take(CALL_MESSAGES).take_while(fits).count();
+        (count > 0).then(|| self.waiting.drain(..count).collect())
+    }
+}
+
+impl Task {
+    async fn run(mut self) {
+        let Some(outbox) = self.0.clone() else { return };
+        let mut calls = FuturesUnordered::new();
+        loop {
+            {
+                let mut state = outbox.state.lock();
+                calls.extend(std::iter::from_fn(|| state.take_batch()).map(|batch| outbox.call(batch)));
+                if calls.is_empty() {
+                    (state.has_task, self.0) = (false, None);
+                    return;
+                }
+            }
+            tokio::select! {
+                biased;
+                _answered = calls.next() => {}
+                () = outbox.arrived.notified() => {}
+            }
+        }
+    }
+}
+
+impl SharedCall {
+    pub(super) async fn wait(self) -> Shared {
+        let ended = || Failure::new(Outcome::Unknown, Reason::Cancelled, "the sender's node has ended");
+        self.0.await.unwrap_or_else(|_dropped| Shared::Answered(Err(ended().into())))
+    }
+}
+
+// === impl OwnCall, Task ===
+
+impl Drop for OwnCall {
+    fn drop(&mut self) {
+        self.0.state.lock().has_own_call = false;
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        if let Some(outbox) = &self.0 {
+            let mut state = outbox.state.lock();
+            state.has_task = false;
+            state.waiting.clear();
+        }
+    }
+}

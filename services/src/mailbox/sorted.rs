@@ -1,0 +1,167 @@
+//! An ordered map for keys that mostly come in order, and leave in order. Pure.
+//!
+//! At its two ends, it needs no search. A `BTreeMap` searches for each key, and leaves its nodes half empty
+//! when the keys come in order.
+
+use std::{collections::VecDeque, ops::Index};
+
+/// How many pairs a chunk has at most.
+const CHUNK: usize = 64;
+
+/// Values by key. Without values, it is a set.
+#[derive(Debug)]
+pub(super) struct Sorted<K, V = ()> {
+    /// All pairs in order. No chunk is empty.
+    chunks: VecDeque<VecDeque<(K, V)>>,
+    len: usize,
+}
+
+impl<K: Copy + Ord, V> Sorted<K, V> {
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn first(&self) -> Option<(K, &V)> {
+        self.chunks.front()?.front().map(|(key, value)| (*key, value))
+    }
+
+    pub(super) fn get(&self, key: K) -> Option<&V> {
+        let (chunk, at) = self.find(key);
+        at.ok().map(|at| &self.chunks[chunk][at].1)
+    }
+
+    pub(super) fn get_mut(&mut self, key: K) -> Option<&mut V> {
+        let (chunk, at) = self.find(key);
+        at.ok().map(|at| &mut self.chunks[chunk][at].1)
+    }
+
+    pub(super) fn contains(&self, key: K) -> bool {
+        self.find(key).1.is_ok()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (K, &V)> {
+        self.chunks.iter().flatten().map(|(key, value)| (*key, value))
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    /// The pairs whose keys are greater than this one.
+    pub(super) fn after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
+        let (chunk, at) = self.find(key);
+        let later = self.chunks.range(chunk..).flatten().skip(at.map_or_else(|next| next, |own| own + 1));
+        later.map(|(key, value)| (*key, value))
+    }
+
+    /// Adds a pair, or replaces the value of its key.
+    pub(super) fn insert(&mut self, key: K, value: V) {
+        let (number, at) = match self.find(key) {
+            (number, Ok(at)) => return self.chunks[number][at].1 = value,
+            (number, Err(at)) => (number, at),
+        };
+        self.len += 1;
+        match self.chunks.get_mut(number) {
+            None => self.chunks.push_back([(key, value)].into()),
+            Some(chunk) if chunk.len() < CHUNK => chunk.insert(at, (key, value)),
+            Some(chunk) => {
+                // A chunk stays full if the key comes after all of its keys.
+                let half = if at == CHUNK { CHUNK } else { CHUNK / 2 };
+                let mut next = VecDeque::with_capacity(CHUNK);
+                next.extend(chunk.drain(half..));
+                match at.checked_sub(half) {
+                    Some(at) => next.insert(at, (key, value)),
+                    None => chunk.insert(at, (key, value)),
+                }
+                self.chunks.insert(number + 1, next);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: K) -> Option<V> {
+        let (number, at) = self.find(key);
+        let chunk = self.chunks.get_mut(number)?;
+        let (_, value) = chunk.remove(at.ok()?)?;
+        self.len -= 1;
+        if chunk.is_empty() {
+            self.chunks.remove(number);
+        } else if chunk.len() * 8 <= chunk.capacity() {
+            // A few keys that stay for long must not keep the room of whole chunks.
+            chunk.shrink_to_fit();
+        }
+        Some(value)
+    }
+
+    /// The number of the chunk for a key, and the place in it where the key is or belongs.
+    fn find(&self, key: K) -> (usize, Result<usize, usize>) {
+        let last_key = |chunk: &VecDeque<(K, V)>| chunk[chunk.len() - 1].0;
+        let (Some(first), Some(last)) = (self.chunks.front(), self.chunks.back()) else { return (0, Err(0)) };
+        if key >= last_key(last) {
+            let at = if key == last_key(last) { Ok(last.len() - 1) } else { Err(last.len()) };
+            return (self.chunks.len() - 1, at);
+        }
+        let number = if key <= last_key(first) {
+            0
+        } else {
+            self.chunks.partition_point(|chunk| last_key(chunk) < key)
+        };
+        (number, self.chunks[number].binary_search_by_key(&key, |(key, _)| *key))
+    }
+}
+
+// === impl Sorted ===
+
+impl<K, V> Default for Sorted<K, V> {
+    fn default() -> Self {
+        Self { chunks: VecDeque::new(), len: 0 }
+    }
+}
+
+impl<K: Copy + Ord, V> Index<K> for Sorted<K, V> {
+    type Output = V;
+
+    fn index(&self, key: K) -> &V {
+        self.get(key).expect("the key is in the map")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+
+    #[test]
+    fn it_agrees_with_a_btree_map() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let (mut sorted, mut model) = (Sorted::default(), BTreeMap::new());
+        for step in 0..20_000_u32 {
+            let anywhere = rng.random_range(0..=step);
+            // The map grows and drains in turn.
+            let (key, is_added) = match (rng.random_range(0..8), step / 2500 % 2 == 0) {
+                (0..3, true) | (0, false) => (step, true),
+                (3..6, true) | (1, false) => (anywhere, true),
+                (6, _) => (anywhere, false),
+                _ => (model.keys().next().copied().unwrap_or(0), false),
+            };
+            if is_added {
+                sorted.insert(key, step);
+                model.insert(key, step);
+            } else {
+                assert_eq!(sorted.remove(key), model.remove(&key));
+            }
+            assert_eq!((sorted.len(), sorted.get(anywhere)), (model.len(), model.get(&anywhere)));
+            if step % 100 == 0 {
+                assert!(sorted.iter().eq(model.iter().map(|(key, value)| (*key, value))));
+                assert!(sorted.after(key).eq(model.range(key + 1..).map(|(key, value)| (*key, value))));
+                assert!(sorted.chunks.iter().all(|chunk| (1..=CHUNK).contains(&chunk.len())));
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! A block: neighbouring rows of a mailbox in one value of redb. Pure.
+//!
+//! An insert into redb takes longer than all other work for a small message, so many rows share one.
+
+use std::io;
+
+use crate::mailbox::Seq;
+
+/// The length that says that a body is in the table of bodies.
+const APART: u32 = u32::MAX;
+/// The bytes of a row before its entry: `at`, `origin`, and the lengths of entry and body.
+const HEAD_BYTES: usize = 20;
+
+/// A row in a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Packed<'a> {
+    pub(super) seq: Seq,
+    pub(super) entry: &'a [u8],
+    /// `None` if the body is in the table of bodies.
+    pub(super) body: Option<&'a [u8]>,
+}
+
+impl<'a> Packed<'a> {
+    pub(super) fn bytes(&self) -> usize {
+        HEAD_BYTES + self.entry.len() + self.body.map_or(0, <[u8]>::len)
+    }
+
+    pub(super) fn put(&self, block: &mut Vec<u8>) {
+        let length = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(APART);
+        block.extend(self.seq.at.to_le_bytes());
+        for number in [self.seq.origin, length(self.entry), self.body.map_or(APART, length)] {
+            block.extend(number.to_le_bytes());
+        }
+        block.extend_from_slice(self.entry);
+        block.extend_from_slice(self.body.unwrap_or_default());
+    }
+
+    fn take(block: &mut &'a [u8]) -> Option<Self> {
+        let at = u64::from_le_bytes(*block.split_off(..8)?.first_chunk()?);
+        let mut number = || Some(u32::from_le_bytes(*block.split_off(..4)?.first_chunk()?));
+        let (origin, entry, body) = (number()?, number()?, number()?);
+        let entry = block.split_off(..entry as usize)?;
+        let body = if body == APART { None } else { Some(block.split_off(..body as usize)?) };
+        Some(Self { seq: Seq { at, origin }, entry, body })
+    }
+}
+
+/// The rows of a block, in order.
+pub(super) fn rows(mut block: &[u8]) -> io::Result<Vec<Packed<'_>>> {
+    let mut rows = Vec::new();
+    while !block.is_empty() {
+        rows.push(Packed::take(&mut block).ok_or_else(|| io::Error::other("a block of rows is damaged"))?);
+    }
+    Ok(rows)
+}
+
+/// Reads any bytes as a block, and as the parts of a row.
+///
+/// # Panics
+/// If writing and reading disagree.
+#[cfg(any(test, feature = "__fuzzing"))]
+pub fn services_block(bytes: &[u8]) {
+    let written = |rows: &[Packed<'_>]| {
+        let mut block = Vec::new();
+        rows.iter().for_each(|row| row.put(&mut block));
+        assert_eq!(block.len(), rows.iter().map(Packed::bytes).sum::<usize>());
+        block
+    };
+    if let Ok(rows) = rows(bytes) {
+        assert_eq!(written(&rows), bytes);
+    }
+    let (entry, body) = bytes.split_at(bytes.len() / 3);
+    let both = [None, Some(body)].map(|body| Packed { seq: Seq { at: 1, origin: 2 }, entry, body });
+    let block = written(&both);
+    assert_eq!(rows(&block).ok(), Some(both.to_vec()));
+    assert!(rows(&block[..block.len() - 1]).is_err());
+}

@@ -1,0 +1,136 @@
+//! Writes that pass the system's cache of files.
+//!
+//! Every written byte is synced soon, so a copy in that cache only costs time: for large messages, more time than
+//! the disk takes. But a direct write waits for the disk, so the pages of a commit are gathered and joined first.
+
+use std::{
+    collections::BTreeMap,
+    fs::{File, OpenOptions},
+    io::{self, IoSlice},
+    ops::Range,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::Path,
+};
+
+use rustix::{
+    fs::OFlags,
+    io::{pwritev, retry_on_intr},
+};
+
+use super::file::PAGE_BYTES;
+
+/// How many bytes are gathered at most.
+const GATHERED_BYTES_MAX: usize = 8 << 20;
+/// Shorter runs of pages go through the cache, from where the sync writes them all at once.
+const RUN_BYTES_MIN: usize = 32 << 10;
+/// How many pieces the system takes in one write.
+const PIECES_MAX: usize = 1024;
+
+/// The pages that are not written yet.
+#[derive(Debug)]
+pub(super) struct Direct {
+    direct: File,
+    cached: File,
+    /// Never grows beyond its capacity, so its pages stay aligned.
+    buffer: Vec<u8>,
+    /// Where the bytes for each offset of the file are in the buffer.
+    pieces: BTreeMap<u64, Range<usize>>,
+}
+
+impl Direct {
+    /// Opens the file a second time. `None` if its file system has no direct writes.
+    pub(super) fn open(path: &Path, cached: File) -> Option<Self> {
+        let flags = OFlags::DIRECT.bits().cast_signed();
+        let direct = OpenOptions::new().read(true).write(true).custom_flags(flags).open(path).ok()?;
+        let buffer = Vec::with_capacity(GATHERED_BYTES_MAX + PAGE_BYTES);
+        let mut this = Self { direct, cached, buffer, pieces: BTreeMap::new() };
+        // Some file systems take the flag, and then refuse pages of this size.
+        let start = this.start();
+        this.buffer.resize(start + PAGE_BYTES, 0);
+        this.direct.read_at(&mut this.buffer[start..], PAGE_BYTES as u64).ok()?;
+        this.buffer.truncate(start);
+        Some(this)
+    }
+
+    /// Where the first page of the buffer begins.
+    fn start(&self) -> usize {
+        self.buffer.as_ptr().addr().wrapping_neg() % PAGE_BYTES
+    }
+
+    pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if self.has_any(offset, data.len()) || self.buffer.len() + data.len() > self.buffer.capacity() {
+            self.flush()?;
+        }
+        let is_aligned = offset.is_multiple_of(PAGE_BYTES as u64) && data.len().is_multiple_of(PAGE_BYTES);
+        if !is_aligned || !(1..=GATHERED_BYTES_MAX).contains(&data.len()) {
+            return self.cached.write_all_at(data, offset);
+        }
+        self.pieces.insert(offset, self.buffer.len()..self.buffer.len() + data.len());
+        self.buffer.extend_from_slice(data);
+        Ok(())
+    }
+
+    /// Whether any of these bytes of the file is not written yet.
+    pub(super) fn has_any(&self, offset: u64, length: usize) -> bool {
+        let before_end = self.pieces.range(..offset + length as u64).next_back();
+        before_end.is_some_and(|(start, piece)| start + piece.len() as u64 > offset)
+    }
+
+    /// Gives all pages to the system. They still need a sync.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        let pieces = Vec::from_iter(std::mem::take(&mut self.pieces));
+        for run in pieces.chunk_by(|(offset, piece), (next, _)| offset + piece.len() as u64 == *next) {
+            let bytes: usize = run.iter().map(|(_, piece)| piece.len()).sum();
+            let file = if pieces.len() == 1 || bytes >= RUN_BYTES_MIN { &self.direct } else { &self.cached };
+            let slices = run.iter().map(|(_, piece)| IoSlice::new(&self.buffer[piece.clone()]));
+            write_all(file, &mut Vec::from_iter(slices), run[0].0)?;
+        }
+        self.buffer.truncate(self.start());
+        Ok(())
+    }
+}
+
+fn write_all(file: &File, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    while !slices.is_empty() {
+        let written = retry_on_intr(|| pwritev(file, &slices[..slices.len().min(PIECES_MAX)], offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        IoSlice::advance_slices(&mut slices, written);
+        offset += written as u64;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+
+    #[test]
+    fn the_file_has_the_last_write_of_each_byte() {
+        // The folder for temporary files may be in memory, and have no direct writes.
+        let folder = std::env::current_exe().unwrap().parent().unwrap().to_owned();
+        let file = tempfile::NamedTempFile::new_in(folder).unwrap();
+        let mut model = vec![0; 24 << 20];
+        file.as_file().set_len(model.len() as u64).unwrap();
+        let mut direct = Direct::open(file.path(), file.reopen().unwrap()).unwrap();
+        let mut write = |offset: usize, data: Vec<u8>| {
+            direct.write(offset as u64, &data).unwrap();
+            model[offset..][..data.len()].copy_from_slice(&data);
+        };
+        // More pieces than one write takes, and more bytes than are gathered.
+        (0..3000_u16)
+            .rev()
+            .for_each(|page| write(usize::from(page) * PAGE_BYTES, page.to_le_bytes().repeat(2048)));
+        write(PAGE_BYTES, vec![1; GATHERED_BYTES_MAX + PAGE_BYTES]);
+        let mut rng = StdRng::seed_from_u64(1);
+        for _ in 0..300 {
+            let unit = if rng.random_ratio(1, 5) { 1000 } else { PAGE_BYTES };
+            write(rng.random_range(0..300) * unit, vec![rng.random(); rng.random_range(0..12) * unit]);
+        }
+        direct.flush().unwrap();
+        assert!(std::fs::read(file.path()).unwrap() == model);
+    }
+}

@@ -1,0 +1,84 @@
+//! What the batches since the last commit of the tables have made of each row. Pure.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use crate::mailbox::{Change, RowKey, Seq, sorted::Sorted};
+
+/// How much memory is kept from one commit to the next.
+const KEPT_BYTES: usize = 8 << 20;
+
+#[derive(Default)]
+pub(super) struct Recent {
+    /// Copies of all entries and bodies: the bytes of a change may be a small part of a large buffer.
+    bytes: Vec<u8>,
+    /// `None` is a deleted row.
+    mailboxes: BTreeMap<Arc<str>, Sorted<Seq, Option<Places>>>,
+}
+
+/// Where the parts of a row are in the bytes.
+struct Places {
+    entry: Range<usize>,
+    body: Option<Range<usize>>,
+}
+
+/// The last change of a row.
+#[derive(Clone, Copy)]
+pub(super) enum Latest<'a> {
+    /// Without a body, the row has the body that the tables have.
+    Set {
+        entry: &'a [u8],
+        body: Option<&'a [u8]>,
+    },
+    Deleted,
+}
+
+impl Recent {
+    pub(super) fn is_empty(&self) -> bool {
+        self.mailboxes.is_empty()
+    }
+
+    pub(super) fn note(&mut self, changes: &[(RowKey, Change)]) {
+        let mut keep = |part: &[u8]| {
+            self.bytes.extend_from_slice(part);
+            self.bytes.len() - part.len()..self.bytes.len()
+        };
+        for run in changes.chunk_by(|(one, _), (next, _)| Arc::ptr_eq(&one.mailbox, &next.mailbox)) {
+            let rows = self.mailboxes.entry(Arc::clone(&run[0].0.mailbox)).or_default();
+            for (RowKey { seq, .. }, change) in run {
+                let Change::Set { entry, body } = change else {
+                    rows.insert(*seq, None);
+                    continue;
+                };
+                let body = body.as_deref().map(&mut keep).or_else(|| match rows.get(*seq)? {
+                    Some(known) => known.body.clone(),
+                    None => Some(0..0),
+                });
+                rows.insert(*seq, Some(Places { entry: keep(entry), body }));
+            }
+        }
+    }
+
+    pub(super) fn get(&self, key: &RowKey) -> Option<Latest<'_>> {
+        Some(self.latest(self.mailboxes.get(&key.mailbox)?.get(key.seq)?.as_ref()))
+    }
+
+    /// The changed rows of each mailbox, in order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = (Seq, Latest<'_>)>)> {
+        self.mailboxes.iter().map(|(mailbox, rows)| {
+            (&**mailbox, rows.iter().map(|(seq, places)| (seq, self.latest(places.as_ref()))))
+        })
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.mailboxes.clear();
+        self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES);
+    }
+
+    fn latest(&self, places: Option<&Places>) -> Latest<'_> {
+        places.map_or(Latest::Deleted, |Places { entry, body }| Latest::Set {
+            entry: &self.bytes[entry.clone()],
+            body: body.clone().map(|body| &self.bytes[body]),
+        })
+    }
+}

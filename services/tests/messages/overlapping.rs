@@ -1,0 +1,136 @@
+//! Sends that overlap share calls, and each still gets its own true answer.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use qmesh::{Decision, Next, Node, Outcome, Receiver, Request};
+use qmesh_services::mailbox::{Durability, MailboxClient, MailboxError, Message, Receipt};
+use tokio::time::sleep;
+use tower::ServiceExt as _;
+
+use crate::scene::{Scene, User, secs, text};
+
+/// Sends messages with these numbers as ids and payloads, all at once.
+async fn send_all(user: &User, numbers: impl IntoIterator<Item = u32>) -> Vec<Result<Receipt, MailboxError>> {
+    let message = |number: u32| Message::to("bob", number.to_string()).id(number.to_string());
+    join_all(numbers.into_iter().map(|number| user.mail.send(message(number)))).await
+}
+
+async fn numbers(bob: &User) -> Vec<u32> {
+    bob.peek("bob").await.iter().map(|envelope| text(envelope).parse().unwrap()).collect()
+}
+
+/// An instance whose rules deny ada one method.
+async fn denying(scene: &Scene, denied: &'static str) -> Node {
+    let node = scene.builder("post").authorize(move |caller, _, method| {
+        if caller.name() == "ada" && method == denied { Decision::Deny } else { Decision::Allow }
+    });
+    node.serve(scene.service("post").server()).start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_send_of_a_shared_call_gets_its_own_answer() {
+    let scene = Scene::new();
+    let calls = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&calls);
+    let count = tower::layer::layer_fn(move |next: Next| {
+        let calls = Arc::clone(&counted);
+        next.map_request(move |request: Request| {
+            calls.fetch_add(1, Relaxed);
+            request
+        })
+    });
+    let server = scene.service("post").limits(|limits| limits.messages = 200).server().layer(count);
+    let _post = scene.builder("post").serve(server).start().await.unwrap();
+    let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
+    send_all(&ada, [0]).await.remove(0).unwrap();
+    calls.store(0, Relaxed);
+    let sent = [1, 2, 2, 0].into_iter().chain(3..205);
+    let results = send_all(&ada, sent.clone()).await;
+    assert_eq!(calls.load(Relaxed), 5, "one alone, and 205 in calls of 64");
+    for (at, (number, result)) in sent.zip(results).enumerate() {
+        if number >= 200 {
+            assert!(matches!(result, Err(MailboxError::Full(_))), "{number}: {result:?}");
+            continue;
+        }
+        let Receipt { id, durability, node, is_repeat, .. } = result.unwrap();
+        assert_eq!(
+            (id, durability, &*node, is_repeat),
+            (number.to_string(), Durability::Synced, "post", at == 2 || at == 3)
+        );
+    }
+    assert_eq!(numbers(&bob).await, Vec::from_iter(0..200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_go_alone_where_a_node_takes_no_shared_calls() {
+    let scene = Scene::new();
+    let (_post, ada, bob) =
+        (denying(&scene, "send_many").await, scene.user("ada").await, scene.user("bob").await);
+    send_all(&ada, [0]).await;
+    assert!(send_all(&ada, 1..10).await.iter().all(Result::is_ok));
+    assert_eq!(numbers(&bob).await, Vec::from_iter(0..10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_against_send_also_binds_the_other_methods_that_send() {
+    let scene = Scene::new();
+    let (_post, ada, bob) = (denying(&scene, "send").await, scene.user("ada").await, scene.user("bob").await);
+    let (client, message) = (ada.node.client::<MailboxClient>(), Message::to("bob", "1"));
+    let many = client.send_many(Arc::new(vec![message.clone()])).await.map(drop);
+    let large = client.send_large(message, None, Receiver::of([])).await.map(drop);
+    for result in [many, large] {
+        assert!(matches!(result.map_err(MailboxError::from), Err(MailboxError::Refused(_))));
+    }
+    assert_eq!(numbers(&bob).await, [0; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_call_cannot_reach_a_second_mailbox_or_have_any_length() {
+    let scene = Scene::new();
+    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    for messages in [vec![Message::to("ada", ""), Message::to("bob", "")], vec![Message::to("ada", ""); 257]]
+    {
+        let result = ada.node.client::<MailboxClient>().send_many(Arc::new(messages)).await;
+        assert!(matches!(result.map_err(MailboxError::from), Err(MailboxError::Invalid(_))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn when_the_instance_crashes_before_its_answer_arrives_each_outcome_is_unknown() {
+    let scene = Scene::new();
+    let (post, ada, bob) =
+        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+    send_all(&ada, [0]).await;
+    scene.network.cut_one_way("post", "ada");
+    let crash = async {
+        sleep(Duration::from_millis(100)).await;
+        scene.crash(post).await;
+    };
+    let (results, ()) = tokio::join!(send_all(&ada, 1..100), crash);
+    // The later attempts were not executed, since the instance is away.
+    assert!(
+        results.iter().all(|result| result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown))
+    );
+    scene.network.heal_all();
+    let _post = scene.post("post", |_| {}).await;
+    sleep(secs(5)).await;
+    assert!(send_all(&ada, 1..100).await.into_iter().all(|result| result.unwrap().is_repeat));
+    assert_eq!(numbers(&bob).await, Vec::from_iter(0..100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_end_when_their_own_node_has_ended() {
+    let scene = Scene::new();
+    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    send_all(&ada, [0]).await;
+    ada.node.shutdown().await;
+    let results = tokio::time::timeout(secs(30), send_all(&ada, 1..10)).await.unwrap();
+    assert!(results.iter().all(Result::is_err));
+}
