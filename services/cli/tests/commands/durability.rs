@@ -220,8 +220,17 @@ async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
     }
 }
 
-/// Sends messages to a node under strace. Returns the ids whose receipts left before a sync had covered them.
-async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Vec<String> {
+/// How many receipts left before a sync had covered their messages.
+#[derive(Debug, Default, PartialEq)]
+struct Early {
+    alone: usize,
+    in_shared_calls: usize,
+}
+
+/// Sends messages to a node under strace.
+async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
+    // `Ok(false)` in MessagePack, as strace writes it.
+    const SHARED_RECEIPT: &str = r"\242Ok\302";
     let host = Host::new();
     let calls = "trace=pwrite64,pwritev,fsync,fdatasync,write,writev,sendto,sendmsg";
     let post: Running =
@@ -241,7 +250,8 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Vec<Stri
     post.signal("TERM").await;
     post.ended().await;
 
-    let (mut written, mut synced, mut told) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+    let (mut written, mut synced, mut told, mut early) =
+        (BTreeSet::new(), BTreeSet::new(), 0, Early::default());
     // For each thread: the call that has begun, and what was written before it.
     let mut begun = BTreeMap::new();
     let trace = fs::read_to_string(host.path().join("trace")).unwrap();
@@ -251,9 +261,11 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Vec<Stri
         if !line.starts_with("<...") {
             begun.insert(thread, (line, written.clone()));
             if line.contains("<socket:") {
-                for id in named(line) {
-                    told.entry(id).or_insert_with(|| synced.contains(id));
-                }
+                let (alone, shared) = (named(line), line.matches(SHARED_RECEIPT).count());
+                told += alone.len() + shared;
+                early.alone += alone.iter().filter(|id| !synced.contains(*id)).count();
+                // These receipts have no ids. But all earlier waves are answered, so their number tells.
+                early.in_shared_calls += if told > synced.len() { shared } else { 0 };
             }
         }
         let Some((call, before)) = begun.get(thread).filter(|_| !line.ends_with("<unfinished ...>")) else {
@@ -265,14 +277,15 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Vec<Stri
             synced.extend(before.iter().copied());
         }
     }
-    assert_eq!(told.len(), ids.len(), "the trace has every receipt");
-    told.into_iter().filter(|(_, is_synced)| !is_synced).map(|(id, _)| id.clone()).collect()
+    assert_eq!(told, ids.len(), "the trace has every receipt");
+    early
 }
 
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn strace_shows_no_receipt_before_the_sync_that_covers_it() {
-    assert_eq!(receipts_before_their_sync(|message| message).await, [""; 0]);
+    assert_eq!(receipts_before_their_sync(|message| message).await, Early::default());
     // The same check notices receipts that do not wait.
-    assert_ne!(receipts_before_their_sync(Message::buffered).await, [""; 0]);
+    let early = receipts_before_their_sync(Message::buffered).await;
+    assert!(early.alone > 0 && early.in_shared_calls > 0, "{early:?}");
 }
