@@ -194,6 +194,8 @@ def main() -> None:
     if sys.argv[1] != INSIDE:
         enter()
     del sys.argv[1]
+    # A background job of a script ignores Ctrl-C. The start script would inherit that, and could not trap the signal.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     qmesh, rounds = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 1
     with open(PAGE) as file:
