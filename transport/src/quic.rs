@@ -26,6 +26,7 @@ mod connection;
 mod crypto;
 mod dial;
 mod endpoint;
+mod heap;
 mod knock;
 mod listen;
 mod newcomer;

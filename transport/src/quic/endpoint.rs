@@ -22,6 +22,7 @@ use super::{
     bound::{BoundSocket, address},
     crypto,
     dial::QuicDialer,
+    heap,
     listen::QuicListener,
     socket,
 };
@@ -87,6 +88,7 @@ impl QuicEndpoint {
     ) -> io::Result<Self> {
         let runtime =
             quinn::default_runtime().ok_or_else(|| io::Error::other("bind needs a running tokio runtime"))?;
+        heap::keep_room_for_bursts();
         let bound = socket.local_addr()?;
         let own = endpoint_config(&tls, &config)?;
         let endpoint = Endpoint::new(own, accepting.clone(), socket, runtime)?;
