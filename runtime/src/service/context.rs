@@ -19,14 +19,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     call::{
-        Caller, Cancel, Failure, LogSpan, Metadata, Method, Reason,
+        Caller, Cancel, Failure, LogSpan, Metadata, Method, Reason, inherited,
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
     events::MeshEvent,
     service::{
         Host, Mailbox, OneWays, Replies,
-        authorize::{self, Policies},
+        authorize::{self, Decision, Policies},
         keys::Keys,
     },
     task::{self, Tasks},
@@ -136,6 +136,26 @@ impl Context {
     #[must_use]
     pub fn caller(&self) -> &Caller {
         &self.scope.caller
+    }
+
+    /// What the policies of the node and of this service would decide if the caller called another method. A
+    /// handler that does the work of another method asks this first.
+    #[must_use]
+    pub fn decide(&self, method: &str) -> Decision {
+        let CallScope { caller, guest, core, .. } = &*self.scope;
+        let mut callers = std::iter::once(caller).chain(guest);
+        if callers.all(|caller| core.guard.admits(caller, &core.name, method)) {
+            Decision::Allow
+        } else {
+            Decision::Deny
+        }
+    }
+
+    /// Whether the present code runs in a handler, so that its calls inherit a deadline, retries and a trace.
+    /// A client that hands calls to a task asks this first, since the task inherits nothing.
+    #[must_use]
+    pub fn is_in_handler() -> bool {
+        inherited::is_in_handler()
     }
 
     /// The command line for which the calling node calls, if that node names one. This node cannot

@@ -1,6 +1,6 @@
 //! Who may do what with a mailbox.
 
-use qmesh::{Context, NodeRecord, Role};
+use qmesh::{Context, Decision, NodeRecord, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -126,6 +126,14 @@ pub(super) fn check_operator(cx: &Context, owners: &[Owners]) -> Result<(), Mail
         return Ok(());
     }
     Err(MailboxError::Refused("only client/cli and the owners of all mailboxes may forget a node".to_owned()))
+}
+
+/// Checks that the caller of another method that sends may also call `send`.
+pub(super) fn check_may_send(cx: &Context) -> Result<(), MailboxError> {
+    if cx.decide("send") == Decision::Allow {
+        return Ok(());
+    }
+    Err(MailboxError::Refused(format!("{} may not call {SERVICE}/send", cx.caller())))
 }
 
 impl Rights {

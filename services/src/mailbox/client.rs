@@ -68,8 +68,8 @@ impl Mailboxes {
 
     /// Sends a message, and repeats the send for up to ten seconds while its outcome is unknown.
     ///
-    /// Sends to one mailbox that overlap share calls, if they come from this client or its clones. A shared call has
-    /// a trace of its own.
+    /// Sends to one mailbox that overlap share calls, if they come from this client or its clones, and not from
+    /// a handler. A shared call has a trace of its own.
     ///
     /// # Errors
     /// [`MailboxError::outcome`] says whether the message may be stored. It is always safe to send a clone
@@ -95,7 +95,9 @@ impl Mailboxes {
             },
         };
         // Alone, the message finds the instance, and gets an answer of its own.
-        if error.outcome() != Outcome::Unknown {
+        if matches!(&error, MailboxError::Failed(failure) if failure.reason() == Reason::DeadlineExceeded) {
+            Err(error)
+        } else if error.outcome() != Outcome::Unknown {
             Box::pin(self.send_alone(message)).await
         } else if self.may_try_again(&message.recipient, &error) {
             // An attempt that may have run outweighs all later ones.

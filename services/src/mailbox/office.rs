@@ -20,6 +20,8 @@ use crate::mailbox::{
 pub(super) const MEMBERS: &str = "";
 /// Sends are refused while this many bytes wait for the store.
 const UNSTORED_BYTES_MAX: u64 = 256 << 20;
+/// Timers wait for the next batch if this one has so many changes. A batch needs room on the disk.
+const TIMED_CHANGES: usize = 16_384;
 
 /// The state of one instance.
 #[derive(Debug)]
@@ -175,7 +177,7 @@ impl Office {
         result
     }
 
-    /// Stores messages, but for those whose id is known. Says for each whether it was.
+    /// Stores messages, except those whose id is known. Says for each message whether its id was known.
     pub(super) fn accept(
         &mut self,
         mailbox: &str,
@@ -187,11 +189,21 @@ impl Office {
         self.last_at = first + count as u64 - 1;
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
         let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
-        let room = self.check_mailbox(mailbox).and_then(|()| self.check_room(count, bytes));
+        let mut room = self.check_mailbox(mailbox).and_then(|()| self.check_room(bytes));
+        let mut rows_left = self.limits.rows.saturating_sub(self.rows);
+        let no_rows = (rows_left < count).then(|| self.no_rows());
         let results = match &room {
             Err(full) if !self.mailboxes.contains_key(mailbox) => vec![Err(full.clone()); count],
             _ => self.step(mailbox, now, |postbox, turn| {
-                seqs.zip(arrivals).map(|(seq, arrival)| postbox.accept(seq, arrival, &room, turn)).collect()
+                let accept = |(seq, arrival)| {
+                    if let Some(full) = no_rows.as_ref().filter(|_| rows_left == 0) {
+                        room = Err(full.clone());
+                    }
+                    let result = postbox.accept(seq, arrival, &room, turn);
+                    rows_left -= usize::from(result == Ok(false));
+                    result
+                };
+                seqs.zip(arrivals).map(accept).collect()
             }),
         };
         self.counts.refused += results.iter().filter(|result| result.is_err()).count() as u64;
@@ -203,14 +215,16 @@ impl Office {
     }
 
     /// Checks that the instance and its disk have room for more.
-    pub(super) fn check_room(&self, rows: usize, bytes: u64) -> Result<(), MailboxError> {
-        if self.rows + rows > self.limits.rows {
-            return Err(MailboxError::Full(format!(
-                "{} has {} messages and recent ids",
-                self.name, self.rows
-            )));
-        }
-        self.check_disk(bytes)
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), MailboxError> {
+        if self.rows >= self.limits.rows { Err(self.no_rows()) } else { self.check_disk(bytes) }
+    }
+
+    fn no_rows(&self) -> MailboxError {
+        MailboxError::Full(format!(
+            "{} has {} messages and recent ids",
+            self.name,
+            self.rows.max(self.limits.rows)
+        ))
     }
 
     pub(super) fn check_disk(&self, bytes: u64) -> Result<(), MailboxError> {
@@ -296,6 +310,7 @@ impl Office {
     /// Runs the timers of one mailbox whose time has come.
     pub(super) fn run_timer(&mut self, now: u64) {
         if self.next_timer().is_some_and(|at| at <= now)
+            && self.next.batch.changes.len() < TIMED_CHANGES
             && let Some((_, mailbox)) = self.timers.pop_first()
         {
             self.scheduled.remove(&mailbox);

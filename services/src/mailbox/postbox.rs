@@ -27,6 +27,7 @@ use crate::{
         entry::{Entry, Fate, encode},
         limits::millis,
         names::Side,
+        store::SMALL_BODY_BYTES,
     },
     rate::Rate,
 };
@@ -120,7 +121,7 @@ impl Postbox {
         }
     }
 
-    /// Stores a new message if the instance has `room`, unless its id is known. Returns whether it was.
+    /// Stores a new message if the instance has `room`, unless its id is known. Returns whether the id was known.
     pub(super) fn accept(
         &mut self,
         seq: Seq,
@@ -214,6 +215,11 @@ impl Postbox {
             count += 1;
         }
         Ok(count)
+    }
+
+    /// How many bytes of the dead letters a store may keep together with their entries.
+    pub(super) fn small_dead_bytes(&self) -> u64 {
+        self.dead.usage.bytes.min(self.dead.usage.messages * SMALL_BODY_BYTES as u64)
     }
 
     /// When [`run_timers`](Self::run_timers) has something to do.

@@ -88,7 +88,7 @@ impl Post {
             silent: None,
             mailboxes,
             unlisted,
-            full: office.check_room(1, 0).err().map(|full| full.to_string()),
+            full: office.check_room(0).err().map(|full| full.to_string()),
             members: office.members.stored.members.clone(),
             away: office.members.away().cloned().collect(),
         })

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use qmesh::{Caller, Context, Decision, Receiver, RestartPolicy, Server, ServiceClient as _};
+use qmesh::{Context, Decision, Receiver, RestartPolicy, Server, ServiceClient as _};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{sleep, timeout},
@@ -17,9 +17,9 @@ use tokio::{
 use crate::{
     mailbox::{
         Acting, Lease, Limits, Mailbox, MailboxContract, MailboxError, MailboxServer, Meeting, Message,
-        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, SERVICE, Settings, Settlement, Standing,
-        Store, StoreError,
-        access::{Instances, Owners, Rights, check_operator},
+        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, Settings, Settlement, Standing, Store,
+        StoreError,
+        access::{Instances, Owners, Rights, check_may_send, check_operator},
         deliver,
         lease::{Ending, PREFETCH_MAX},
         names::Name,
@@ -216,14 +216,6 @@ impl Keeper {
         Rights::of(cx, Name::parse(mailbox)?, acting, &self.setup.service.owners, &self.post().instances)
     }
 
-    /// Checks that the rules of the node let the caller call another method, whose work this call does.
-    fn check_rules(&self, cx: &Context, service: &str, method: &str, what: &str) -> Result<(), MailboxError> {
-        let is_denied =
-            |caller: &&Caller| self.post().node.decide(caller, service, method) != Decision::Allow;
-        let denied = std::iter::once(cx.caller()).chain(cx.on_behalf_of()).find(is_denied);
-        denied.map_or(Ok(()), |caller| Err(MailboxError::Refused(format!("{caller} may not {what}"))))
-    }
-
     /// Does a step of a mailbox that `check` allows, and waits until the store has its changes.
     async fn change<T>(
         &self,
@@ -266,7 +258,7 @@ impl Mailbox for Keeper {
         }
         messages.iter().try_for_each(Message::check)?;
         let rights = self.rights(cx, recipient, None)?;
-        self.check_rules(cx, SERVICE, "send", "send messages")?;
+        check_may_send(cx)?;
         self.post().accept_many(recipient, &messages, &rights).await
     }
 
@@ -278,7 +270,7 @@ impl Mailbox for Keeper {
         payload: Receiver<Bytes>,
     ) -> Result<Receipt, MailboxError> {
         message.check()?;
-        self.check_rules(cx, SERVICE, "send", "send messages")?;
+        check_may_send(cx)?;
         let upload = async {
             let _place = self.setup.uploads.acquire().await;
             join(payload, PAYLOAD_BYTES_MAX).await
@@ -346,7 +338,12 @@ impl Mailbox for Keeper {
 
     async fn retry(&self, cx: &Context, mailbox: String, id: Option<String>) -> Result<u64, MailboxError> {
         let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
-        let check = |office: &Office| rights.check_receive(mailbox, office.settings(mailbox));
+        let check = |office: &Office| {
+            rights.check_receive(mailbox, office.settings(mailbox))?;
+            // A store may write a small message again when its entry changes.
+            let all = office.mailboxes.get(mailbox).filter(|_| id.is_none());
+            all.map_or(Ok(()), |postbox| office.check_disk(postbox.small_dead_bytes()))
+        };
         self.change(mailbox, check, |postbox, turn| postbox.retry(id.as_deref(), turn)).await?
     }
 
@@ -365,8 +362,12 @@ impl Mailbox for Keeper {
         settings.check()?;
         let configure =
             self.change(mailbox, |_| Ok(()), |postbox, turn| postbox.configure(settings.clone(), turn));
-        if !settings.topics.is_empty() {
-            self.check_rules(cx, topics::SERVICE, "subscribe", "subscribe to topics")?;
+        let may_subscribe =
+            |caller| post.node.decide(caller, topics::SERVICE, "subscribe") == Decision::Allow;
+        if !settings.topics.is_empty()
+            && !std::iter::once(cx.caller()).chain(cx.on_behalf_of()).all(may_subscribe)
+        {
+            return Err(MailboxError::Refused(format!("{} may not subscribe to topics", rights.caller)));
         }
         match subscriptions {
             Some(subscriptions) => Box::pin(subscriptions.update(post, Some(mailbox), configure)).await?,

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 pub use self::embedded::{services_block, services_journal};
 pub use self::{embedded::Embedded, postgres::Postgres};
 
+/// A store keeps a larger body apart from the entries, so that a change of an entry does not write the body again.
+pub(super) const SMALL_BODY_BYTES: usize = 1 << 10;
+
 /// The storage of one instance. One task uses it at a time. After an error the service restarts, and calls
 /// [`open`](Self::open) again.
 #[async_trait]

@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
-use qmesh::{Decision, Next, Node, Outcome, Receiver, Request};
-use qmesh_services::mailbox::{Durability, MailboxClient, MailboxError, Message, Receipt};
-use tokio::time::sleep;
+use futures_util::{FutureExt as _, future::join_all};
+use qmesh::{Decision, Next, Node, Outcome, Receiver, Request, ServiceClient as _};
+use qmesh_services::mailbox::{Durability, MailboxClient, MailboxError, Mailboxes, Message, Receipt};
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use crate::scene::{Scene, User, secs, text};
@@ -26,12 +26,12 @@ async fn numbers(bob: &User) -> Vec<u32> {
     bob.peek("bob").await.iter().map(|envelope| text(envelope).parse().unwrap()).collect()
 }
 
-/// An instance whose rules deny ada one method.
+/// An instance whose own policy denies ada one method.
 async fn denying(scene: &Scene, denied: &'static str) -> Node {
-    let node = scene.builder("post").authorize(move |caller, _, method| {
+    let server = scene.service("post").server().authorize(move |caller, _, method| {
         if caller.name() == "ada" && method == denied { Decision::Deny } else { Decision::Allow }
     });
-    node.serve(scene.service("post").server()).start().await.unwrap()
+    scene.builder("post").serve(server).start().await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,7 +46,7 @@ async fn each_send_of_a_shared_call_gets_its_own_answer() {
             request
         })
     });
-    let server = scene.service("post").limits(|limits| limits.messages = 200).server().layer(count);
+    let server = scene.service("post").limits(|limits| limits.rows = 200).server().layer(count);
     let _post = scene.builder("post").serve(server).start().await.unwrap();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
     send_all(&ada, [0]).await.remove(0).unwrap();
@@ -131,6 +131,49 @@ async fn sends_end_when_their_own_node_has_ended() {
     let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
     send_all(&ada, [0]).await;
     ada.node.shutdown().await;
-    let results = tokio::time::timeout(secs(30), send_all(&ada, 1..10)).await.unwrap();
+    let results = timeout(secs(30), send_all(&ada, 1..10)).await.unwrap();
     assert!(results.iter().all(Result::is_err));
+}
+
+#[qmesh::service(name = "tests.Notifier")]
+trait Notifier {
+    /// Sends three messages at once, and returns how many of the sends have failed.
+    async fn notify(&self) -> u32;
+}
+
+struct Sends(Mailboxes);
+
+impl Notifier for Sends {
+    async fn notify(&self) -> u32 {
+        let results = join_all((0..3).map(|_| self.0.send(Message::to("bob", "")))).await;
+        results.iter().map(|result| u32::from(result.is_err())).sum()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_sends_of_a_handler_end_in_time_for_its_answer() {
+    let scene = Scene::new();
+    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    send_all(&ada, [0]).await;
+    let mail = ada.mail.clone();
+    let notifier = NotifierClient::local(NotifierServer::new(move || Sends(mail.clone()))).await.unwrap();
+    scene.network.cut("post", "ada");
+    assert_eq!(notifier.notify().timeout(Duration::from_millis(200)).await, Ok(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_runtime_that_stands_still_holds_up_no_send_of_another_one() {
+    let scene = Scene::new();
+    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    send_all(&ada, [0]).await;
+    let other = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut begun = Box::pin(send_all(&ada, 1..4));
+    {
+        let _entered = other.enter();
+        assert!((&mut begun).now_or_never().is_none());
+    }
+    let results = timeout(secs(5), send_all(&ada, 4..8)).await;
+    drop(begun);
+    other.shutdown_background();
+    assert!(results.unwrap().iter().all(Result::is_ok));
 }

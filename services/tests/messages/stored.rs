@@ -77,7 +77,7 @@ async fn opens_whole(packed: &[u8]) {
 
 #[tokio::test(start_paused = true)]
 async fn the_file_shrinks_when_its_messages_are_gone() {
-    for (count, bytes) in [(300, 100_000), (15_000, 2000 - 128)] {
+    for (count, bytes) in [(300, 100_000), (25_000, 900)] {
         let scene = Scene::new();
         let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
         let send = || bob.mail.send(Message::to("bob/many", vec![7; bytes]));

@@ -1,14 +1,18 @@
 //! Sends to one mailbox that overlap share calls.
 //!
 //! A send that finds no other one under way makes its own call. The others gather until a task has its turn, and
-//! leave together. No send waits for a timer, or for the receipt of another send.
+//! leave together. No send waits for a timer, or for the receipt of another send. A handler always makes its own
+//! calls, because they inherit its deadline, its retries and its trace.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use qmesh::{Failure, NodeRef, Outcome, Reason};
-use tokio::sync::{Notify, oneshot};
+use qmesh::{Context, Failure, NodeRef, Outcome, Reason};
+use tokio::{
+    runtime::{self, Handle},
+    sync::{Notify, oneshot},
+};
 
 use crate::mailbox::{MailboxClient, MailboxError, Message, Receipt};
 
@@ -16,6 +20,8 @@ use crate::mailbox::{MailboxClient, MailboxError, Message, Receipt};
 /// the same time.
 const CALL_MESSAGES: usize = 64;
 const CALL_BYTES: usize = 64 << 10;
+/// How many shared calls may be under way. Dropping a send does not cancel its shared call.
+const SHARED_CALLS_MAX: usize = 256;
 
 /// The sends to one mailbox at one instance.
 pub(super) struct Outbox {
@@ -30,7 +36,10 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct State {
     has_own_call: bool,
-    has_task: bool,
+    /// The runtime that has started the task. Sends of another runtime cannot count on that one to go on.
+    task: Option<runtime::Id>,
+    /// How many calls the task has under way.
+    calls: usize,
     waiting: VecDeque<Waiting>,
 }
 
@@ -69,17 +78,20 @@ impl Outbox {
 
     /// Takes a message for a shared call, or gives it back.
     pub(super) fn offer(self: Arc<Self>, message: Message, own: &NodeRef) -> Way {
-        if message.bytes() > CALL_BYTES {
+        if message.bytes() > CALL_BYTES || Context::is_in_handler() {
             return Way::Alone(message, None);
         }
-        let mut state = self.state.lock();
-        if !state.has_task && !std::mem::replace(&mut state.has_own_call, true) {
+        let (runtime, mut state) = (Handle::current().id(), self.state.lock());
+        if state.task.is_some_and(|other| other != runtime || state.calls >= SHARED_CALLS_MAX) {
+            return Way::Alone(message, None);
+        }
+        if state.task.is_none() && !std::mem::replace(&mut state.has_own_call, true) {
             drop(state);
             return Way::Alone(message, Some(OwnCall(self)));
         }
         let (done, shared) = oneshot::channel();
         state.waiting.push_back(Waiting { message, done });
-        let (is_first, has_task) = (state.waiting.len() == 1, std::mem::replace(&mut state.has_task, true));
+        let (is_first, has_task) = (state.waiting.len() == 1, state.task.replace(runtime).is_some());
         drop(state);
         if !has_task {
             drop(own.spawn(Task(Some(self)).run()));
@@ -133,9 +145,11 @@ impl Task {
         loop {
             {
                 let mut state = outbox.state.lock();
+                state.waiting.retain(|waiting| !waiting.done.is_closed());
                 calls.extend(std::iter::from_fn(|| state.take_batch()).map(|batch| outbox.call(batch)));
+                state.calls = calls.len();
                 if calls.is_empty() {
-                    (state.has_task, self.0) = (false, None);
+                    (state.task, self.0) = (None, None);
                     return;
                 }
             }
@@ -150,7 +164,8 @@ impl Task {
 
 impl SharedCall {
     pub(super) async fn wait(self) -> Shared {
-        let ended = || Failure::new(Outcome::Unknown, Reason::Cancelled, "the sender's node has ended");
+        let ended =
+            || Failure::new(Outcome::Unknown, Reason::Cancelled, "the sender's node or runtime has ended");
         self.0.await.unwrap_or_else(|_dropped| Shared::Answered(Err(ended().into())))
     }
 }
@@ -167,7 +182,7 @@ impl Drop for Task {
     fn drop(&mut self) {
         if let Some(outbox) = &self.0 {
             let mut state = outbox.state.lock();
-            state.has_task = false;
+            (state.task, state.calls) = (None, 0);
             state.waiting.clear();
         }
     }

@@ -65,7 +65,7 @@ async fn suite<S: Store>(make: impl Fn() -> S) {
         [row("kept", "1"), row("emptied", "")]
     );
 
-    for size in [1, 2048, 2049, 3903, 3904, 3905, 4096, 16_500, (4 << 20) + 17] {
+    for size in [1, 1024, 1025, 3903, 3904, 3905, 4096, 16_500, (4 << 20) + 17] {
         let body: Bytes = (0..251_u8).cycle().take(size).collect();
         let read =
             apply(&mut store, vec![(key("sizes", 1), set("", Some(body.clone())))], &[key("sizes", 1)]).await;
@@ -139,7 +139,7 @@ async fn blocks_of_many_small_rows_agree_with_a_map_also_after_a_power_cut() {
             let (run, kind) = (keys[first..].iter().take(rng.random_range(1..300)), rng.random_range(0..4));
             let changes = run.step_by(rng.random_range(1..3)).map(|key| {
                 let entry = Bytes::from(vec![rng.random(); rng.random_range(0..200)]);
-                let body = (kind > 1).then(|| Bytes::from(vec![rng.random(); rng.random_range(0..2300)]));
+                let body = (kind > 1).then(|| Bytes::from(vec![rng.random(); rng.random_range(0..1200)]));
                 let kept = model.remove(key).map(|(_, body)| body).unwrap_or_default();
                 if kind == 0 {
                     return (key.clone(), Change::Delete);
@@ -155,6 +155,29 @@ async fn blocks_of_many_small_rows_agree_with_a_map_also_after_a_power_cut() {
         assert!(apply(&mut store, Vec::new(), &keys).await == expected, "round {round}");
         let loaded = store.load("b").await.unwrap().into_iter().map(|row| row.seq);
         assert!(loaded.eq(model.keys().filter(|key| &*key.mailbox == "b").map(|key| key.seq)));
+    }
+}
+
+#[tokio::test]
+async fn a_power_cut_at_any_sync_of_the_upgrade_from_format_1_loses_nothing() {
+    let old = zstd::decode_all(&include_bytes!("../../../tests/messages/mailboxes-1.db.zst")[..]).unwrap();
+    let disk = |fails_at| {
+        Disk(Arc::new(Mutex::new(Platter { cached: old.clone(), synced: old.clone(), fails_at, syncs: 0 })))
+    };
+    let rows = async |disk: Disk| {
+        let (mut store, mut keys) = (Embedded::on(disk).unwrap(), Vec::new());
+        for mailbox in store.mailboxes().await.unwrap() {
+            let rows = store.load(&mailbox).await.unwrap().into_iter();
+            keys.extend(rows.map(|row| RowKey { mailbox: mailbox.as_str().into(), seq: row.seq }));
+        }
+        apply(&mut store, Vec::new(), &keys).await
+    };
+    let (expected, mut rng) = (rows(disk(None)).await, StdRng::seed_from_u64(4));
+    let cut_off = (1..).map(|sync| disk(Some(sync))).take_while(|disk| Embedded::on(disk.clone()).is_err());
+    let cut_off = Vec::from_iter(cut_off);
+    assert!(cut_off.len() > 1 && expected.len() == 8, "{} cuts, {} rows", cut_off.len(), expected.len());
+    for disk in cut_off.iter().flat_map(|disk| [disk; 4]) {
+        assert!(rows(disk.after_power_cut(&mut rng)).await == expected);
     }
 }
 

@@ -8,14 +8,12 @@ use super::{
     recent::Latest,
     tables::{BLOCKS, BODIES, BlockKey, ENTRIES, PieceKey, blocks_from},
 };
-use crate::mailbox::Seq;
+use crate::mailbox::store::{SMALL_BODY_BYTES, Seq};
 
 /// What a page needs beside a block or a piece of a body: its own header, and the key.
 const PAGE_OVERHEAD: usize = 192;
 /// A block of this size fills a page.
 const BLOCK_BYTES: usize = (32 << 10) - PAGE_OVERHEAD;
-/// A larger body is kept apart, so that a change of a row near it does not write the body again.
-const PACKED_BODY_BYTES_MAX: usize = 2 << 10;
 
 /// The tables within a transaction.
 pub(super) struct Writer<'t> {
@@ -86,7 +84,7 @@ impl<'t> Writer<'t> {
             number += 1;
         }
         let Latest::Set { entry, body: Some(body) } = change else { return Ok(()) };
-        if body.len() <= PACKED_BODY_BYTES_MAX {
+        if body.len() <= SMALL_BODY_BYTES {
             return self.add(mailbox, Packed { seq, entry, body: Some(body) });
         }
         for (number, piece) in (0..).zip(pieces(body)) {

@@ -29,7 +29,8 @@ const PIECES_MAX: usize = 1024;
 /// The pages that are not written yet.
 #[derive(Debug)]
 pub(super) struct Direct {
-    direct: File,
+    /// `None` once the file system has refused a direct write.
+    direct: Option<File>,
     cached: File,
     /// Never grows beyond its capacity, so its pages stay aligned.
     buffer: Vec<u8>,
@@ -41,14 +42,10 @@ impl Direct {
     /// Opens the file a second time. `None` if its file system has no direct writes.
     pub(super) fn open(path: &Path, cached: File) -> Option<Self> {
         let flags = OFlags::DIRECT.bits().cast_signed();
-        let direct = OpenOptions::new().read(true).write(true).custom_flags(flags).open(path).ok()?;
+        let direct = OpenOptions::new().write(true).custom_flags(flags).open(path).ok()?;
         let buffer = Vec::with_capacity(GATHERED_BYTES_MAX + PAGE_BYTES);
-        let mut this = Self { direct, cached, buffer, pieces: BTreeMap::new() };
-        // Some file systems take the flag, and then refuse pages of this size.
-        let start = this.start();
-        this.buffer.resize(start + PAGE_BYTES, 0);
-        this.direct.read_at(&mut this.buffer[start..], PAGE_BYTES as u64).ok()?;
-        this.buffer.truncate(start);
+        let mut this = Self { direct: Some(direct), cached, buffer, pieces: BTreeMap::new() };
+        this.buffer.resize(this.start(), 0);
         Some(this)
     }
 
@@ -81,9 +78,18 @@ impl Direct {
         let pieces = Vec::from_iter(std::mem::take(&mut self.pieces));
         for run in pieces.chunk_by(|(offset, piece), (next, _)| offset + piece.len() as u64 == *next) {
             let bytes: usize = run.iter().map(|(_, piece)| piece.len()).sum();
-            let file = if pieces.len() == 1 || bytes >= RUN_BYTES_MIN { &self.direct } else { &self.cached };
-            let slices = run.iter().map(|(_, piece)| IoSlice::new(&self.buffer[piece.clone()]));
-            write_all(file, &mut Vec::from_iter(slices), run[0].0)?;
+            let write_to = |file| {
+                let slices = run.iter().map(|(_, piece)| IoSlice::new(&self.buffer[piece.clone()]));
+                write_all(file, &mut Vec::from_iter(slices), run[0].0)
+            };
+            match self.direct.as_ref().filter(|_| pieces.len() == 1 || bytes >= RUN_BYTES_MIN).map(write_to) {
+                // Some file systems open a file for direct writes, and then refuse pages of this size.
+                Some(Err(refused)) if refused.kind() == io::ErrorKind::InvalidInput => {
+                    write_to(&self.cached)?;
+                    self.direct = None;
+                }
+                written => written.unwrap_or_else(|| write_to(&self.cached))?,
+            }
         }
         self.buffer.truncate(self.start());
         Ok(())

@@ -81,7 +81,7 @@ impl Disk {
 
     /// Makes sure that the system has all writes to these bytes.
     #[cfg(target_os = "linux")]
-    fn flush(&self, offset: u64, length: usize) -> Result<(), BackendError> {
+    pub(super) fn flush(&self, offset: u64, length: usize) -> Result<(), BackendError> {
         match self.direct.as_deref().map(Mutex::lock) {
             Some(mut direct) if direct.has_any(offset, length) => self.change(|| Ok(direct.flush()?)),
             _ => Ok(()),
@@ -89,7 +89,7 @@ impl Disk {
     }
 
     #[cfg(not(target_os = "linux"))]
-    const fn flush(&self, _offset: u64, _length: usize) -> Result<(), BackendError> {
+    pub(super) const fn flush(&self, _offset: u64, _length: usize) -> Result<(), BackendError> {
         Ok(())
     }
 

@@ -75,6 +75,8 @@ impl Journal {
         }
         self.tail.resize(self.tail.len().next_multiple_of(PAGE_BYTES), 0);
         self.disk.write(JOURNAL.start + start as u64, &self.tail)?;
+        // So that a record without a sync survives the end of the process.
+        self.disk.flush(JOURNAL.start, CAPACITY)?;
         self.tail.truncate(end - start);
         self.tail.drain(..self.tail.len() - end % PAGE_BYTES);
         (self.length, self.is_dirty) = (end, true);
