@@ -9,7 +9,7 @@ use clap::{Parser, ValueEnum};
 #[derive(Debug, Parser)]
 pub(crate) struct Args {
     /// Comparisons (mailbox, topics, stores) and systems (qmesh, qmesh-unix, nats, redis, disk,
-    /// redb, fjall), separated by commas [default: all but qmesh-unix].
+    /// redb, fjall), separated by commas [default: all].
     #[arg(long, value_delimiter = ',')]
     pub(crate) only: Vec<String>,
     /// Only the loads whose name has this text, such as "16 KiB".

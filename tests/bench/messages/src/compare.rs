@@ -15,7 +15,7 @@ use crate::{
     args::{Args, Output},
     block_on,
     figures::Figures,
-    mailbox, nats, node,
+    mailbox, nats,
     report::{self, Cell},
     stores, topics,
 };
@@ -95,7 +95,7 @@ fn chosen(args: &Args) -> Result<Vec<(Load, Cell)>> {
     }
     cells.retain(|(_, cell)| {
         (comparisons.is_empty() || comparisons.contains(&cell.comparison))
-            && (systems.contains(&cell.system) || (systems.is_empty() && cell.system != node::UNIX))
+            && (systems.is_empty() || systems.contains(&cell.system))
             && cell.load.contains(&args.load)
     });
     ensure!(!cells.is_empty(), "--only and --load leave nothing to measure");

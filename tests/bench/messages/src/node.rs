@@ -7,8 +7,8 @@ use qmesh::{Address, Identity, Node, NodeBuilder};
 use tokio::time::sleep;
 
 /// The system whose nodes take their Unix sockets, as nodes of one host do by themselves. The
-/// others listen on QUIC alone. It is measured only if it is named.
-pub(crate) const UNIX: &str = "qmesh-unix";
+/// others listen on QUIC alone.
+const UNIX: &str = "qmesh-unix";
 /// How often a node is asked whom it knows.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
