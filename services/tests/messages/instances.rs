@@ -3,7 +3,7 @@
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
-use qmesh::Node;
+use qmesh::{Node, ServiceClient as _, testing::Link};
 use qmesh_services::mailbox::{
     DeadReason, MailboxClient, MailboxError, MailboxService, Message, Postgres, Receive, Settings,
 };
@@ -72,9 +72,7 @@ async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -
 async fn messages_move_first_and_in_order_when_nodes_join_leave_and_crash_under_load() {
     for crash_after_ms in [0, 230, 260, 420] {
         let scene = Scene::new();
-        scene
-            .network
-            .set_default_link(qmesh::testing::Link { delay: Duration::from_millis(3), ..Default::default() });
+        scene.network.set_default_link(Link { delay: Duration::from_millis(3), ..Default::default() });
         let (first, ada, bob) =
             (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
         let mut last = Vec::new();
@@ -139,6 +137,41 @@ async fn while_an_owner_is_away_senders_learn_it_at_once_or_a_second_node_keeps_
         bob.peek(&format!("{there}.dead")).await[0].dead.as_ref().unwrap().reason,
         DeadReason::Refused
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_none() {
+    let mut crashes_in_between = 0;
+    for crash_after_ms in [0, 10, 25, 40] {
+        let scene = Scene::new();
+        let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
+        let ([post, north], [_, there]) = two(&scene, &ada).await;
+        scene.crash(north).await;
+        sleep(secs(10)).await;
+        // They move in three parts.
+        for number in 2..=20_u8 {
+            let message = Message::to(&there, vec![b'0'; 500_000]).id(number.to_string());
+            assert!(ada.mail.send(message.or_second_node()).await.unwrap().is_on_second_node);
+        }
+        scene.network.set_link("post", "north", Link { delay: Duration::from_millis(5), ..Link::default() });
+        let north = scene.post("north", |_| {}).await;
+        let held = async || {
+            let report = north.client::<MailboxClient>().at("north").report().await.unwrap();
+            report.mailboxes.iter().find(|row| row.name == there).unwrap().messages
+        };
+        while held().await == 1 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        sleep(Duration::from_millis(crash_after_ms)).await;
+        crashes_in_between += u32::from(held().await < 20);
+        scene.crash(post).await;
+        let _post = scene.post("post", |_| {}).await;
+        sleep(secs(5)).await;
+        let ids =
+            bob.peek(&there).await.into_iter().skip(1).map(|envelope| envelope.id.parse::<u8>().unwrap());
+        assert_eq!(Vec::from_iter(ids), Vec::from_iter(2..=20), "{crash_after_ms}");
+    }
+    assert!(crashes_in_between > 0);
 }
 
 #[tokio::test(start_paused = true)]
