@@ -215,8 +215,14 @@ impl Post {
     async fn meet_all(&self) {
         let peers = stream::iter(self.with(|office| office.members.to_meet()));
         let meet = |peer: String| async move {
-            if let Err(error) = self.meet(&peer).await {
-                tracing::debug!(target: "qmesh::mailbox", peer, %error, "no meeting with another instance");
+            match self.meet(&peer).await {
+                Ok(()) => {}
+                Err(MailboxError::Invalid(why)) => self.warned_of_stores.call_once(|| {
+                    tracing::warn!(target: "qmesh::mailbox", peer, why, "the messages of a mailbox may end up in two stores");
+                }),
+                Err(error) => {
+                    tracing::debug!(target: "qmesh::mailbox", peer, %error, "no meeting with another instance");
+                }
             }
         };
         peers.for_each_concurrent(MOVES_MAX, meet).await;

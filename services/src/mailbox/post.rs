@@ -4,7 +4,7 @@
 
 use std::{
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Once},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -50,6 +50,8 @@ pub(super) struct Post {
     work: Notify,
     /// Notified when the phase, the members or the directory have changed, or a mailbox has arrived.
     pub(super) changed: Notify,
+    /// Whether the log has said that another instance has another kind of store.
+    pub(super) warned_of_stores: Once,
 }
 
 impl Post {
@@ -86,6 +88,7 @@ impl Post {
             started,
             work,
             changed,
+            warned_of_stores: Once::new(),
         };
         post.flush(&mut **store, true).await?;
         Ok(post)

@@ -33,6 +33,9 @@ pub struct NodeReport {
     pub unlisted: u64,
     /// Why it refuses all sends, if it does.
     pub full: Option<String>,
+    /// Whether its store is one that all instances share. `None` if the node did not say.
+    #[serde(default)]
+    pub is_shared: Option<bool>,
     /// The instances that share the mailboxes. Empty if the store is shared.
     pub members: BTreeMap<String, Member>,
     /// The members that have mailboxes, and are away.
@@ -89,6 +92,7 @@ impl Post {
             mailboxes,
             unlisted,
             full: office.check_room(0).err().map(|full| full.to_string()),
+            is_shared: Some(office.is_shared),
             members: office.members.stored.members.clone(),
             away: office.members.away().cloned().collect(),
         })

@@ -86,3 +86,17 @@ async fn a_file_of_another_kind_is_refused_and_stays_as_it_is() {
     assert!(ran.code != 0 && ran.stderr.contains("notes.txt"), "{ran:?}");
     assert_eq!(std::fs::read_to_string(file).unwrap(), text);
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
+    let (host, database) = (Host::new(), qmesh_trial::postgres::Server::start());
+    let _other = post(&host, &["--postgres", &database.url()]).await;
+    let file = host.talk(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
+    let (code, _) =
+        host.ends_with(&["doctor"], |seen| seen.to_string().contains("mailbox_stores_differ")).await;
+    assert_ne!(code, 0);
+    file.signal("TERM").await;
+    let log = file.ended().await.stderr;
+    assert_eq!(log.matches("may end up in two stores").count(), 1, "{log}");
+}

@@ -1,4 +1,4 @@
-//! Findings about mailboxes: messages that are stuck, full disks, and nodes that are away.
+//! Findings about mailboxes: messages that are stuck, full disks, nodes that are away, and stores of two kinds.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +31,16 @@ pub(super) fn find(seen: &Seen) -> Vec<Finding> {
                 "receive or purge messages, or make room on the disk",
             ))
         }));
+    }
+    if let Some(shared) = seen.mailboxes.iter().find(|report| report.is_shared == Some(true))
+        && let Some(own) = seen.mailboxes.iter().find(|report| report.is_shared == Some(false))
+    {
+        let what = format!(
+            "{} keeps mailboxes in a file and {} in a database, so a mailbox may have messages in both",
+            own.node, shared.node
+        );
+        let advice = "stop one of the two nodes; all nodes that serve mailboxes need the same kind of store";
+        found.push(error(warning("mailbox_stores_differ", &own.node, what, advice)));
     }
     let away: BTreeSet<_> = seen.mailboxes.iter().flat_map(|report| &report.away).collect();
     found.extend(away.into_iter().map(|node| {
