@@ -61,9 +61,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    let mut bytes = Vec::with_capacity(128);
-    append(value, &mut bytes);
-    bytes.into()
+    Codec::MessagePack.encode(value).expect("texts, numbers and bytes can be encoded").into()
 }
 
 pub(super) fn append(value: &impl Serialize, bytes: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ use crate::mailbox::{
 pub(super) const MEMBERS: &str = "";
 /// Sends are refused while this many bytes wait for the store.
 const UNSTORED_BYTES_MAX: u64 = 256 << 20;
-/// Timers wait for the next batch if this one has so many changes. A batch needs room on the disk.
+/// When a batch has this many changes, timers wait for the next batch. This limits the disk space that a batch needs.
 const TIMED_CHANGES: usize = 16_384;
 
 /// The state of one instance.

@@ -1,6 +1,6 @@
 //! A block: neighbouring rows of a mailbox in one value of redb. Pure.
 //!
-//! An insert into redb takes longer than all other work for a small message, so many rows share one.
+//! For a small message, an insert into redb takes longer than all other work. So the store inserts many rows as one value.
 
 use std::io;
 

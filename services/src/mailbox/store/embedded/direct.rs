@@ -1,4 +1,4 @@
-//! Writes that pass the system's cache of files.
+//! Writes that bypass the system's cache of files.
 //!
 //! Every written byte is synced soon, so a copy in that cache only costs time: for large messages, more time than
 //! the disk takes. But a direct write waits for the disk, so the pages of a commit are gathered and joined first.

@@ -24,7 +24,7 @@ pub(super) const PAGE_BYTES: usize = 4096;
 /// Where the journal is. The pages of redb come after it.
 pub(super) const JOURNAL: Range<u64> = PAGE_BYTES as u64..4 << 20;
 /// The version of the file. Every later version of qmesh reads it.
-const FORMAT: u32 = 2;
+pub(super) const FORMAT: u32 = 2;
 /// The first bytes of the head. The format follows.
 const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
 
@@ -114,16 +114,16 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Checks the head of a file, and gives a new file the present format.
-pub(super) fn check_head(disk: &Disk) -> io::Result<Result<(), StoreError>> {
+/// Checks the head of a file, and returns its format. A new file gets the present format.
+pub(super) fn check_head(disk: &Disk) -> io::Result<Result<u32, StoreError>> {
     let (length, mut head) = (disk.len()?, [0; PAGE_BYTES]);
     disk.read(0, &mut head[..usize::try_from(length).map_or(PAGE_BYTES, |length| length.min(PAGE_BYTES))])?;
     // A power cut while the file was made may have left zeros.
     if length <= JOURNAL.start && head == [0; PAGE_BYTES] {
-        return write_head(disk).map(Ok);
+        return write_head(disk).map(|()| Ok(FORMAT));
     }
-    Ok(match head.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk) {
-        Some(format) => check_format(u32::from_le_bytes(*format), FORMAT),
+    Ok(match head.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).copied().map(u32::from_le_bytes) {
+        Some(format) => check_format(format, FORMAT).map(|()| format),
         None => Err(StoreError::new("this is no file of mailboxes; name another file")),
     })
 }

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    file::{Disk, Pages, check_head, free_bytes, write_head},
+    file::{Disk, FORMAT, Pages, check_head, free_bytes, write_head},
     journal::Journal,
     recent::{Latest, Recent},
     tables::{Reader, Tables},
@@ -31,12 +31,15 @@ pub(super) struct Rows {
 impl Rows {
     /// Opens the rows, and recovers what the journal has. The inner error refuses the file.
     pub(super) fn open(disk: Disk, file: Option<File>) -> Result<Result<Self, StoreError>, redb::Error> {
-        if let Err(refused) = check_head(&disk)? {
-            return Ok(Err(refused));
-        }
+        let format = match check_head(&disk)? {
+            Ok(format) => format,
+            Err(refused) => return Ok(Err(refused)),
+        };
         let tables = Tables::open(Pages(disk.clone()))?;
-        // Only now is the file locked, so that no earlier version of qmesh has it open.
-        write_head(&disk)?;
+        if format < FORMAT {
+            // redb has locked the file now, so no earlier version of qmesh has it open.
+            write_head(&disk)?;
+        }
         let changes = match tables.epoch()? {
             Some(epoch) => Journal::replay(&disk, epoch)?,
             None => Journal::allocate(&disk).map(|()| Vec::new())?,
