@@ -1,8 +1,12 @@
 //! Which peers are accepted, which are refused, and what both sides learn.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use qmesh_transport::{Address, Authority, Credentials, DialError, HandshakeError, IssueOptions, Role};
+use tokio::sync::oneshot;
 
 use super::{Endpoint, Fixture, mesh, talk};
 
@@ -184,10 +188,17 @@ pub(crate) async fn a_peer_turned_away_learns_it(fixture: &impl Fixture) {
 pub(crate) async fn a_handshake_that_never_finishes_ends_and_holds_up_no_other(fixture: &impl Fixture) {
     let mesh = mesh();
     let [a, b]: [Endpoint; 2] = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap()));
-    let hanging = b.accept();
+    let (listener, (taken_tx, taken_rx)) = (Arc::clone(&b.listener), oneshot::channel());
+    let hanging = b.runtime.spawn(async move {
+        let silent = listener.accept().await.unwrap();
+        taken_tx.send(()).unwrap();
+        silent.handshake().await
+    });
     fixture.knock_and_fall_silent(&b.address()).await;
+    // Two accepts that wait at once get their peers in any order.
+    taken_rx.await.unwrap();
     let (dialed, accepted) = b.meet(&a, None).await;
     talk(&dialed.unwrap(), &accepted.unwrap(), "hello").await;
-    let error = hanging.await.unwrap_err();
+    let error = hanging.await.unwrap().unwrap_err();
     assert!(matches!(error, HandshakeError::TimedOut { .. }), "{error}");
 }
