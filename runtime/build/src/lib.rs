@@ -1,0 +1,1 @@
+//! Turns .proto files into contracts of qmesh, in a build script.

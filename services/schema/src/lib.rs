@@ -1,0 +1,1 @@
+//! The contracts of qmesh as Protobuf, OpenAPI, GraphQL and TypeScript.
