@@ -36,6 +36,9 @@ pub enum Codec {
     /// MessagePack with extension types, so that every value arrives as it was sent. Typed clients
     /// use it if the other node supports it.
     Exact,
+    /// Protobuf, for contracts that began as `.proto` files. The arguments of a call are the request
+    /// message itself. Other services refuse a channel with this codec.
+    Protobuf,
 }
 
 /// The two forms of MessagePack.
@@ -81,7 +84,7 @@ impl BadArguments {
 pub struct EncodeError(Box<str>);
 
 impl Codec {
-    /// The codecs that a node supports.
+    /// The codecs that every service speaks.
     pub(crate) const ALL: [Self; 3] = [Self::MessagePack, Self::Json, Self::Exact];
 
     /// The name on the wire.
@@ -91,13 +94,14 @@ impl Codec {
             Self::MessagePack => "msgpack",
             Self::Json => "json",
             Self::Exact => "msgpack-exact",
+            Self::Protobuf => "protobuf",
         }
     }
 
     /// The codec with that name on the wire.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|codec| codec.name() == name)
+        Self::ALL.into_iter().chain([Self::Protobuf]).find(|codec| codec.name() == name)
     }
 
     /// Encodes one value.
@@ -202,6 +206,7 @@ impl Codec {
     ) -> Result<Option<&'static str>, EncodeError> {
         match self.form() {
             Some(form) => encoder.append(value, form, role == Role::Arguments),
+            None if self == Self::Protobuf => Err(ser::Error::custom("the value is no Protobuf message")),
             None => encode_json(value, encoder.bytes()).map(|()| None),
         }
     }
@@ -229,6 +234,7 @@ impl Codec {
     pub fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
         match self.form() {
             Some(form) => decoder::decode(bytes, form),
+            None if self == Self::Protobuf => Err(de::Error::custom("the type is no Protobuf message")),
             None => decode_json(bytes).map_err(de::Error::custom),
         }
     }
@@ -247,7 +253,7 @@ impl Codec {
         match self {
             Self::MessagePack => Some(MessagePackForm::Plain),
             Self::Exact => Some(MessagePackForm::Exact),
-            Self::Json => None,
+            Self::Json | Self::Protobuf => None,
         }
     }
 }

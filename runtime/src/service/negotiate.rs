@@ -49,7 +49,7 @@ pub(crate) fn negotiate(
     limits: &Limits,
     callers: ChannelCallers,
 ) -> Result<Negotiated, Failure> {
-    let Some(codec) = Codec::from_name(&open.codec) else {
+    let Some(codec) = Codec::from_name(&open.codec).filter(|codec| Codec::ALL.contains(codec)) else {
         let detail = format!("{} speaks msgpack and json, not `{}`", open.service, open.codec);
         return Err(Failure::not_executed(Reason::UnknownCodec, detail));
     };
