@@ -109,6 +109,7 @@
 //! | `config`, `random`, `time`, `task` | settings; random numbers that a seed can replay; rate limits and the clock; tasks |
 //! | `call` | what a call is for both sides: metadata, streams, and what a handler's own calls inherit |
 //! | `codec` | arguments and answers as bytes |
+//! | `description` | a contract as data, for programs that were not compiled with it |
 //! | `events`, `supervisor`, `report` | events of the mesh; restarts; what a node reports of itself, as plain data |
 //! | `telemetry`, `layer` | traces and metrics; `tower` layers in front of either side |
 //! | `wire` | the bytes of a channel, and the session that carries it |
@@ -139,6 +140,8 @@ mod console;
 mod contract;
 #[cfg(feature = "node")]
 mod control;
+#[cfg(feature = "node")]
+pub mod description;
 #[cfg(feature = "node")]
 mod events;
 #[cfg(any(test, feature = "__fuzzing"))]
