@@ -9,6 +9,8 @@ mod labels;
 mod log_span;
 mod metadata;
 mod method;
+pub(crate) mod notes;
+pub(crate) mod raw;
 pub(crate) mod stream;
 
 pub(crate) use crate::contract::{CallError, Failure, Outcome, Reason};

@@ -29,6 +29,7 @@ pub(crate) mod outgoing_stream_call;
 mod patience;
 mod pending_calls;
 mod pinning;
+mod raw;
 mod remote;
 mod retry;
 mod retry_budget;
@@ -45,15 +46,15 @@ pub use call::{Call, Make};
 pub(crate) use choice::Choice;
 pub(crate) use context::node_of;
 pub use dynamic::{DynamicCall, DynamicClient, DynamicError, ServiceError, StreamAnswer};
-pub(crate) use dynamic::{
-    JsonCall, JsonStreamCall, JsonStreams, attempts_by_name, call_json, methods, read_answer, terms_by_name,
-};
+pub(crate) use dynamic::{JsonCall, call_json, methods, read_answer, read_streams};
 pub use each::FromNode;
 pub(crate) use encoded::EncodedArguments;
 pub use monitor::Monitor;
 pub use one_way::OneWay;
 pub(crate) use options::CallOptions;
 pub(crate) use patience::Patience;
+pub(crate) use raw::{NamedStreamCall, NamedStreams, attempts_by_name, terms_by_name};
+pub use raw::{RawClient, RawRequest};
 pub(crate) use remote::Remote;
 pub(crate) use route::{Route, RouteSpec};
 pub(crate) use routes::Routes;

@@ -181,7 +181,7 @@ mod time;
 #[cfg(feature = "node")]
 mod wire;
 
-pub use contract::{CallError, Failure, Outcome, Reason};
+pub use contract::{CallError, Code, ErrorCode, Failure, Outcome, Reason, Status};
 #[cfg(not(feature = "node"))]
 pub use contract::{Context, Receiver, Sender};
 pub use qmesh_macros::service;
@@ -191,6 +191,7 @@ pub use crate::{
     builder::{NodeBuilder, StartError},
     call::{
         Caller, Metadata,
+        notes::AnswerMetadataError,
         stream::{Receiver, Sender, TrySendError, stream},
     },
     client::{
@@ -247,6 +248,18 @@ pub use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig}
 pub use run::{Program, ProgramError, ProgramResult, run, run_with};
 #[cfg(feature = "telemetry")]
 pub use telemetry::{Export, ExportError, Metrics, Unreadable};
+
+/// Calls and services without a Rust contract, whose values are bytes in a codec: for gateways.
+#[cfg(feature = "node")]
+pub mod raw {
+    pub use crate::{
+        call::{
+            notes::AnswerMetadata,
+            raw::{OwnError, RawAnswer, RawBody, RawError},
+        },
+        client::{RawClient, RawRequest},
+    };
+}
 
 /// Calls that belong to a trace which began outside of the mesh.
 #[cfg(feature = "node")]
@@ -306,6 +319,9 @@ pub mod __private {
         },
     };
     pub use serde;
+
+    #[cfg(feature = "node")]
+    pub use crate::service::{ErrorProbe, explained};
 }
 
 /// Keeps what `#[qmesh::service]` writes for clients and servers, if this crate has the feature `node`.

@@ -12,6 +12,7 @@ pub(crate) mod items;
 pub(crate) mod link;
 pub(crate) mod messages;
 pub(crate) mod methods;
+pub(crate) mod notes;
 pub(crate) mod outbox;
 pub(crate) mod path_kind;
 pub(crate) mod pipe;

@@ -1,11 +1,12 @@
-//! The texts that a caller gives to a call beside its arguments: metadata, and a key. Most calls have
-//! neither, and carry one empty pointer.
+//! The texts that a caller gives to a call beside its arguments: metadata, a key, and room for
+//! notes. Most calls have none of these, and carry one empty pointer.
 
 use std::sync::Arc;
 
 use crate::call::{
     Failure, Metadata,
     key::{CallKey, KeyHold},
+    notes::Notepad,
 };
 
 /// The metadata and the key of a call. Cheap to clone.
@@ -17,6 +18,8 @@ struct Texts {
     metadata: Option<Arc<Metadata>>,
     /// The key that the call is for.
     key: Option<CallKey>,
+    /// Where the handler writes its notes, if the caller takes some.
+    notepad: Option<Arc<Notepad>>,
 }
 
 impl Labels {
@@ -25,7 +28,7 @@ impl Labels {
     #[inline]
     pub(crate) fn new(metadata: Option<Arc<Metadata>>, key: Option<CallKey>) -> Self {
         let has_texts = metadata.is_some() || key.is_some();
-        Self(has_texts.then(|| Arc::new(Texts { metadata, key })))
+        Self(has_texts.then(|| Arc::new(Texts { metadata, key, notepad: None })))
     }
 
     #[inline]
@@ -45,7 +48,21 @@ impl Labels {
     }
 
     pub(crate) fn set_metadata(&mut self, metadata: Option<Arc<Metadata>>) {
-        *self = Self::new(metadata, self.key().cloned());
+        match self.notepad() {
+            Some(_) => Arc::make_mut(self.0.get_or_insert_default()).metadata = metadata,
+            None => *self = Self::new(metadata, self.key().cloned()),
+        }
+    }
+
+    /// Where the handler writes its notes. `None` if the caller takes no notes.
+    #[inline]
+    pub(crate) fn notepad(&self) -> Option<&Arc<Notepad>> {
+        self.0.as_ref()?.notepad.as_ref()
+    }
+
+    /// Asks for the notes of the answer.
+    pub(crate) fn take_notes(&mut self) {
+        Arc::make_mut(self.0.get_or_insert_default()).notepad = Some(Arc::default());
     }
 
     /// Adds a text to the metadata.

@@ -78,7 +78,7 @@ impl Metadata {
     }
 }
 
-fn is_key(key: &str) -> bool {
+pub(super) fn is_key(key: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     (1..=KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(fits)
 }

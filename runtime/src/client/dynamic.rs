@@ -1,42 +1,39 @@
 //! Calls of a method by its name, with arguments and answer as JSON: for programs and tools that know
 //! no contract.
 
-mod call;
 mod client;
-mod record;
-mod streams;
 
-use std::{borrow::Cow, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use heck::ToSnakeCase as _;
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::Instant;
 
-pub(crate) use self::streams::{JsonStreamCall, JsonStreams};
-pub use self::{
-    client::{DynamicCall, DynamicClient},
-    streams::StreamAnswer,
-};
+pub use self::client::{DynamicCall, DynamicClient};
 
-use self::record::CallRecord;
 use crate::{
-    call::{CallError, Caller, Failure, Reason, key::CallKey},
+    call::{CallError, Caller, Failure, Reason, key::CallKey, stream::Receiver},
     client::{
-        CallOptions, EncodedArguments, Route, RouteSpec, attempts::CallAttempts, options::CallTerms,
+        CallOptions, Route,
+        call::unreadable,
+        raw::{self, Answered, attempts_by_name, route_to_method, terms_by_name},
         selection::Selection,
     },
     codec::{Codec, Json},
     node::NodeInner,
     report::MethodInfo,
-    service::RawReply,
     telemetry::{MethodName, Trace},
-    wire::{
-        frame::status,
-        messages::{OpenMethod, OpenedMethod},
-        methods,
-    },
+    wire::{frame::status, messages::OpenedMethod, methods},
 };
+
+/// The answer of a service to a call with streams, as JSON.
+#[derive(Debug)]
+pub enum StreamAnswer<T = Value> {
+    /// The value of a method that takes a stream and returns a single value.
+    Value(T),
+    /// The stream that the service sends.
+    Items(Receiver<T>),
+}
 
 /// Why a call without a contract failed. The service's own error is JSON too, in the same form as
 /// its answers.
@@ -73,51 +70,6 @@ pub(crate) async fn methods(
     Ok(described.into_iter().map(info).collect())
 }
 
-/// The terms of a call of the first method that the channel asks for.
-///
-/// # Errors
-/// The call cannot be made: *not sent*.
-pub(crate) fn terms_by_name(node: &NodeInner, timeout: Duration) -> Result<CallTerms, Failure> {
-    let options = CallOptions { timeout: Some(timeout), ..CallOptions::NONE };
-    options.call_terms(0, node.config(), Instant::now())
-}
-
-/// The attempts of a call by name, which this node makes for itself or for a command line
-/// (`guest`).
-pub(crate) fn attempts_by_name(
-    node: &Arc<NodeInner>,
-    guest: Option<Caller>,
-    service: &str,
-    methods: Vec<OpenMethod>,
-    terms: CallTerms,
-) -> CallAttempts {
-    CallAttempts::new(Arc::clone(node), route_by_name(node, guest, service, methods), terms)
-}
-
-/// A route for calls of these methods.
-fn route_by_name(
-    node: &NodeInner,
-    guest: Option<Caller>,
-    service: &str,
-    methods: Vec<OpenMethod>,
-) -> Arc<Route> {
-    let spec = RouteSpec {
-        service: service.into(),
-        codec: Codec::Json,
-        // Without a contract, the service alone says which methods are idempotent.
-        idempotent: vec![true; methods.len()],
-        methods,
-        guest,
-    };
-    let config = node.config();
-    Arc::new(Route::new(spec, config.retries_per_second, config.retry_share))
-}
-
-/// The method that a route asks for, as tools name it.
-fn one_method(name: &str) -> Vec<OpenMethod> {
-    vec![OpenMethod { name: in_snake_case(name).into_owned(), signature: String::new() }]
-}
-
 /// A call of a method by name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JsonCall<'a> {
@@ -137,7 +89,7 @@ pub(crate) async fn call_json(
     call: JsonCall<'_>,
     parent: Trace,
 ) -> Result<Json, DynamicError<Json>> {
-    let whole = route_by_name(node, guest, call.service, one_method(call.method));
+    let whole = route_to_method(node, guest, call.service, Codec::Json, call.method);
     let route = match call.key {
         Some(key) => Arc::new(whole.part(Selection::Key(CallKey::new(key)))),
         None => whole,
@@ -154,37 +106,31 @@ async fn call_on(
     arguments: &Json,
     options: CallOptions,
 ) -> Result<Json, DynamicError<Json>> {
-    let record::BegunRecord { record, options } = CallRecord::begin(node, route, arguments, options);
-    let answer = raw_call(node, route, arguments, &options).await;
-    let answer = record.end(answer, |raw| raw.status == status::VALUE).map_err(CallError::Failed)?;
+    let answer = raw::call(node, route, bytes_of(arguments), options).await?;
     let value: Json = Codec::Json.decode(&answer.body).map_err(|error| {
         let detail = format!("the service ran, but its answer is not JSON: {error}");
-        let MethodName { service, method } = record::names(route);
+        let MethodName { service, method } = raw::names(route);
         CallError::Failed(Failure::unknown(Reason::BadReply, detail).of(service, method))
     })?;
     if answer.status == status::VALUE { Ok(value) } else { Err(CallError::Service(ServiceError(value))) }
 }
 
-async fn raw_call(
-    node: &Arc<NodeInner>,
-    route: &Arc<Route>,
-    arguments: &Json,
-    options: &CallOptions,
-) -> Result<RawReply, Failure> {
-    let terms = options.call_terms(0, node.config(), Instant::now())?;
-    route.budget.deposit();
-    let mut encoded = EncodedArguments::new(Codec::Json, arguments)?;
-    CallAttempts::new(Arc::clone(node), Arc::clone(route), terms).call_or_send(&mut encoded).await
+fn bytes_of(arguments: &Json) -> Bytes {
+    Bytes::copy_from_slice(arguments.as_str().as_bytes())
 }
 
-/// The name as Rust writes it: other systems write `Say` for `say`. A name that begins with a small
-/// letter, such as `getUser`, stays as it is.
-fn in_snake_case(method: &str) -> Cow<'_, str> {
-    if method.starts_with(|c: char| c.is_ascii_uppercase()) {
-        method.to_snake_case().into()
-    } else {
-        method.into()
+/// Reads the answer to a call with streams as JSON.
+///
+/// # Errors
+/// The answer is no JSON.
+pub(crate) fn read_streams<T: DeserializeOwned>(
+    Answered { reply, items }: Answered<T>,
+) -> Result<Result<StreamAnswer<T>, ServiceError<T>>, Failure> {
+    if let Some(items) = items {
+        return Ok(Ok(StreamAnswer::Items(items)));
     }
+    let value: T = Codec::Json.decode(&reply.body).map_err(unreadable)?;
+    Ok(if reply.status == status::VALUE { Ok(StreamAnswer::Value(value)) } else { Err(ServiceError(value)) })
 }
 
 /// Reads the JSON answer as the type that the caller wants.

@@ -1,5 +1,6 @@
 //! The arguments of a call as bytes, in the codec of the endpoint that the call tries.
 
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct EncodedArguments {
     codec: Codec,
-    bytes: Vec<u8>,
+    bytes: Bytes,
     /// The same arguments in a codec that older nodes know.
     older: Option<(Codec, Vec<u8>)>,
     /// The codec of the endpoint that was tried last, which is also the codec of its answer.
@@ -22,8 +23,14 @@ pub(crate) struct EncodedArguments {
 
 impl EncodedArguments {
     pub(crate) fn new<A: Serialize + DeserializeOwned>(codec: Codec, arguments: &A) -> Result<Self, Failure> {
-        let bytes = codec.encode_arguments(arguments)?;
+        let bytes = codec.encode_arguments(arguments)?.into();
         Ok(Self { codec, bytes, older: None, last_tried: codec, rewrite: rewrite::<A> })
+    }
+
+    /// Arguments that came as bytes. They go only to endpoints that speak their codec.
+    pub(crate) fn verbatim(codec: Codec, bytes: Bytes) -> Self {
+        let rewrite = |encoded: &Self, _older| Err(unspoken(encoded.codec));
+        Self { codec, bytes, older: None, last_tried: codec, rewrite }
     }
 
     /// The codec in which the answer is encoded.
@@ -49,6 +56,14 @@ impl EncodedArguments {
         };
         Ok(&self.older.insert(older).1)
     }
+}
+
+/// The failure of a call whose bytes are in a codec that the endpoint's node does not know.
+pub(crate) fn unspoken(codec: Codec) -> Failure {
+    Failure::not_sent(
+        Reason::UnknownCodec,
+        format!("the node of the endpoint does not speak {}", codec.name()),
+    )
 }
 
 fn rewrite<A: Serialize + DeserializeOwned>(

@@ -234,5 +234,5 @@ impl CallTerms {
 }
 
 const fn status_of(reply: &RawReply) -> Status {
-    if reply.status == status::VALUE { Status::Ok } else { Status::ServiceError }
+    if status::is_value(reply.status) { Status::Ok } else { Status::ServiceError }
 }

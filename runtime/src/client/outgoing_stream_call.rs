@@ -83,7 +83,7 @@ impl StreamCaller {
             };
             match first {
                 Ok(FirstReply { attempt: AttemptResult { result: Ok(reply), retries_spent }, rest }) => {
-                    let is_value = reply.status == status::VALUE;
+                    let is_value = status::is_value(reply.status);
                     let is_wanted = answer.send(AttemptResult { result: Ok(reply), retries_spent }).is_ok();
                     if let Some(items) = incoming.filter(|_| is_value && is_wanted)
                         // The receiver of the stream has the failure already.

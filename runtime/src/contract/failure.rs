@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::contract::code::Code;
+
 /// What is known of the execution of a failed call. This alone decides whether it is safe to repeat
 /// the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -99,6 +101,9 @@ struct Facts {
     /// The handler that made the call. Older nodes do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     caller: Option<String>,
+    /// The code with which a sender has ended its stream. Older nodes do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    code: Option<Code>,
 }
 
 /// The error that a client gets from a method that returns `Result<T, E>`.
@@ -127,6 +132,7 @@ impl Failure {
             endpoint: None,
             trace: None,
             caller: None,
+            code: None,
         }))
     }
 
@@ -179,6 +185,11 @@ impl Failure {
         self
     }
 
+    pub(crate) fn with_code(mut self, code: Option<Code>) -> Self {
+        self.0.code = code;
+        self
+    }
+
     /// Appends a clause to the explanation.
     pub(crate) fn add(&mut self, more: &str) {
         self.0.detail = format!("{}; {more}", self.0.detail);
@@ -206,6 +217,13 @@ impl Failure {
     #[must_use]
     pub fn reason(&self) -> Reason {
         self.0.reason
+    }
+
+    /// The code, if the sender of a stream has ended the stream with a [`Status`](crate::Status). The
+    /// [detail](Self::detail) is then the message of that status, with its line breaks.
+    #[must_use]
+    pub fn code(&self) -> Option<Code> {
+        self.0.code
     }
 
     /// An explanation for people.
@@ -303,7 +321,9 @@ impl fmt::Display for Failure {
     /// A caller's error may contain this failure, whose text must not sound as if the caller itself
     /// had not run.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Facts { outcome, detail, service, caller, .. } = &*self.0;
+        let Facts { outcome, detail, service, caller, code, .. } = &*self.0;
+        let with_code = code.map(|code| format!("{code}: {}", detail.replace(char::is_control, " ")));
+        let detail = with_code.as_ref().unwrap_or(detail);
         let called = Called(&self.0);
         match (caller, outcome) {
             _ if service.is_empty() => write!(f, "{outcome}: {detail}"),

@@ -14,8 +14,8 @@ use qmesh_transport::{Credentials, NodeId};
 use crate::telemetry::observe::{Metric, Reading};
 use crate::{
     call::Caller,
-    client::{self, Client, DynamicError, JsonCall, ServiceClient},
-    codec::Json,
+    client::{self, Client, DynamicError, JsonCall, RawClient, ServiceClient},
+    codec::{Codec, Json},
     handle::Node,
     node::NodeInner,
     service::{
@@ -133,6 +133,13 @@ impl NodeRef {
     ) -> Result<Json, DynamicError<Json>> {
         let call = JsonCall { service, method, arguments, timeout: self.0.config().call_timeout, key: None };
         client::call_json(&self.0, Some(caller.clone()), call, Trace::Undecided).await
+    }
+
+    /// A client that calls a service with bytes in `codec`, for a caller from outside of the mesh. As with
+    /// [`call_for`](Self::call_for), the service's policies are asked about that caller.
+    #[must_use]
+    pub fn raw(&self, service: &str, codec: Codec, caller: &Caller) -> RawClient {
+        RawClient::new(Arc::clone(&self.0), service, codec, caller.clone())
     }
 
     /// Exports a metric with those of the node, until the node ends. `read` is called whenever the

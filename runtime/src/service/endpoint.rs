@@ -76,7 +76,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
         arguments: &'a [u8],
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>>;
-    /// Makes one call with streams without a channel, for this node.
+    /// Makes one call with streams without a channel, for this node or for a guest.
     ///
     /// # Errors
     /// The call was not queued.
@@ -182,6 +182,13 @@ impl<C: Contract> LocalEndpoint<C> {
     /// What ends a call with streams that this node makes itself, when the policies forbid the call.
     pub(crate) fn own_withdrawal(&self, method: usize) -> Withdrawal {
         Withdrawal::new(&self.own_scope, &self.own_rights, method, method_name::<C>(method))
+    }
+
+    /// As [`own_withdrawal`](Self::own_withdrawal), for a call that this node makes for the caller of `scope`.
+    pub(super) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
+        let callers = ChannelCallers { caller: scope.caller.clone(), guest: None };
+        let rights = Arc::new(self.rights(callers, vec![Some(method)]));
+        Withdrawal::new(scope, &rights, method, method_name::<C>(method))
     }
 
     /// Queues a one-way send that has its slot, or passes it to the layers. Returns `None` if it is
@@ -434,7 +441,8 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
                 return Ok(Settled::without_retries(RawReply::of(codec, &())));
             }
             let (to, answer) = oneshot::channel();
-            let call = C::decode(method, codec, arguments, || Responder::single(to)).map_err(unreadable)?;
+            let responder = || Responder::single(to).noted(&conditions.head.labels);
+            let call = C::decode(method, codec, arguments, responder).map_err(unreadable)?;
             self.inbox.admit(deadline, since).await?;
             let envelope = Envelope::new(call, method, conditions);
             Ok(self.run(&scope, envelope, answer, Instant::now()).await)

@@ -7,12 +7,13 @@
 
 use std::{fmt, marker::PhantomData};
 
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     call::{Reason, stream::Receiver},
     codec::{BadArguments, Codec, EncodeError, Role},
-    wire::items::{self, Incoming, Outgoing},
+    wire::items::{self, Incoming, Outgoing, verbatim},
 };
 
 /// How values of `T` are written and read.
@@ -96,6 +97,14 @@ impl<T: 'static> Form<T> {
     pub(crate) fn read(self, codec: Codec, bytes: &[u8]) -> Result<T, BadArguments> {
         (self.0.read)(codec, bytes)
     }
+}
+
+impl StreamForm<Bytes> {
+    /// The form of items that are in the codec of the call already.
+    pub(crate) const VERBATIM: Self = Self(&StreamTable {
+        outgoing: |items, _codec, limit| verbatim::outgoing(items, limit),
+        incoming: |_codec, unreadable| verbatim::incoming(unreadable),
+    });
 }
 
 impl<T: 'static> StreamForm<T> {

@@ -305,7 +305,8 @@ impl<C: Contract> CallReceiver<C> {
         let codec = self.agreed.codec;
         let (error, trace) = match &mut self.layered {
             None => {
-                let responder = || Responder::call(Arc::clone(&self.replies), call);
+                let responder =
+                    || Responder::call(Arc::clone(&self.replies), call).noted(&conditions.head.labels);
                 match C::decode(method, codec, arguments, responder) {
                     Ok(typed) => return self.add(typed, method, conditions),
                     Err(error) => (error, conditions.head.trace),

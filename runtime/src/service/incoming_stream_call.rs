@@ -66,7 +66,7 @@ async fn serve<C: Contract>(
     let _cancelled = CancelOnDrop(conditions.cancel.clone());
     let (to, answer) = oneshot::channel();
     let codec = agreed.codec;
-    let mut ports = Ports::new(codec, agreed.limits.message_bytes_max, to);
+    let mut ports = Ports::new(codec, agreed.limits.message_bytes_max, to).noted(&conditions.head.labels);
     let (caller, guest) = (caller.clone(), guest.clone());
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
     let name = method_name::<C>(method.number);

@@ -75,7 +75,8 @@ impl<C: Contract> LayeredCalls<C> {
         arguments: &[u8],
     ) -> Result<(), BadArguments> {
         let (to, settled) = oneshot::channel();
-        let typed = C::decode(method, codec, arguments, || Responder::single(to))?;
+        let typed =
+            C::decode(method, codec, arguments, || Responder::single(to).noted(&conditions.head.labels))?;
         let envelope = Envelope::new(typed, method, conditions);
         self.arrived.push_back(ArrivedCall { envelope, answer: Some(PendingAnswer { call, settled }) });
         Ok(())

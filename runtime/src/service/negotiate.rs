@@ -129,10 +129,9 @@ pub(crate) fn find(asked: &OpenMethod, endpoint: &dyn Endpoint) -> Result<Number
         let detail = format!("{service} has no method `{}`; it has {}", asked.name, known.join(", "));
         return Err(Failure::not_executed(Reason::UnknownMethod, detail));
     };
-    let ours = method.to_string();
-    if !asked.signature.is_empty() && asked.signature != ours {
+    if !asked.signature.is_empty() && asked.signature != method.to_string() {
         let detail =
-            format!("the method differs: the caller means `{}`, the service has `{ours}`", asked.signature);
+            format!("the method differs: the caller means `{}`, the service has `{method}`", asked.signature);
         return Err(Failure::not_executed(Reason::Incompatible, detail));
     }
     Ok(NumberedMethod { number, method })

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Reason, inherited},
+    call::{Failure, Labels, Reason, inherited, notes::Notepad},
     codec::{Codec, EncodeError},
     layer::LayeredAnswer,
     service::{Form, Replies},
@@ -20,6 +20,7 @@ use crate::{
         failure_code,
         frame::{self, FrameError, kind, status},
         messages::WireFailure,
+        notes,
     },
 };
 
@@ -63,6 +64,14 @@ enum ResponderTarget {
     Channel(Arc<Replies>, u32),
     /// For calls without a channel, and for calls whose answer passes layers before the channel.
     Single(oneshot::Sender<Settled<RawReply>>),
+    /// For a caller that takes notes.
+    Noted(Box<NotedResponder>),
+}
+
+#[derive(Debug)]
+struct NotedResponder {
+    responder: Responder,
+    notepad: Arc<Notepad>,
 }
 
 /// An answer in the form in which it travels between nodes.
@@ -94,6 +103,9 @@ impl RawReply {
                     WireFailure::decode(body).map_err(|_malformed| FrameError::Malformed(kind::REPLY))?;
                 Ok(Err(failure_code::from_wire(wire)))
             }
+            _ if matches!(status ^ status::NOTED, status::VALUE | status::SERVICE_ERROR) => {
+                Ok(Ok(Self { status, body }))
+            }
             _ => Err(FrameError::Malformed(kind::REPLY)),
         }
     }
@@ -106,7 +118,7 @@ impl RawReply {
 
 impl LayeredAnswer for RawReply {
     fn is_service_error(&self) -> bool {
-        self.status == status::SERVICE_ERROR
+        !status::is_value(self.status)
     }
 }
 
@@ -224,6 +236,23 @@ impl Responder {
         Self(ResponderTarget::Single(caller))
     }
 
+    /// Sends the handler's notes with the answer, if the call with these labels asks for notes.
+    #[inline]
+    pub(crate) fn noted(self, labels: &Labels) -> Self {
+        match labels.notepad() {
+            None => self,
+            Some(notepad) => self.with_notepad(notepad),
+        }
+    }
+
+    #[cold]
+    fn with_notepad(self, notepad: &Arc<Notepad>) -> Self {
+        Self(ResponderTarget::Noted(Box::new(NotedResponder {
+            responder: self,
+            notepad: Arc::clone(notepad),
+        })))
+    }
+
     fn send(self, status: u8, body: &[u8]) {
         let retries_spent = inherited::spent();
         match self.0 {
@@ -233,6 +262,7 @@ impl Responder {
                 let reply = RawReply { status, body: Bytes::copy_from_slice(body) };
                 drop(caller.send(Settled { result: Ok(reply), retries_spent }));
             }
+            ResponderTarget::Noted(noted) => noted.send(status, body),
         }
     }
 
@@ -242,6 +272,22 @@ impl Responder {
             ResponderTarget::Single(caller) => {
                 drop(caller.send(Settled { result: Err(failure), retries_spent }));
             }
+            ResponderTarget::Noted(noted) => {
+                // The next attempt on this node writes on the same notepad.
+                drop(noted.notepad.take());
+                noted.responder.fail(failure, retries_spent);
+            }
+        }
+    }
+}
+
+impl NotedResponder {
+    #[cold]
+    #[inline(never)]
+    fn send(self: Box<Self>, status: u8, body: &[u8]) {
+        match self.notepad.take() {
+            Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
+            None => self.responder.send(status, body),
         }
     }
 }

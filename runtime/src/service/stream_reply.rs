@@ -1,11 +1,11 @@
 //! Where the answer of a call with streams goes, together with the stream that the service sends.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Reason, inherited, stream::Receiver},
+    call::{Failure, Labels, Reason, inherited, notes::Notepad, stream::Receiver},
     codec::Codec,
     layer::LayeredAnswer,
     service::{
@@ -16,6 +16,7 @@ use crate::{
     wire::{
         frame::status,
         items::{Incoming, Outgoing},
+        notes,
     },
 };
 
@@ -28,7 +29,12 @@ pub struct StreamReply<A: Answers> {
 
 enum StreamReplyTarget<A: Answers> {
     Local(oneshot::Sender<LocalAnswer<A::Value, A::Error>>),
-    Wire { channel: oneshot::Sender<SettledStream>, codec: Codec, item_bytes_max: usize },
+    Wire {
+        channel: oneshot::Sender<SettledStream>,
+        codec: Codec,
+        item_bytes_max: usize,
+        notepad: Option<Arc<Notepad>>,
+    },
 }
 
 /// How a call with streams ended that came by a channel.
@@ -45,15 +51,33 @@ pub(crate) struct RawStreamReply {
 pub struct Ports {
     codec: Codec,
     item_bytes_max: usize,
+    /// Where the handler writes its notes, if the caller takes some.
+    notepad: Option<Arc<Notepad>>,
     /// None once [`reply`](Self::reply) has taken it.
     answer: Option<oneshot::Sender<SettledStream>>,
     /// Where the items of the caller's stream go, if the method takes one.
     pub(crate) incoming: Option<Incoming>,
 }
 
+impl RawStreamReply {
+    /// Adds the handler's notes, if there are some.
+    ///
+    /// # Errors
+    /// The answer is larger than `bytes_max`.
+    fn finish(mut self, notepad: Option<&Notepad>, bytes_max: usize) -> Result<Self, Failure> {
+        if let Some(written) = notepad.and_then(Notepad::take) {
+            (self.status, self.body) = (self.status | status::NOTED, notes::put(*written, &self.body));
+        }
+        if self.body.len() > bytes_max {
+            return Err(too_large(self.body.len(), bytes_max));
+        }
+        Ok(self)
+    }
+}
+
 impl LayeredAnswer for RawStreamReply {
     fn is_service_error(&self) -> bool {
-        self.status == status::SERVICE_ERROR
+        !status::is_value(self.status)
     }
 }
 
@@ -77,9 +101,10 @@ impl<A: Answers> StreamReply<A> {
             Some(StreamReplyTarget::Local(caller)) => {
                 drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
             }
-            Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max }) => {
+            Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, notepad }) => {
                 let (value_form, error_form) = forms;
                 let result = encode::<A>(answer, value_form, error_form, codec, item_bytes_max);
+                let result = result.and_then(|reply| reply.finish(notepad.as_deref(), item_bytes_max));
                 drop(channel.send(Settled { result, retries_spent: inherited::spent() }));
             }
             None => {}
@@ -121,11 +146,7 @@ fn encode<A: Answers>(
             items: None,
         }),
     };
-    let reply = encoded.map_err(|error| not_encodable(&error))?;
-    if reply.body.len() > bytes_max {
-        return Err(too_large(reply.body.len(), bytes_max));
-    }
-    Ok(reply)
+    encoded.map_err(|error| not_encodable(&error))
 }
 
 impl<A: Answers> Drop for StreamReply<A> {
@@ -143,7 +164,12 @@ impl Ports {
         item_bytes_max: usize,
         answer: oneshot::Sender<SettledStream>,
     ) -> Self {
-        Self { codec, item_bytes_max, answer: Some(answer), incoming: None }
+        Self { codec, item_bytes_max, notepad: None, answer: Some(answer), incoming: None }
+    }
+
+    /// Sends the handler's notes with the answer, if the call with these labels asks for notes.
+    pub(crate) fn noted(self, labels: &Labels) -> Self {
+        Self { notepad: labels.notepad().cloned(), ..self }
     }
 
     /// The stream that the caller sends.
@@ -159,9 +185,9 @@ impl Ports {
     /// When it is called a second time.
     pub fn reply<A: Answers>(&mut self) -> StreamReply<A> {
         let channel = self.answer.take().expect("a call has one reply");
-        let (codec, item_bytes_max) = (self.codec, self.item_bytes_max);
+        let (codec, item_bytes_max, notepad) = (self.codec, self.item_bytes_max, self.notepad.take());
         StreamReply {
-            target: Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max }),
+            target: Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, notepad }),
             has_begun: false,
         }
     }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    call::Failure,
+    call::{Caller, Failure},
     codec::Codec,
     service::{
         Conditions, Contract, Envelope, LocalEndpoint, Ports, SettledStream, Withdrawal,
@@ -19,6 +19,8 @@ use crate::{
 /// What is called.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamsByName<'a> {
+    /// For whom this node calls, if not for itself.
+    pub(crate) guest: Option<&'a Caller>,
     /// The number of the method.
     pub(crate) method: usize,
     pub(crate) codec: Codec,
@@ -42,12 +44,12 @@ pub(crate) struct LocalStreams {
 /// The call was not queued.
 pub(super) async fn call<C: Contract>(
     endpoint: Arc<LocalEndpoint<C>>,
-    StreamsByName { method, codec, arguments, item_bytes_max }: StreamsByName<'_>,
+    StreamsByName { guest, method, codec, arguments, item_bytes_max }: StreamsByName<'_>,
     conditions: Conditions,
 ) -> Result<LocalStreams, Failure> {
-    let scope = endpoint.scope_of_single(None, method, conditions.head.labels.key())?;
+    let scope = endpoint.scope_of_single(guest, method, conditions.head.labels.key())?;
     let (to, answer) = oneshot::channel();
-    let mut ports = Ports::new(codec, item_bytes_max, to);
+    let mut ports = Ports::new(codec, item_bytes_max, to).noted(&conditions.head.labels);
     let decoded = C::decode_stream(method, codec, arguments, &mut ports);
     let call = decoded.map_err(|error| unreadable::<C>(method, &error))?;
     let now = Instant::now();
@@ -55,8 +57,11 @@ pub(super) async fn call<C: Contract>(
     endpoint.inbox.admit(deadline, now).await?;
     let incoming = ports.incoming.take();
     let envelope = Envelope::new(call, method, conditions);
-    let (withdrawal, answer) =
-        (endpoint.own_withdrawal(method), endpoint.run(&scope, envelope, answer, Instant::now()));
+    let withdrawal = match guest {
+        Some(_) => endpoint.guest_withdrawal(&scope, method),
+        None => endpoint.own_withdrawal(method),
+    };
+    let answer = endpoint.run(&scope, envelope, answer, Instant::now());
     let cutting = withdrawal.clone();
     let answer = Box::pin(async move { cutting.cut_answer(answer).await });
     Ok(LocalStreams { incoming, answer, withdrawal })

@@ -2,6 +2,7 @@
 
 use crate::{
     call::{Failure, Outcome, Reason},
+    contract::Code,
     wire::messages::WireFailure,
 };
 
@@ -38,6 +39,7 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
         outcome: outcome.map_or(0, |(code, _)| *code),
         reason: reason.map_or(0, |(code, _)| *code),
         detail: cut(failure.detail()),
+        code: failure.code().map_or(0, Code::number),
     }
 }
 
@@ -56,12 +58,15 @@ fn cut(detail: &str) -> String {
 pub(crate) fn from_wire(wire: WireFailure) -> Failure {
     let outcome = OUTCOMES.iter().find(|(code, _)| *code == wire.outcome);
     let reason = REASONS.iter().find(|(code, _)| *code == wire.reason);
+    let code = Code::from_number(wire.code);
+    // People read the detail in a line of text. The message of a status is the sender's own, and stays.
+    let detail = if code.is_some() { wire.detail } else { wire.detail.replace(char::is_control, " ") };
     Failure::new(
         outcome.map_or(Outcome::Unknown, |(_, outcome)| *outcome).max(Outcome::NotExecuted),
         reason.map_or(Reason::Other, |(_, reason)| *reason),
-        // People read the detail in a line of text.
-        wire.detail.replace(char::is_control, " "),
+        detail,
     )
+    .with_code(code)
 }
 
 #[cfg(test)]
@@ -83,7 +88,7 @@ mod tests {
 
     #[test]
     fn unknown_numbers_are_an_unknown_outcome_for_another_reason() {
-        let strange = WireFailure { outcome: 99, reason: 99, detail: "new".into() };
+        let strange = WireFailure { outcome: 99, reason: 99, detail: "new".into(), code: 99 };
         assert_eq!(from_wire(strange), Failure::unknown(Reason::Other, "new"));
     }
 
@@ -121,7 +126,7 @@ mod tests {
         // One number more than there are reasons.
         for reason in 0..=REASONS.len() + 1 {
             let number = u32::try_from(reason).unwrap();
-            let failure = from_wire(WireFailure { outcome: 3, reason: number, detail: String::new() });
+            let failure = from_wire(WireFailure { outcome: 3, reason: number, ..WireFailure::default() });
             for codec in Codec::ALL {
                 let read: FirstFailure = codec.decode(&codec.encode(&failure).unwrap()).unwrap();
                 let is_new = matches!(failure.reason(), Reason::Moving | Reason::Other);

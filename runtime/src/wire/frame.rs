@@ -22,7 +22,7 @@
 //! | `ITEM` | both | one item of a stream |
 //! | `END` | both | the stream is complete |
 //! | `CUT` | both | Protobuf: the stream ends early, and why |
-//! | `REPLY` | service | call id (varint), status (u8), queue age (u8, log2 of microseconds), retries spent (varint, if the status has bit 0x80), body |
+//! | `REPLY` | service | call id (varint), status (u8), queue age (u8, log2 of microseconds), retries spent (varint, if the status has bit 0x80), notes (if it has bit 0x40), body |
 //! | `ACKNOWLEDGE` | service | one-way sends handled, refused, unknown so far (three varints) |
 //! | `QUESTION` | a node | JSON: a question about the other node; the channel carries nothing else |
 //! | `ANSWER` | the other node | JSON |
@@ -82,6 +82,14 @@ pub(crate) mod status {
     pub(crate) const FAILURE: u8 = 2;
     /// A flag beside one of the other values: the number of retries that were made follows.
     pub(crate) const SPENT: u8 = 0x80;
+    /// A flag beside a value or a service's own error: the body begins with notes. Only a call that asks
+    /// for notes gets such a reply.
+    pub(crate) const NOTED: u8 = 0x40;
+
+    /// Whether the status of an answer is that of a value, and not of the service's own error.
+    pub(crate) const fn is_value(status: u8) -> bool {
+        status & !NOTED == VALUE
+    }
 }
 
 /// The received bytes break the protocol, or the channel cannot be read. The channel is closed.

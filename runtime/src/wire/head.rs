@@ -109,6 +109,7 @@ impl Head {
                 .metadata()
                 .map_or_else(BTreeMap::new, |all| Metadata::clone(all).into_entries()),
             key: self.labels.key().map(|key| key.text().to_string()),
+            takes_notes: self.labels.notepad().is_some(),
             ..CallHead::default()
         };
         self.trace.put(&mut head, metadata_bytes_max.saturating_sub(self.labels.key_bytes() as u64));
@@ -153,7 +154,11 @@ impl Head {
         if key.as_ref().is_some_and(|key| key.check().is_err()) {
             return Err(malformed());
         }
-        Ok(Self::new(allowance, Labels::new(metadata, key)).traced(trace))
+        let mut labels = Labels::new(metadata, key);
+        if head.takes_notes {
+            labels.take_notes();
+        }
+        Ok(Self::new(allowance, labels).traced(trace))
     }
 }
 

@@ -11,6 +11,7 @@ mod decoding;
 mod encoding;
 mod receiving;
 mod sending;
+pub(crate) mod verbatim;
 
 pub(crate) use self::{
     decoding::{Incoming, incoming},

@@ -230,6 +230,33 @@ pub(crate) struct CallHead {
     /// The key that the call is for.
     #[prost(string, optional, tag = "8")]
     pub(crate) key: Option<String>,
+    /// Whether the reply may have [`WireNotes`].
+    #[prost(bool, tag = "9")]
+    pub(crate) takes_notes: bool,
+}
+
+/// What a handler says beside its answer.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct WireNotes {
+    /// The text of the service's own error.
+    #[prost(string, optional, tag = "1")]
+    pub(crate) text: Option<String>,
+    /// The status code of gRPC that the error names; 0 if it names none.
+    #[prost(uint32, tag = "2")]
+    pub(crate) code: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) headers: Vec<WireEntry>,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) trailers: Vec<WireEntry>,
+}
+
+/// A header or a trailer of an answer.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct WireEntry {
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    #[prost(string, tag = "2")]
+    pub(crate) value: String,
 }
 
 /// An entry of the W3C baggage.
@@ -289,6 +316,9 @@ pub(crate) struct WireFailure {
     pub(crate) reason: u32,
     #[prost(string, tag = "3")]
     pub(crate) detail: String,
+    /// The status code of gRPC with which a sender ends its stream; 0 if there is none.
+    #[prost(uint32, tag = "4")]
+    pub(crate) code: u32,
 }
 
 #[cfg(test)]

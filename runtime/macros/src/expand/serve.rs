@@ -66,7 +66,12 @@ impl Expansion<'_> {
             return generate!(#call::#variant(#arguments) => #handler.await,);
         }
         let answer = if method.output.error.is_some() {
-            generate!(#handler.await)
+            let private = &self.private;
+            generate! {
+                #private::explained(cx, #handler.await, |error| {
+                    (#private::ErrorProbe(error).probed_text(), #private::ErrorProbe(error).probed_code())
+                })
+            }
         } else {
             generate!(::core::result::Result::Ok(#handler.await))
         };

@@ -2,27 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dashmap::DashMap;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{
-    DynamicError, StreamAnswer,
-    call::{self, StreamingCall},
-    call_on, one_method, read_answer,
-    record::{BegunRecord, CallRecord},
-    route_by_name,
-};
+use super::{DynamicError, StreamAnswer, bytes_of, call_on, read_answer, read_streams};
 use crate::{
     call::{CallError, Failure, Reason, key::CallKey, stream::Receiver},
-    client::{CallOptions, Route, selection::Selection, setters::setters},
-    codec::Json,
+    client::{
+        CallOptions, Route,
+        raw::{self, MethodRoutes, StreamingCall, route_to_method},
+        selection::Selection,
+        setters::setters,
+    },
+    codec::{Codec, Json},
     node::NodeInner,
+    service::stream_form,
 };
-
-/// Methods of a service to which a client keeps its channels.
-const METHODS_MAX: usize = 256;
 
 /// Calls the methods of a service by their names, with JSON in place of types: for gateways and
 /// tools that know no contract. [`Node::dynamic`](crate::Node::dynamic) makes it.
@@ -51,13 +47,10 @@ pub struct DynamicClient {
     service: Arc<str>,
     selection: Selection,
     /// The routes to all endpoints, whose channels the clients for one node or key share.
-    whole: MethodRoutes,
+    whole: Arc<MethodRoutes>,
     /// The routes to the selected endpoints, if some are selected.
-    selected: MethodRoutes,
+    selected: Arc<MethodRoutes>,
 }
-
-/// Routes by their methods.
-type MethodRoutes = Arc<DashMap<String, Arc<Route>>>;
 
 /// A call by name: set its options, then await it, or ask for its stream by
 /// [`items`](Self::items). Nothing happens before that.
@@ -113,24 +106,13 @@ impl DynamicClient {
 
     /// The route for calls of a method.
     fn route(&self, method: &str) -> Arc<Route> {
-        let whole = || route_by_name(&self.node, None, &self.service, one_method(method));
+        let whole = || route_to_method(&self.node, None, &self.service, Codec::Json, method);
         if !self.selection.is_explicit() {
-            return kept(&self.whole, method, whole);
+            return self.whole.get_or(method, whole);
         }
-        let part = || Arc::new(kept(&self.whole, method, whole).part(self.selection.clone()));
-        kept(&self.selected, method, part)
+        let part = || Arc::new(self.whole.get_or(method, whole).part(self.selection.clone()));
+        self.selected.get_or(method, part)
     }
-}
-
-/// The route for a method, which is made if there is none.
-fn kept(routes: &MethodRoutes, method: &str, make: impl FnOnce() -> Arc<Route>) -> Arc<Route> {
-    if let Some(route) = routes.get(method) {
-        return Arc::clone(&route);
-    }
-    if routes.len() >= METHODS_MAX {
-        routes.clear();
-    }
-    Arc::clone(&routes.entry(method.to_owned()).or_insert_with(make))
 }
 
 impl DynamicCall {
@@ -183,12 +165,11 @@ impl DynamicCall {
 
     async fn call_with_streams(self, wants_items: bool) -> Result<StreamAnswer, DynamicError> {
         let Self { client, method, arguments, options, upload, idle_timeout } = self;
-        let arguments = &arguments.map_err(|failure| failure.of(&client.service, &method))?;
-        let route = client.route(&method);
-        let BegunRecord { record, options } = CallRecord::begin(&client.node, &route, arguments, options);
-        let call = StreamingCall { arguments, upload, wants_items, idle_timeout };
-        let answer = call::call(&client.node, &route, call, &options).await;
-        record.end(answer, Result::is_ok)?.map_err(CallError::Service)
+        let named = |failure: Failure| failure.of(&client.service, &method);
+        let (arguments, form) = (bytes_of(&arguments.map_err(named)?), stream_form());
+        let call = StreamingCall { arguments, upload, wants_items, idle_timeout, form };
+        let answered = raw::call_with_streams(&client.node, &client.route(&method), call, options).await?;
+        read_streams(answered).map_err(named)?.map_err(CallError::Service)
     }
 }
 

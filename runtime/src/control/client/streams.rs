@@ -14,13 +14,15 @@ use tokio::time::Instant;
 use crate::{
     call::{CallError, Failure, idle::IdleClock, stream::Receiver},
     client::{
-        DynamicError, JsonStreamCall, JsonStreams, ServiceError, StreamAnswer,
+        DynamicError, NamedStreamCall, NamedStreams, ServiceError, StreamAnswer,
         open::{self, OpenChannel},
+        read_streams,
     },
     codec::{Codec, Json},
     config::{Limits, deadline_after},
     control::client::ControlClient,
     report::MethodInfo,
+    service::stream_form,
     telemetry::{CallTrace, MethodName},
     time::duration::millis,
     wire::{
@@ -123,11 +125,19 @@ impl ControlClient {
             }
         });
         let (has_items, handler_deadline) = (method.download, None);
-        let streams =
-            JsonStreams { upload, has_items, deadline, handler_deadline, timeout, idle: idle.clone() };
-        let JsonStreamCall { mut running, answer } = streams.on_channel(open, head, &arguments)?;
+        let streams = NamedStreams {
+            codec: Codec::Json,
+            form: stream_form(),
+            upload,
+            has_items,
+            deadline,
+            handler_deadline,
+            timeout,
+            idle: idle.clone(),
+        };
+        let NamedStreamCall { mut running, answer } = streams.on_channel(open, head, &arguments)?;
         let answer = while_running(&mut running, answer.wait(|reply| reply.result)).await?;
-        Ok(answer.map(|answer| match answer {
+        Ok(read_streams(answer)?.map(|answer| match answer {
             StreamAnswer::Items(items) => StreamAnswer::Items(driven(running, items, idle)),
             value @ StreamAnswer::Value(_) => value,
         }))

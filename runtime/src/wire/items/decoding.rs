@@ -69,14 +69,20 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
     codec: Codec,
     unreadable: Reason,
 ) -> (Incoming, Receiver<T>) {
-    let (sender, runs) = stream(RUNS_MAX);
+    let (incoming, runs) = Incoming::new(unreadable);
     let decoded = Decoded { runs: Some(runs), run: Chunk::default(), codec, unreadable, offloaded: None };
-    (Incoming { runs: sender, waiting_bytes: 0, unreadable }, Receiver::of_source(Box::pin(decoded)))
+    (incoming, Receiver::of_source(Box::pin(decoded)))
 }
 
 // === impl Incoming ===
 
 impl Incoming {
+    /// Where the frames go, and where they come out in runs.
+    pub(super) fn new(unreadable: Reason) -> (Self, Receiver<Bytes>) {
+        let (sender, runs) = stream(RUNS_MAX);
+        (Self { runs: sender, waiting_bytes: 0, unreadable }, runs)
+    }
+
     /// Passes complete frames of items to the program. Waits while too many bytes wait for it.
     pub(in crate::wire) async fn pass(&mut self, run: Bytes) -> Result<(), ReceiverGone> {
         if run.len() > SMALL_BYTES {

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Once a write has this many bytes, no further item is added to it.
-const WRITE_BYTES: usize = 64 * 1024;
+pub(super) const WRITE_BYTES: usize = 64 * 1024;
 
 /// A stream that this node sends on a channel.
 pub(crate) trait Outgoing: Send {
@@ -214,7 +214,7 @@ impl ItemFrames {
 }
 
 #[cold]
-fn too_large(bytes: usize, limit: usize) -> Failure {
+pub(super) fn too_large(bytes: usize, limit: usize) -> Failure {
     let detail = format!("an item of a stream is {bytes} bytes; the limit is {limit}");
     Failure::unknown(Reason::TooLarge, detail)
 }

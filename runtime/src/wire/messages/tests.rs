@@ -96,6 +96,7 @@ fn head() -> impl Strategy<Value = CallHead> {
     let kept = prop::option::of(vec(any::<u8>(), 0..30));
     let parts = (any::<[Option<u32>; 2]>(), metadata, trace, text(), baggage, kept, prop::option::of(text()));
     parts.prop_map(|([hops, retries], metadata, trace, tracestate, baggage, kept, key)| CallHead {
+        takes_notes: key.is_some(),
         hops,
         retries,
         metadata,
@@ -109,7 +110,7 @@ fn head() -> impl Strategy<Value = CallHead> {
 
 fn failure() -> impl Strategy<Value = WireFailure> {
     let parts = (any::<u32>(), any::<u32>(), text());
-    parts.prop_map(|(outcome, reason, detail)| WireFailure { outcome, reason, detail })
+    parts.prop_map(|(outcome, reason, detail)| WireFailure { outcome, reason, detail, code: reason % 20 })
 }
 
 /// A message is read as it was written; unknown fields are skipped; a cut one is an error or

@@ -1,43 +1,44 @@
-//! Calls with streams by name: arguments, items and answer are JSON. Command lines and programs
-//! without a contract make them.
+//! The streams of a call by name, from its begin to its answer. Command lines and programs without a
+//! contract make such calls.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     call::{Failure, Reason, idle::IdleClock, stream::Receiver},
     client::{
-        Patience, ServiceError,
-        call::unreadable,
+        Patience,
         open::{self, OpenChannel},
         outgoing_calls::AttemptResult,
         outgoing_stream_call::{self, StreamCaller},
     },
     codec::Codec,
-    service::{Conditions, Endpoint, LocalStreams, RawReply, RawStreamReply, Settled, StreamsByName},
+    service::{
+        Conditions, Endpoint, LocalStreams, RawReply, RawStreamReply, Settled, StreamForm, StreamsByName,
+    },
     wire::{
         frame::status,
         head::Head,
-        items::{self, Incoming, Outgoing},
+        items::{Incoming, Outgoing},
         pipe,
     },
 };
 
-/// The answer of a service to a call with streams, as JSON.
+/// The answer of a service, or its own error, as bytes.
 #[derive(Debug)]
-pub enum StreamAnswer<T = Value> {
-    /// The value of a method that takes a stream and returns a single value.
-    Value(T),
-    /// The stream that the service sends.
-    Items(Receiver<T>),
+pub(crate) struct Answered<T> {
+    pub(crate) reply: RawReply,
+    /// The stream that the service sends, if the reply is no error and the method returns a stream.
+    pub(crate) items: Option<Receiver<T>>,
 }
 
 /// The streams of a call that is about to begin, and its time limits.
-pub(crate) struct JsonStreams<T> {
+pub(crate) struct NamedStreams<T: 'static> {
+    pub(crate) codec: Codec,
+    /// How the items of both streams become bytes.
+    pub(crate) form: StreamForm<T>,
     /// The stream that the caller sends, if the method takes one.
     pub(crate) upload: Option<Receiver<T>>,
     /// Whether the method returns a stream.
@@ -51,7 +52,7 @@ pub(crate) struct JsonStreams<T> {
 }
 
 /// A call that begins when `running` is first polled.
-pub(crate) struct JsonStreamCall<T> {
+pub(crate) struct NamedStreamCall<T> {
     /// Moves the streams for as long as it is polled.
     pub(crate) running: BoxFuture<'static, ()>,
     pub(crate) answer: ComingAnswer<T>,
@@ -73,7 +74,7 @@ struct Ends<T> {
     answer: ComingAnswer<T>,
 }
 
-impl<T: Serialize + DeserializeOwned + Send + 'static> JsonStreams<T> {
+impl<T: Send + 'static> NamedStreams<T> {
     /// The call by a channel of its own.
     ///
     /// # Errors
@@ -83,13 +84,13 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonStreams<T> {
         open: OpenChannel,
         head: &Head,
         arguments: &[u8],
-    ) -> Result<JsonStreamCall<T>, Failure> {
+    ) -> Result<NamedStreamCall<T>, Failure> {
         let OpenChannel { opened, frames, writer, pace } = open;
         let limit = open::check_size(&opened, head, arguments.len())?;
         let Ends { outgoing, incoming, to, answer } = self.ends(limit);
         let begin = outgoing_stream_call::begin(&opened, head, answer.patience.handler_deadline(), arguments);
         let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
-        Ok(JsonStreamCall { running: Box::pin(caller.run(begin)), answer })
+        Ok(NamedStreamCall { running: Box::pin(caller.run(begin)), answer })
     }
 
     /// The call to a service on this node.
@@ -101,7 +102,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonStreams<T> {
         endpoint: Arc<dyn Endpoint>,
         head: Head,
         request: StreamsByName<'_>,
-    ) -> Result<JsonStreamCall<T>, Failure> {
+    ) -> Result<NamedStreamCall<T>, Failure> {
         let Ends { outgoing, incoming, mut to, answer } = self.ends(request.item_bytes_max);
         let deadline = answer.patience.handler_deadline();
         let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
@@ -141,19 +142,19 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonStreams<T> {
                 goes_on = &mut receiving => if goes_on { sending.await },
             }
         };
-        Ok(JsonStreamCall { running: Box::pin(running), answer })
+        Ok(NamedStreamCall { running: Box::pin(running), answer })
     }
 
     fn ends(self, item_bytes_max: usize) -> Ends<T> {
-        let Self { upload, has_items, deadline, handler_deadline, timeout, idle } = self;
+        let Self { codec, form, upload, has_items, deadline, handler_deadline, timeout, idle } = self;
         let (patience, outgoing) = match upload {
             Some(mut upload) => {
                 let patience = Patience::new(&mut upload, deadline, timeout, idle);
-                (patience, Some(items::outgoing(upload, Codec::Json, item_bytes_max)))
+                (patience, Some(form.outgoing(upload, codec, item_bytes_max)))
             }
             None => (Patience::new(&mut (), deadline, timeout, None), None),
         };
-        let (incoming, items) = match has_items.then(|| items::incoming(Codec::Json, Reason::BadReply)) {
+        let (incoming, items) = match has_items.then(|| form.incoming(codec, Reason::BadReply)) {
             Some((incoming, items)) => (Some(incoming), Some(items)),
             None => (None, None),
         };
@@ -163,7 +164,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonStreams<T> {
     }
 }
 
-impl<T: DeserializeOwned> ComingAnswer<T> {
+impl<T> ComingAnswer<T> {
     /// Waits for the answer. `end` records how the attempt ended.
     ///
     /// # Errors
@@ -171,15 +172,10 @@ impl<T: DeserializeOwned> ComingAnswer<T> {
     pub(crate) async fn wait(
         self,
         end: impl FnOnce(AttemptResult) -> Result<RawReply, Failure>,
-    ) -> Result<Result<StreamAnswer<T>, ServiceError<T>>, Failure> {
+    ) -> Result<Answered<T>, Failure> {
         let Self { patience, reply, items } = self;
         let reply = patience.wait_for(reply).await?;
-        let raw = end(reply.unwrap_or_else(|_| AttemptResult::channel_ended()))?;
-        let is_value = raw.status == status::VALUE;
-        if let Some(items) = items.filter(|_| is_value) {
-            return Ok(Ok(StreamAnswer::Items(items)));
-        }
-        let value: T = Codec::Json.decode(&raw.body).map_err(unreadable)?;
-        Ok(if is_value { Ok(StreamAnswer::Value(value)) } else { Err(ServiceError(value)) })
+        let reply = end(reply.unwrap_or_else(|_| AttemptResult::channel_ended()))?;
+        Ok(Answered { items: items.filter(|_| status::is_value(reply.status)), reply })
     }
 }

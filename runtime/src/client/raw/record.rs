@@ -1,11 +1,12 @@
 //! The record of a call by name, for telemetry.
 
+use serde_json::{Value, value::RawValue};
 use tokio::time::Instant;
 
 use crate::{
     call::Failure,
     client::{CallOptions, Route},
-    codec::Json,
+    codec::Codec,
     node::NodeInner,
     telemetry::{
         self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, Recorded, UnkeptFailure,
@@ -27,9 +28,19 @@ pub(super) struct BegunRecord<'a> {
 }
 
 /// The service and the method of a route for one method.
-pub(super) fn names(route: &Route) -> MethodName<'_> {
+pub(crate) fn names(route: &Route) -> MethodName<'_> {
     let method = route.spec.methods.first().map_or("", |method| &method.name);
     MethodName { service: &route.spec.service, method }
+}
+
+/// The arguments as a tap shows them.
+fn shown(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
+    if codec != Codec::Json {
+        return Err(format!("they came as {}, and the caller knows no contract", codec.name()));
+    }
+    let json: &RawValue =
+        serde_json::from_slice(arguments).map_err(|error| format!("they are no JSON: {error}"))?;
+    telemetry::shown(&json)
 }
 
 impl<'a> CallRecord<'a> {
@@ -38,7 +49,7 @@ impl<'a> CallRecord<'a> {
     pub(super) fn begin(
         node: &'a NodeInner,
         route: &'a Route,
-        arguments: &Json,
+        arguments: &[u8],
         options: CallOptions,
     ) -> BegunRecord<'a> {
         let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
@@ -47,7 +58,7 @@ impl<'a> CallRecord<'a> {
             telemetry::begin_below(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
             let called = CalledMethod { service: name.service, method: name.method, guest: guest.as_ref() };
-            watch.call(called, || trace.clone(), || telemetry::shown(arguments))
+            watch.call(called, || trace.clone(), || shown(route.spec.codec, arguments))
         });
         let recorded = recorded.map(|recorded| match guest {
             Some(guest) => recorded.asked_by(guest),

@@ -1,33 +1,39 @@
-//! A call with streams by name that this node makes for its own program.
+//! A call by name, with streams or without, from its record to its answer.
 
 use std::{sync::Arc, time::Duration};
 
-use serde_json::Value;
+use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{JsonStreamCall, JsonStreams, ServiceError, StreamAnswer};
+use super::{
+    record::{BegunRecord, CallRecord},
+    streams::{Answered, NamedStreamCall, NamedStreams},
+};
 use crate::{
     call::{Failure, Reason, idle::Idle, stream::Receiver},
     client::{
-        CallOptions, Choice, DedicatedChannel, Route,
+        CallOptions, Choice, DedicatedChannel, EncodedArguments, Route,
         attempts::{CallAttempts, StreamEndpoint},
+        encoded::unspoken,
     },
-    codec::{Codec, Json},
     node::NodeInner,
     service::{
-        Endpoint, StreamsByName,
+        Endpoint, RawReply, StreamForm, StreamsByName,
         negotiate::{self, NumberedMethod},
     },
     task,
+    wire::frame::status,
 };
 
 /// What is sent, and what is expected.
-pub(super) struct StreamingCall<'a> {
-    pub(super) arguments: &'a Json,
-    pub(super) upload: Option<Receiver<Value>>,
+pub(crate) struct StreamingCall<T: 'static> {
+    pub(crate) arguments: Bytes,
+    pub(crate) upload: Option<Receiver<T>>,
     /// Whether the caller expects a stream.
-    pub(super) wants_items: bool,
-    pub(super) idle_timeout: Option<Duration>,
+    pub(crate) wants_items: bool,
+    pub(crate) idle_timeout: Option<Duration>,
+    /// How the items of both streams become bytes.
+    pub(crate) form: StreamForm<T>,
 }
 
 /// Which streams a method has.
@@ -37,23 +43,54 @@ struct Shape {
     items: bool,
 }
 
-/// Calls the only method of a route. The streams go on in tasks of the node.
-pub(super) async fn call(
+/// Calls the only method of a route, or sends to it one way.
+pub(crate) async fn call(
     node: &Arc<NodeInner>,
     route: &Arc<Route>,
-    StreamingCall { arguments, upload, wants_items, idle_timeout }: StreamingCall<'_>,
+    arguments: Bytes,
+    options: CallOptions,
+) -> Result<RawReply, Failure> {
+    let BegunRecord { record, options } = CallRecord::begin(node, route, &arguments, options);
+    let answer = match options.call_terms(0, node.config(), Instant::now()) {
+        Ok(terms) => {
+            route.budget.deposit();
+            let mut encoded = EncodedArguments::verbatim(route.spec.codec, arguments);
+            CallAttempts::new(Arc::clone(node), Arc::clone(route), terms).call_or_send(&mut encoded).await
+        }
+        Err(failure) => Err(failure),
+    };
+    record.end(answer, |reply| status::is_value(reply.status))
+}
+
+/// Calls the only method of a route, which has streams. The streams go on in tasks of the node.
+pub(crate) async fn call_with_streams<T: Send + 'static>(
+    node: &Arc<NodeInner>,
+    route: &Arc<Route>,
+    call: StreamingCall<T>,
+    options: CallOptions,
+) -> Result<Answered<T>, Failure> {
+    let BegunRecord { record, options } = CallRecord::begin(node, route, &call.arguments, options);
+    let answer = call_any_endpoint(node, route, call, &options).await;
+    record.end(answer, |answered| status::is_value(answered.reply.status))
+}
+
+async fn call_any_endpoint<T: Send + 'static>(
+    node: &Arc<NodeInner>,
+    route: &Arc<Route>,
+    StreamingCall { arguments, upload, wants_items, idle_timeout, form }: StreamingCall<T>,
     options: &CallOptions,
-) -> Result<Result<StreamAnswer, ServiceError>, Failure> {
+) -> Result<Answered<T>, Failure> {
     let config = node.config();
     let timeout = options.timeout.unwrap_or(config.call_timeout);
     let terms = options.call_terms(0, config, Instant::now())?;
-    let arguments = Codec::Json.encode(arguments)?;
     let idle = idle_timeout.map(|limit| Idle::new(limit, Arc::clone(node.tasks())));
     let upload = match &idle {
         Some(idle) => upload.map(|items| idle.upload(items)),
         None => upload,
     };
-    let streams = JsonStreams {
+    let streams = NamedStreams {
+        codec: route.spec.codec,
+        form,
         upload,
         has_items: wants_items,
         deadline: terms.deadline(),
@@ -67,39 +104,44 @@ pub(super) async fn call(
         StreamEndpoint::Local(endpoint) => call_here(attempts, endpoint, streams, &arguments).await?,
         StreamEndpoint::Remote(channel) => call_there(attempts, channel, streams, &arguments).await?,
     };
-    Ok(answer.map(|answer| match (answer, idle) {
-        (StreamAnswer::Items(items), Some(idle)) => {
+    let items = match (answer.items, idle) {
+        (Some(items), Some(idle)) => {
             idle.clock().moved();
-            StreamAnswer::Items(idle.download(items))
+            Some(idle.download(items))
         }
-        (answer, _) => answer,
-    }))
+        (items, _) => items,
+    };
+    Ok(Answered { reply: answer.reply, items })
 }
 
-async fn call_here(
+async fn call_here<T: Send + 'static>(
     mut attempts: CallAttempts,
     endpoint: Arc<dyn Endpoint>,
-    streams: JsonStreams<Value>,
+    streams: NamedStreams<T>,
     arguments: &[u8],
-) -> Result<Result<StreamAnswer, ServiceError>, Failure> {
+) -> Result<Answered<T>, Failure> {
     let NumberedMethod { number: method, method: known } =
         negotiate::find(&attempts.route.spec.methods[0], &*endpoint)?;
     check(known.name, Shape { upload: known.upload, items: known.download }, &streams)?;
     let head = attempts.terms.begin_attempt(Choice::local(&attempts.node));
     let item_bytes_max = attempts.node.config().limits.message_bytes_max;
-    let call = StreamsByName { method, codec: Codec::Json, arguments, item_bytes_max };
-    let JsonStreamCall { running, answer } = streams.at_endpoint(endpoint, head, call).await?;
+    let guest = attempts.route.spec.guest.as_ref();
+    let call = StreamsByName { guest, method, codec: streams.codec, arguments, item_bytes_max };
+    let NamedStreamCall { running, answer } = streams.at_endpoint(endpoint, head, call).await?;
     task::spawn_in(attempts.node.tasks(), running);
     answer.wait(|reply| attempts.terms.end_attempt(reply)).await
 }
 
-async fn call_there(
+async fn call_there<T: Send + 'static>(
     mut attempts: CallAttempts,
     channel: DedicatedChannel,
-    streams: JsonStreams<Value>,
+    streams: NamedStreams<T>,
     arguments: &[u8],
-) -> Result<Result<StreamAnswer, ServiceError>, Failure> {
-    let DedicatedChannel { remote, open, streams: session, .. } = channel;
+) -> Result<Answered<T>, Failure> {
+    let DedicatedChannel { remote, codec, open, streams: session } = channel;
+    if codec != streams.codec {
+        return Err(unspoken(streams.codec).at(remote.name()));
+    }
     if let Some(known) = open.opened.methods.first() {
         let method = &attempts.route.spec.methods[0].name;
         check(method, Shape { upload: known.upload, items: known.download }, &streams)?;
@@ -108,7 +150,7 @@ async fn call_there(
     let choice = Choice::remote(&node, &attempts.route, &remote).after(&attempts.failed_nodes);
     let head = attempts.terms.begin_attempt(choice);
     let calling = async {
-        let JsonStreamCall { running, answer } = streams.on_channel(open, &head, arguments)?;
+        let NamedStreamCall { running, answer } = streams.on_channel(open, &head, arguments)?;
         let (place, node) = (session.place().clone(), Arc::clone(&node));
         let work = async move {
             node.drain().watch(running).await;
@@ -125,7 +167,7 @@ async fn call_there(
 ///
 /// # Errors
 /// It does not: *not sent*.
-fn check(method: &str, shape: Shape, streams: &JsonStreams<Value>) -> Result<(), Failure> {
+fn check<T>(method: &str, shape: Shape, streams: &NamedStreams<T>) -> Result<(), Failure> {
     let wrong = match (shape, streams.upload.is_some(), streams.has_items) {
         (Shape { upload: true, .. }, false, _) => "takes a stream: give it one by `upload`",
         (Shape { upload: false, .. }, true, _) => "takes no stream: leave `upload` out",

@@ -1,0 +1,16 @@
+//! Calls of a method by its name, with arguments and answer as bytes in a codec: for gateways and tools
+//! that know no contract.
+
+mod call;
+mod client;
+mod method_routes;
+mod record;
+mod streams;
+
+pub use self::client::{RawClient, RawRequest};
+pub(crate) use self::{
+    call::{StreamingCall, call, call_with_streams},
+    method_routes::{MethodRoutes, attempts_by_name, route_to_method, terms_by_name},
+    record::names,
+    streams::{Answered, NamedStreamCall, NamedStreams},
+};

@@ -1,0 +1,162 @@
+//! The client that calls a service with bytes, for a caller from outside of the mesh.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::{
+    call::{StreamingCall, call, call_with_streams},
+    method_routes::{MethodRoutes, route_to_method},
+    record::names,
+    streams::Answered,
+};
+use crate::{
+    call::{
+        Caller,
+        key::CallKey,
+        notes::{self, Notes},
+        raw::{OwnError, RawAnswer, RawBody, RawError},
+        stream::Receiver,
+    },
+    client::{CallOptions, Route, selection::Selection},
+    codec::Codec,
+    node::NodeInner,
+    service::{RawReply, StreamForm},
+    telemetry::{MethodName, TraceParent},
+    wire::{self, frame::status},
+};
+
+/// Calls the methods of a service by their names, with bytes in one codec, for one caller: the policies of
+/// the service judge that caller. [`NodeRef::raw`](crate::NodeRef::raw) makes it.
+///
+/// ```
+/// # async fn call(node: &qmesh::NodeRef, caller: &qmesh::Caller) -> Result<(), qmesh::raw::RawError> {
+/// use qmesh::{Codec, raw::{RawBody, RawRequest}};
+///
+/// let cart = node.raw("shop.Cart", Codec::Json, caller);
+/// let request = RawRequest { method: "total".into(), arguments: "{}".into(), ..RawRequest::default() };
+/// if let RawBody::Value(total) = cart.call(request).await?.body {
+///     println!("{total:?}");
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Cheap to clone. Clones share their channels, so keep the client between calls.
+#[derive(Clone, Debug)]
+pub struct RawClient(Arc<Target>);
+
+#[derive(Debug)]
+struct Target {
+    node: Arc<NodeInner>,
+    service: Arc<str>,
+    codec: Codec,
+    caller: Caller,
+    routes: MethodRoutes,
+}
+
+/// A call of a [`RawClient`].
+#[derive(Debug, Default)]
+pub struct RawRequest {
+    /// The name of the method, as in the trait or in `CamelCase`.
+    pub method: Arc<str>,
+    /// The arguments without the stream, in the client's codec.
+    pub arguments: Bytes,
+    /// The stream that the method takes, if it takes one.
+    pub upload: Option<Receiver<Bytes>>,
+    /// Whether the method returns a stream.
+    pub download: bool,
+    /// How long the answer may take (default: the node's [`call_timeout`](crate::Config::call_timeout)).
+    /// With an upload, the time counts from the end of the upload. A stream in the answer has no limit.
+    pub timeout: Option<Duration>,
+    /// What the handler reads as [`Metadata`](crate::Metadata). Of equal keys, the last one counts.
+    pub metadata: Vec<(String, String)>,
+    /// The header `traceparent` of the trace that the call belongs to. An invalid value begins a new trace.
+    pub traceparent: Option<String>,
+    /// The header `tracestate` of that trace.
+    pub tracestate: Option<String>,
+    /// The key that the call is [for](crate::ServiceClient::by_key).
+    pub key: Option<String>,
+}
+
+impl RawClient {
+    pub(crate) fn new(node: Arc<NodeInner>, service: &str, codec: Codec, caller: Caller) -> Self {
+        Self(Arc::new(Target {
+            node,
+            service: service.into(),
+            codec,
+            caller,
+            routes: MethodRoutes::default(),
+        }))
+    }
+
+    /// Calls a method. A one-way method is answered once the send has left. The service says whether a call
+    /// without streams may be retried if its outcome is unknown.
+    ///
+    /// # Errors
+    /// The service's own error, or the failure of the call. The call is *not sent* if `upload` and
+    /// `download` do not fit the method.
+    ///
+    /// # Cancel safety
+    /// Dropping the future, or the stream in its answer, cancels the call and cuts its streams.
+    pub async fn call(&self, request: RawRequest) -> Result<RawAnswer, RawError> {
+        let route = self.route(&request.method, request.key.as_deref());
+        let RawRequest { arguments, upload, download, timeout, metadata, traceparent, tracestate, .. } =
+            request;
+        let mut options = CallOptions { timeout, ..CallOptions::of(&route.selection) };
+        options.labels.take_notes();
+        for (key, value) in metadata {
+            options.set_metadata(key, value);
+        }
+        if let Some(header) = &traceparent {
+            options.trace = TraceParent::from(header).tracestate(&tracestate).into_trace();
+        }
+        let node = &self.0.node;
+        let answered = if upload.is_some() || download {
+            let form = StreamForm::VERBATIM;
+            let streams =
+                StreamingCall { arguments, upload, wants_items: download, idle_timeout: None, form };
+            // Boxed: the future is large, and would make that of every call as large.
+            Box::pin(call_with_streams(node, &route, streams, options)).await?
+        } else {
+            Answered { reply: call(node, &route, arguments, options).await?, items: None }
+        };
+        read(answered, &route)
+    }
+
+    fn route(&self, method: &str, key: Option<&str>) -> Arc<Route> {
+        let Target { node, service, codec, caller, routes } = &*self.0;
+        let whole =
+            routes.get_or(method, || route_to_method(node, Some(caller.clone()), service, *codec, method));
+        match key {
+            Some(key) => Arc::new(whole.part(Selection::Key(CallKey::new(key)))),
+            None => whole,
+        }
+    }
+}
+
+/// Takes the notes out of a reply.
+fn read(Answered { reply, items }: Answered<Bytes>, route: &Route) -> Result<RawAnswer, RawError> {
+    let RawReply { status, mut body } = reply;
+    let Notes { text, code, metadata } = if status & status::NOTED == 0 {
+        Notes::default()
+    } else {
+        let MethodName { service, method } = names(route);
+        wire::notes::take(&mut body).map_err(|failure| failure.of(service, method))?
+    };
+    if status::is_value(status) {
+        return Ok(RawAnswer { body: items.map_or_else(|| RawBody::Value(body), RawBody::Items), metadata });
+    }
+    let text = text.unwrap_or_else(|| notes::cut(as_json(route.spec.codec, &body)));
+    Err(OwnError { value: body, text, code, metadata }.into())
+}
+
+/// The text of an error that came without one.
+fn as_json(codec: Codec, error: &[u8]) -> String {
+    if codec == Codec::Json {
+        return String::from_utf8_lossy(error).into_owned();
+    }
+    let json = codec.decode::<Value>(error);
+    json.map_or_else(|_no_json| "the service answered with its own error".to_owned(), |json| json.to_string())
+}

@@ -1,0 +1,96 @@
+//! The routes of calls by name. Each leads to one method, whose signature the caller does not know.
+
+use std::{borrow::Cow, sync::Arc, time::Duration};
+
+use dashmap::DashMap;
+use heck::ToSnakeCase as _;
+use tokio::time::Instant;
+
+use crate::{
+    call::{Caller, Failure},
+    client::{CallOptions, Route, RouteSpec, attempts::CallAttempts, options::CallTerms},
+    codec::Codec,
+    node::NodeInner,
+    wire::messages::OpenMethod,
+};
+
+/// Methods of a service to which a client keeps its channels.
+const METHODS_MAX: usize = 256;
+
+/// Routes by the names of their methods.
+#[derive(Debug, Default)]
+pub(crate) struct MethodRoutes(DashMap<String, Arc<Route>>);
+
+impl MethodRoutes {
+    /// The route for a method, which is made if there is none.
+    pub(crate) fn get_or(&self, method: &str, make: impl FnOnce() -> Arc<Route>) -> Arc<Route> {
+        if let Some(route) = self.0.get(method) {
+            return Arc::clone(&route);
+        }
+        if self.0.len() >= METHODS_MAX {
+            self.0.clear();
+        }
+        Arc::clone(&self.0.entry(method.to_owned()).or_insert_with(make))
+    }
+}
+
+/// The terms of a call of the first method that the channel asks for.
+///
+/// # Errors
+/// The call cannot be made: *not sent*.
+pub(crate) fn terms_by_name(node: &NodeInner, timeout: Duration) -> Result<CallTerms, Failure> {
+    let options = CallOptions { timeout: Some(timeout), ..CallOptions::NONE };
+    options.call_terms(0, node.config(), Instant::now())
+}
+
+/// The attempts of a call in JSON, which this node makes for itself or for a command line (`guest`).
+pub(crate) fn attempts_by_name(
+    node: &Arc<NodeInner>,
+    guest: Option<Caller>,
+    service: &str,
+    methods: Vec<OpenMethod>,
+    terms: CallTerms,
+) -> CallAttempts {
+    CallAttempts::new(Arc::clone(node), route(node, guest, service, Codec::Json, methods), terms)
+}
+
+/// A new route for calls of one method, which this node makes for itself or for `guest`.
+pub(crate) fn route_to_method(
+    node: &NodeInner,
+    guest: Option<Caller>,
+    service: &str,
+    codec: Codec,
+    method: &str,
+) -> Arc<Route> {
+    let method = OpenMethod { name: in_snake_case(method).into_owned(), signature: String::new() };
+    route(node, guest, service, codec, vec![method])
+}
+
+fn route(
+    node: &NodeInner,
+    guest: Option<Caller>,
+    service: &str,
+    codec: Codec,
+    methods: Vec<OpenMethod>,
+) -> Arc<Route> {
+    let spec = RouteSpec {
+        service: service.into(),
+        codec,
+        // Without a contract, the service alone says which methods are idempotent.
+        idempotent: vec![true; methods.len()],
+        methods,
+        guest,
+    };
+    let config = node.config();
+    Arc::new(Route::new(spec, config.retries_per_second, config.retry_share))
+}
+
+/// The name as Rust writes it: other systems write `Say` for `say`. A name that begins with a small
+/// letter, such as `getUser`, stays as it is.
+fn in_snake_case(method: &str) -> Cow<'_, str> {
+    if method.starts_with(|c: char| c.is_ascii_uppercase()) {
+        method.to_snake_case().into()
+    } else {
+        method.into()
+    }
+}

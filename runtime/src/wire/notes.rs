@@ -1,0 +1,62 @@
+//! The notes of an answer as bytes: their length (varint) and Protobuf, in front of the body of a reply
+//! whose status has the flag `NOTED`.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::{
+    call::{
+        Failure, Reason,
+        notes::{Notes, Section},
+    },
+    contract::Code,
+    wire::{
+        frame::{self, kind},
+        messages::{WireEntry, WireNotes},
+    },
+};
+
+/// The most bytes of encoded notes. The longest text and the largest metadata fit.
+const NOTES_BYTES_MAX: usize = 16 * 1024;
+
+/// The notes and the body, as one body.
+pub(crate) fn put(notes: Notes, body: &[u8]) -> Vec<u8> {
+    let entries =
+        |list: Vec<(String, String)>| list.into_iter().map(|(key, value)| WireEntry { key, value }).collect();
+    let wire = WireNotes {
+        text: notes.text,
+        code: notes.code.map_or(0, Code::number),
+        headers: entries(notes.metadata.headers),
+        trailers: entries(notes.metadata.trailers),
+    };
+    let mut bytes = wire.encode_length_delimited_to_vec();
+    bytes.extend_from_slice(body);
+    bytes
+}
+
+/// Takes the notes off the front of `body`.
+///
+/// # Errors
+/// The notes are malformed or exceed their bounds: *unknown*, since the service ran.
+pub(crate) fn take(body: &mut Bytes) -> Result<Notes, Failure> {
+    let unreadable = |why: &dyn std::fmt::Display| {
+        let detail = format!("the service ran, but the notes of its answer cannot be read: {why}");
+        Failure::unknown(Reason::BadReply, detail)
+    };
+    let mut rest = &body[..];
+    let length = frame::take_varint(&mut rest, kind::REPLY).map_err(|error| unreadable(&error))?;
+    let length = usize::try_from(length).ok().filter(|length| *length <= NOTES_BYTES_MAX);
+    let Some((encoded, rest)) = length.and_then(|length| rest.split_at_checked(length)) else {
+        return Err(unreadable(&"their length is wrong"));
+    };
+    let wire = WireNotes::decode(encoded).map_err(|error| unreadable(&error))?;
+    let mut notes = Notes::default();
+    notes.explain(wire.text, Code::from_number(wire.code));
+    for (section, entries) in [(Section::Headers, wire.headers), (Section::Trailers, wire.trailers)] {
+        for WireEntry { key, value } in entries {
+            notes.metadata.add(section, key, value).map_err(|error| unreadable(&error))?;
+        }
+    }
+    *body = body.slice_ref(rest);
+    Ok(notes)
+}
