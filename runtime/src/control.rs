@@ -2,11 +2,14 @@
 
 pub(crate) mod about;
 pub(crate) mod certificates;
+pub(crate) mod changes;
 pub(crate) mod client;
+pub(crate) mod describe;
 mod life;
 mod monitor;
 pub(crate) mod query;
 pub(crate) mod questions;
 pub(crate) mod relay;
+mod revision;
 pub(crate) mod server;
 pub(crate) mod traffic;

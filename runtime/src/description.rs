@@ -1,4 +1,11 @@
 //! A contract as data: its methods, their types as JSON Schema, and its doc comments.
+//!
+//! A type is described if it derives [`Describe`](crate::Describe). A contract compiles without that
+//! derive, too: the type then has no [schema](TypeDescription::schema).
+//! [`Node::describe`](crate::Node::describe) asks a running service for its description.
+
+mod merge;
+pub(crate) mod outline;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -12,7 +19,9 @@ pub struct Description {
     pub docs: String,
     /// The methods, in the order of the trait.
     pub methods: Vec<MethodDescription>,
-    /// The named types, as JSON Schema 2020-12. A schema refers to one as `#/$defs/NAME`.
+    /// The named types, as JSON Schema 2020-12. A schema refers to one as `#/$defs/NAME`. A
+    /// definition admits what serde reads and what it writes. Of two types with one name, the second
+    /// is `NAME2`.
     pub definitions: Map<String, Value>,
     /// Set if the contract began as a `.proto` file. The service then takes the codec `protobuf`.
     pub protobuf: Option<ProtobufOrigin>,
@@ -29,7 +38,6 @@ pub struct ProtobufOrigin {
 
 /// One method of a contract.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "each flag is a fact of its own")]
 pub struct MethodDescription {
     /// The name in the trait, such as `add_item`.
     pub name: String,

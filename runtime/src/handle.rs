@@ -10,10 +10,11 @@ use qmesh_transport::{Address, NodeId, RevocationError, RevocationList};
 
 use crate::{
     builder::NodeBuilder,
-    call::{CallError, Failure, Reason},
+    call::{CallError, Failure, Reason, stream::Receiver},
     client::{self, Client, DynamicClient, DynamicError, JsonCall, ServiceClient},
     codec::Json,
-    control::traffic,
+    control::{changes, describe, traffic},
+    description::Description,
     events::Events,
     node::NodeInner,
     report::{
@@ -136,6 +137,22 @@ impl Node {
     ) -> Result<Json, DynamicError<Json>> {
         let call = JsonCall { service, method, arguments, timeout, key: None };
         client::call_json(self.inner(), None, call, Trace::Undecided).await
+    }
+
+    /// As [`NodeRef::describe`](crate::NodeRef::describe).
+    ///
+    /// # Errors
+    /// No node serves the service, or none gave its description.
+    pub async fn describe(&self, service: &str) -> Result<Description, Failure> {
+        describe::describe(self.inner(), service, self.inner().config().call_timeout).await
+    }
+
+    /// As [`NodeRef::changes`](crate::NodeRef::changes).
+    ///
+    /// # Errors
+    /// This node has stopped.
+    pub async fn changes(&self, service: &str) -> Result<Receiver<()>, Failure> {
+        changes::watch(self.inner(), service).await
     }
 
     /// Asks all policies again, which may have changed their minds since the channels were opened:

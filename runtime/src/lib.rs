@@ -184,7 +184,10 @@ mod wire;
 pub use contract::{CallError, Code, ErrorCode, Failure, Outcome, Reason, Status};
 #[cfg(not(feature = "node"))]
 pub use contract::{Context, Receiver, Sender};
-pub use qmesh_macros::service;
+pub use qmesh_macros::{Describe, service};
+/// The library behind [`Describe`], for types that implement its `JsonSchema` by hand.
+#[cfg(feature = "node")]
+pub use schemars;
 
 #[cfg(feature = "node")]
 pub use crate::{
@@ -212,7 +215,7 @@ pub use crate::{
         WaterfallRow, deadlocks, rates,
     },
     service::{
-        Context, Job, JobResult, Readiness, Server, WarmUp,
+        ChangeSignal, Context, Job, JobResult, Readiness, Server, WarmUp,
         authorize::{Decision, RuleError, Rules, Verdict},
     },
     supervisor::{ActorInfo, ActorState, RestartPolicy},
@@ -285,7 +288,7 @@ pub mod outside {
 pub mod prelude {
     #[cfg(feature = "node")]
     pub use crate::{Address, Config, Identity, Node, ServiceClient};
-    pub use crate::{CallError, Context, Failure, Outcome, Receiver, Sender};
+    pub use crate::{CallError, Context, Describe, Failure, Outcome, Receiver, Sender};
     pub use serde::{Deserialize, Serialize};
 }
 
@@ -312,12 +315,14 @@ pub mod __private {
         call::{Method, Parameter, stream::Receiver},
         client::{Call, Client, Make, OneWay, ServiceClient, StreamCall},
         codec::{BadArguments, Codec},
+        description::outline::{MethodOutline, Outline, ProtobufFiles, probe},
         service::{
             Answers, CallResult, Context, Contract, Fallible, FallibleStreaming, Form, Forms, Holder, Never,
             Plain, Ports, Reply, Responder, Returns, Serve, Server, StreamForm, StreamForms, StreamReply,
             StreamResult, Streaming, Unshared, Upload, form, misrouted, stream_form,
         },
     };
+    pub use qmesh_macros::discard;
     pub use serde;
 
     #[cfg(feature = "node")]

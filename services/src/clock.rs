@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use qmesh::{Context, Receiver, Server, stream};
+use qmesh::{Context, Describe, Receiver, Server, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -29,7 +29,7 @@ pub trait Clock {
 }
 
 /// The time of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[non_exhaustive]
 pub struct Reading {
     /// The time in UTC, to the millisecond: `2025-01-31T12:00:00.000Z`.

@@ -1,6 +1,6 @@
 //! `echo.Echo`: returns what it is sent.
 
-use qmesh::{Context, Failure, Receiver, Server};
+use qmesh::{Context, Describe, Failure, Receiver, Server};
 use serde::{Deserialize, Serialize};
 
 /// Returns what it is sent. It is the first service to call in a new mesh.
@@ -26,7 +26,7 @@ pub trait Echo {
 }
 
 /// The two parties of a call.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[non_exhaustive]
 pub struct Introduction {
     /// The caller's name in its certificate.
@@ -40,7 +40,7 @@ pub struct Introduction {
 }
 
 /// The service's own error.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize, Describe)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum EchoError {

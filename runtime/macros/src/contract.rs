@@ -18,7 +18,8 @@ use syn::ext::IdentExt as _;
 use syn::{Ident, Item, ItemTrait, LitStr, Path, TraitItem, TraitItemFn};
 
 pub(crate) use self::{method::Method, output::Output, parameter::Parameter};
-use crate::{options::Options, problems::Problems};
+use crate::options::{Options, Protobuf};
+use crate::problems::Problems;
 
 /// Opening a call channel lists all methods, so their number has a limit.
 const METHODS_MAX: usize = 256;
@@ -30,6 +31,8 @@ pub(crate) struct Contract {
     pub(crate) name: LitStr,
     /// The path of the crate `qmesh`.
     pub(crate) runtime: Path,
+    /// The `.proto` files that the trait was made from.
+    pub(crate) protobuf: Option<Protobuf>,
     /// The user's trait without its items.
     pub(crate) declaration: ItemTrait,
     /// The methods, in the order of their numbers.
@@ -91,7 +94,8 @@ impl Target {
         }
         let TraitItems { methods, refused } = read_items(items, &ident, problems);
         let name = options.name.unwrap_or_else(|| LitStr::new(&example, Span::call_site()));
-        let contract = Contract { name, runtime: options.runtime, declaration, methods, refused };
+        let Options { runtime, protobuf, .. } = options;
+        let contract = Contract { name, runtime, protobuf, declaration, methods, refused };
         if expandable { Self::Contract(Box::new(contract)) } else { Self::Other(contract.into_source()) }
     }
 }

@@ -14,6 +14,7 @@ mod arguments;
 mod call;
 mod client;
 mod contract;
+mod outline;
 mod proof;
 mod serve;
 mod server;

@@ -9,9 +9,11 @@
 //! - `contract`: the model of the user's trait, and the checks that it must pass
 //! - `signature`: the canonical spelling of a type, which both sides of a call compare
 //! - `expand`: the items that are generated from a contract
+//! - `describe`: the derive for the types of a contract
 //! - `problems`: errors, collected so that all are reported at once
 
 mod contract;
+mod describe;
 mod expand;
 mod options;
 mod problems;
@@ -25,4 +27,17 @@ use proc_macro::TokenStream;
 #[proc_macro_attribute]
 pub fn service(attribute: TokenStream, item: TokenStream) -> TokenStream {
     expand::service(attribute.into(), item.into()).into()
+}
+
+#[doc = include_str!("describe.md")]
+#[proc_macro_derive(Describe, attributes(describe, schemars, serde, validate, garde))]
+pub fn describe(item: TokenStream) -> TokenStream {
+    describe::derive(item.into()).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Removes the item that it stands on. Only the derive `Describe` uses it.
+#[doc(hidden)]
+#[proc_macro_attribute]
+pub fn discard(_attribute: TokenStream, _item: TokenStream) -> TokenStream {
+    TokenStream::new()
 }

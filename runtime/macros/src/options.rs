@@ -4,7 +4,7 @@ use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::quote;
 use syn::ext::IdentExt as _;
 use syn::parse::{ParseStream, Parser as _};
-use syn::{Ident, LitStr, Path, Token};
+use syn::{Expr, ExprTuple, Ident, LitStr, Path, Token};
 
 use crate::problems::Problems;
 
@@ -19,6 +19,17 @@ pub(crate) struct Options {
     pub(crate) name: Option<LitStr>,
     /// The path of the crate `qmesh`, as the user's crate spells it.
     pub(crate) runtime: Path,
+    /// Set by code that was generated from `.proto` files.
+    pub(crate) protobuf: Option<Protobuf>,
+}
+
+/// `protobuf = ("orders.v1.Orders", include_bytes!("orders.bin"))`
+#[derive(Debug)]
+pub(crate) struct Protobuf {
+    /// The full name of the service in the files.
+    pub(crate) service: Expr,
+    /// An encoded `FileDescriptorSet`.
+    pub(crate) files: Expr,
 }
 
 /// One `key = value`, or any other text between two commas.
@@ -34,6 +45,7 @@ impl Options {
     pub(crate) fn parse(tokens: TokenStream, example: &str, problems: &mut Problems) -> Self {
         let mut name = None;
         let mut runtime = None;
+        let mut protobuf = None;
         for entry in entries(tokens, problems) {
             let Some(key) = &entry.key else {
                 let literal = syn::parse2::<LitStr>(entry.value.clone()).ok();
@@ -45,6 +57,7 @@ impl Options {
             match key.to_string().as_str() {
                 "name" => set(&mut name, key, read_name(&entry, example, problems), problems),
                 "crate" => set(&mut runtime, key, read_crate(&entry, problems), problems),
+                "protobuf" => set(&mut protobuf, key, read_protobuf(&entry, problems), problems),
                 other => problems.at(
                     key,
                     format!(
@@ -63,7 +76,8 @@ impl Options {
                 ),
             );
         }
-        Self { name: name.flatten(), runtime: runtime.flatten().unwrap_or_else(default_runtime) }
+        let runtime = runtime.flatten().unwrap_or_else(default_runtime);
+        Self { name: name.flatten(), runtime, protobuf: protobuf.flatten() }
     }
 }
 
@@ -120,6 +134,19 @@ fn read_crate(entry: &Entry, problems: &mut Problems) -> Option<Path> {
         problems.at(entry, "`crate` is the path of the crate `qmesh`, without quotes: write `crate = qmesh`");
     }
     path.ok()
+}
+
+fn read_protobuf(entry: &Entry, problems: &mut Problems) -> Option<Protobuf> {
+    let pair = syn::parse2::<ExprTuple>(entry.value.clone()).map(|tuple| Vec::from_iter(tuple.elems));
+    let Ok(Ok([service, files])) = pair.map(<[Expr; 2]>::try_from) else {
+        problems.at(
+            entry,
+            "`protobuf` is the name of the service in its files, and their `FileDescriptorSet`: \
+             write `protobuf = (\"orders.v1.Orders\", include_bytes!(\"orders.bin\"))`",
+        );
+        return None;
+    };
+    Some(Protobuf { service, files })
 }
 
 // === impl Entry ===

@@ -13,9 +13,10 @@ use serde_json::value::{RawValue, to_raw_value};
 /// assert_eq!(id.as_str(), r#"{"id":340282366920938463463374607431768211455}"#);
 /// # Ok::<_, serde_json::Error>(())
 /// ```
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
-pub struct Json(Box<RawValue>);
+#[schemars(inline, description = "Any value of JSON.")]
+pub struct Json(#[schemars(with = "serde_json::Value")] Box<RawValue>);
 
 impl Json {
     /// The text.

@@ -9,6 +9,7 @@ use crate::contract::code::Code;
 /// What is known of the execution of a failed call. This alone decides whether it is safe to repeat
 /// the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 pub enum Outcome {
     /// The call never left this node. Repeating it is always safe.
     NotSent,
@@ -25,6 +26,7 @@ pub enum Outcome {
 /// Every version can read a reason that serde has written, as part of a service's own error for
 /// example. Reasons that version 0.1.0 does not know are therefore written as `Unavailable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Reason {
     /// No live node offers the service.
@@ -85,9 +87,15 @@ pub enum Reason {
 /// shop.Orders/place ran, but its call of shop.Notifier/notify was not sent: no node serves shop.Notifier
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(
+    feature = "node",
+    derive(schemars::JsonSchema),
+    schemars(description = "A call that has failed, and what is known of its execution.")
+)]
 pub struct Failure(Box<Facts>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "node", derive(schemars::JsonSchema), schemars(inline))]
 struct Facts {
     outcome: Outcome,
     reason: Reason,
@@ -111,6 +119,7 @@ struct Facts {
 /// It is an error for `?` if `E` is one. A `String` is none: with `anyhow`, convert a
 /// `CallError<String>` by `.map_err(anyhow::Error::msg)?`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 pub enum CallError<E> {
     /// The service answered with its own error.
     #[error(transparent)]

@@ -23,7 +23,11 @@ use crate::{
     client::{self, DynamicError, ServiceError},
     codec::Json,
     config::{Config, Limits},
-    control::query::{Answer, Query},
+    control::{
+        describe,
+        query::{Answer, Query},
+    },
+    description::Description,
     node::{
         peers::{
             attempts,
@@ -294,6 +298,21 @@ impl ControlClient {
             Answer::Failed(failure) => Ok(Err(failure)),
             other => Err(self.unexpected(&other)),
         }
+    }
+
+    /// As [`NodeRef::describe`](crate::NodeRef::describe), through this node. Waits for an endpoint
+    /// for up to `patience`.
+    ///
+    /// # Errors
+    /// The outer error if the node gave no answer. The inner one if it got no description.
+    pub async fn describe(
+        &mut self,
+        service: &str,
+        patience: Duration,
+    ) -> Result<Result<Description, Failure>, ControlError> {
+        let query = Query::Describe { service: service.to_owned(), timeout_ms: millis(patience) };
+        let answer = self.ask(&query, patience.saturating_add(2 * ANSWER_MAX)).await?;
+        Ok(describe::told(answer).map_err(|failure| failure.of(service, "")))
     }
 
     /// Calls a method of any service of the mesh through this node, with JSON arguments by parameter name.

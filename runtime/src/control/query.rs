@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     call::Failure,
     codec::Json,
+    description::Description,
     events::Happened,
     report::{
         About, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuestion, TraceFilter, TraceInfo, Traffic,
@@ -38,6 +39,13 @@ pub(crate) enum Query {
         service: String,
         timeout_ms: u64,
     },
+    /// The description of a service. A node asks another one about that node's own endpoint. For a
+    /// command line, the node finds an endpoint, and waits up to `timeout_ms` for one.
+    Describe {
+        service: String,
+        #[serde(default)]
+        timeout_ms: u64,
+    },
     Call {
         service: String,
         method: String,
@@ -55,6 +63,8 @@ pub(crate) enum Query {
     Tap(TapQuestion),
     /// Whether a run of a service has ended. While the run goes on, the answer waits.
     Life(LifeQuestion),
+    /// The revision of a service. While it is the one that was seen, the answer waits.
+    Revision(RevisionQuestion),
     /// The calls that the node keeps, the latest first.
     Traces(TraceFilter),
     /// The spans of all traces whose id begins with this.
@@ -109,6 +119,7 @@ impl Query {
             Self::Events { wait_ms, .. } => *wait_ms,
             Self::Tap(asked) => asked.wait_ms,
             Self::Life(asked) => asked.wait_ms,
+            Self::Revision(asked) => asked.wait_ms,
             _ => 0,
         };
         Duration::from_millis(wait_ms).min(WAIT_MAX)
@@ -151,6 +162,19 @@ pub(crate) struct LifeQuestion {
     /// The number of the run. Without it, the answer tells the number of the current run at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<u64>,
+    #[serde(default)]
+    pub(crate) wait_ms: u64,
+}
+
+/// Asks for the revision of a service: a number that differs after each change of its state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RevisionQuestion {
+    pub(crate) service: String,
+    /// The incarnation of the node that is meant.
+    pub(crate) incarnation: u64,
+    /// The revision of the last answer. Without it, the answer comes at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seen: Option<u64>,
     #[serde(default)]
     pub(crate) wait_ms: u64,
 }
@@ -198,6 +222,8 @@ pub(crate) enum Answer {
     Traffic(Traffic),
     Tapped(Tap),
     Life(RunState),
+    Description(Box<Description>),
+    Revision(u64),
     Revocations(Vec<String>),
     Failed(Failure),
     /// A certificate as PEM, followed by any intermediate certificates.

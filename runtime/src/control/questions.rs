@@ -16,7 +16,7 @@ use crate::{
     control::{
         certificates, life,
         query::{Answer, Query},
-        traffic,
+        revision, traffic,
     },
     node::{NodeInner, peers::accept},
     supervisor::Work,
@@ -34,6 +34,8 @@ const ASKED_MAX: usize = 128;
 /// bytes.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
 const ANSWERS_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The maximum size of a description as JSON. It fits into an answer.
+const DESCRIPTION_BYTES_MAX: usize = 2_000_000;
 /// How long a node may take to answer, in addition to the time that it was asked to wait.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
@@ -58,6 +60,8 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             Answer::Events { events: told.events, missed: told.missed }
         }
         Query::Life(asked) => Answer::Life(life::answer(node, &asked, patience).await),
+        Query::Revision(asked) => revision::answer(node, &asked, patience).await,
+        Query::Describe { service, .. } => description(node, &service),
         Query::Traces(filter) => {
             let recorder = node.telemetry().recorder();
             Answer::Traces(recorder.map(|recorder| recorder.traces(&filter)).unwrap_or_default())
@@ -78,6 +82,25 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         | Query::Call { .. }
         | Query::Of { .. }
         | Query::Everywhere { .. } => Answer::Unknown("a node answers for itself alone".to_owned()),
+    }
+}
+
+/// The description of a service on this node.
+pub(super) fn description(node: &NodeInner, service: &str) -> Answer {
+    let Some(endpoint) = node.service(service) else {
+        let detail = format!("{} does not serve {service}", node.name());
+        return Answer::Failed(Failure::not_executed(Reason::UnknownService, detail));
+    };
+    let description = endpoint.description();
+    match serde_json::to_vec(&description).map(|json| json.len()) {
+        Ok(bytes) if bytes <= DESCRIPTION_BYTES_MAX => Answer::Description(Box::new(description)),
+        Ok(bytes) => {
+            let detail = format!(
+                "the description has {bytes} bytes; {DESCRIPTION_BYTES_MAX} is the limit: split the contract"
+            );
+            Answer::Failed(Failure::not_executed(Reason::TooLarge, detail))
+        }
+        Err(error) => Answer::Unknown(error.to_string()),
     }
 }
 
@@ -235,7 +258,7 @@ pub(crate) async fn asked(
 ) -> Option<Work> {
     let query = serde_json::from_slice(&question);
     // A monitor asks for as long as what it watches lives, and takes no place from other questions.
-    let is_monitor = matches!(query, Ok(Query::Life(_)));
+    let is_monitor = matches!(query, Ok(Query::Life(_) | Query::Revision(_)));
     let (places, places_max) =
         if is_monitor { (&link.monitors, MONITORS_MAX) } else { (&link.questions, QUESTIONS_MAX) };
     let Ok(right) = Arc::clone(places).try_acquire_owned() else {

@@ -11,7 +11,7 @@ use crate::{
     call::{CallError, Caller, Failure, Reason},
     client::{self, JsonCall},
     control::{
-        certificates, monitor,
+        certificates, describe, monitor,
         query::{self, Answer, Query},
         questions, relay,
     },
@@ -104,6 +104,12 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
             match client::methods(node, &service, query::timeout(timeout_ms)).await {
                 Ok(methods) => Answer::Methods(methods),
                 Err(failure) => Answer::Failed(failure.of(&service, "")),
+            }
+        }
+        Query::Describe { service, timeout_ms } => {
+            match describe::describe(node, &service, query::timeout(timeout_ms)).await {
+                Ok(description) => Answer::Description(Box::new(description)),
+                Err(failure) => Answer::Failed(failure),
             }
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {

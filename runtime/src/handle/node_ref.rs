@@ -13,9 +13,11 @@ use qmesh_transport::{Credentials, NodeId};
 #[cfg(feature = "opentelemetry")]
 use crate::telemetry::observe::{Metric, Reading};
 use crate::{
-    call::Caller,
+    call::{Caller, Failure, stream::Receiver},
     client::{self, Client, DynamicError, JsonCall, RawClient, ServiceClient},
     codec::{Codec, Json},
+    control::{changes, describe},
+    description::Description,
     handle::Node,
     node::NodeInner,
     service::{
@@ -140,6 +142,38 @@ impl NodeRef {
     #[must_use]
     pub fn raw(&self, service: &str, codec: Codec, caller: &Caller) -> RawClient {
         RawClient::new(Arc::clone(&self.0), service, codec, caller.clone())
+    }
+
+    /// The contract of a service, from this node if it serves it, or else from the endpoint that
+    /// started last. Waits for an endpoint for up to [`call_timeout`](crate::Config::call_timeout).
+    /// Policies are not asked: all members and command lines of the mesh may read a contract.
+    ///
+    /// # Errors
+    /// No node serves the service, or none answers. The reason is
+    /// [`Incompatible`](crate::Reason::Incompatible) if all are of a version without descriptions.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn describe(&self, service: &str) -> Result<Description, Failure> {
+        describe::describe(&self.0, service, self.0.config().call_timeout).await
+    }
+
+    /// Watches a service on all nodes, with all its entities. An item says that `&self` methods may
+    /// answer differently than before the last item: a `&mut self` call has ended, the service has
+    /// called [`Context::changed`], a state was lost, or an endpoint came or went.
+    ///
+    /// Call this first, then read, and read again after each item: no change is missed. Changes that
+    /// happen while an item waits are merged into that item. While an endpoint cannot be watched,
+    /// because it is out of reach or of an older version, an item comes about every second.
+    /// Dropping the receiver ends the watch. The stream breaks when this node stops.
+    ///
+    /// # Errors
+    /// This node has stopped.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn changes(&self, service: &str) -> Result<Receiver<()>, Failure> {
+        changes::watch(&self.0, service).await
     }
 
     /// Exports a metric with those of the node, until the node ends. `read` is called whenever the

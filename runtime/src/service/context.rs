@@ -25,7 +25,7 @@ use crate::{
     },
     events::MeshEvent,
     service::{
-        Host, Mailbox, OneWays, Replies,
+        ChangeSignal, Host, Mailbox, OneWays, Replies, StateChanges,
         authorize::{self, Decision, Policies},
         keys::Keys,
     },
@@ -100,6 +100,8 @@ pub(crate) struct ServiceCore {
     pub(super) keys: OnceLock<Arc<Keys>>,
     /// None if the service has one state for all calls.
     pub(super) life: Option<EntityLife>,
+    /// Tells watchers that the state has changed.
+    pub(super) changes: Arc<StateChanges>,
 }
 
 /// One life of an entity.
@@ -284,6 +286,26 @@ impl Context {
         self.scope.core.discard();
     }
 
+    /// Says that `&self` methods may answer differently from now on, so that live queries and other
+    /// [watchers](crate::NodeRef::changes) read again. Call it after the change is made.
+    ///
+    /// A `&mut self` method needs no such call: its end says the same. Call this in a `&self` method
+    /// that writes through a lock or to a database, and in a [job](crate::Server::every).
+    pub fn changed(&self) {
+        let core = &self.scope.core;
+        let is_told_at_end = inherited::handler()
+            .is_some_and(|handler| handler.at == core.address() && handler.method.exclusive);
+        if !is_told_at_end {
+            core.changes.made_elsewhere();
+        }
+    }
+
+    /// What a task or a thread keeps to say [`changed`](Self::changed) after the handler has ended.
+    #[must_use]
+    pub fn change_signal(&self) -> ChangeSignal {
+        ChangeSignal(Arc::clone(&self.scope.core.changes))
+    }
+
     /// The metadata that the caller sent with the call.
     #[must_use]
     pub fn metadata(&self) -> &Metadata {
@@ -448,6 +470,7 @@ impl ServiceCore {
             job_log: Arc::clone(&self.job_log),
             keys: OnceLock::new(),
             life: Some(life),
+            changes: Arc::new(self.changes.of_entity()),
         }
     }
 

@@ -7,6 +7,10 @@ use crate::{
     __private::Method,
     call::{Failure, Reason},
     codec::{BadArguments, Codec},
+    description::{
+        Description, ProtobufOrigin,
+        outline::{Outline, ProtobufFiles},
+    },
     service::{Context, Holder, Ports, Responder},
 };
 
@@ -18,9 +22,14 @@ pub trait Contract: fmt::Debug + Send + Sync + 'static {
     const NAME: &'static str;
     /// The methods, in the order of the trait. A method's number is its place here.
     const METHODS: &'static [Method];
+    /// The `.proto` files, if the contract was made from some.
+    const PROTOBUF: Option<ProtobufFiles> = None;
     /// A call: the method, its arguments, and where the answer goes. One-way methods have no
     /// answer.
     type Call: Send + 'static;
+
+    /// The doc comments and the types.
+    fn outline() -> Outline;
 
     /// Decodes a call that came over the wire.
     ///
@@ -66,6 +75,19 @@ pub trait Serve<S>: Contract {
     fn shared(service: &Self::State, cx: &Context, call: Self::Call) -> impl Future<Output = ()> + Send;
     /// Runs a call of any method, while no other call runs.
     fn exclusive(service: &mut S, cx: &Context, call: Self::Call) -> impl Future<Output = ()> + Send;
+}
+
+impl Description {
+    /// The description of a contract that this program was compiled with. For the trait `Cart`, write
+    /// `Description::of::<CartContract>()`.
+    #[must_use]
+    pub fn of<C: Contract>() -> Self {
+        let protobuf = C::PROTOBUF.map(|origin| ProtobufOrigin {
+            service: origin.service.to_owned(),
+            files: origin.files.to_vec(),
+        });
+        Self { protobuf, ..C::outline().describe(C::NAME, C::METHODS) }
+    }
 }
 
 /// The failure of a call whose arguments the service cannot read.

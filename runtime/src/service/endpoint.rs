@@ -20,10 +20,11 @@ use tokio::{
 use crate::{
     call::{Caller, CancelOnDrop, Failure, Method, Reason, inherited, key::CallKey},
     codec::{BadArguments, Codec},
+    description::Description,
     layer::{LayeredAnswer, Layers},
     service::{
         CallScope, Conditions, Contract, Envelope, LayeredSend, Lives, LocalStreams, RawReply, Responder,
-        Settled, StreamsByName, Withdrawal,
+        Revision, Settled, StreamsByName, Withdrawal,
         actor::ServiceMessage,
         context::{BlockingCall, ServiceCore},
         contract,
@@ -41,6 +42,10 @@ use crate::{
 pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn name(&self) -> &str;
     fn methods(&self) -> &'static [Method];
+    /// The contract, under the name that the service has on this node.
+    fn description(&self) -> Description;
+    /// What tells watchers that the state has changed.
+    fn revision(&self) -> &Arc<Revision>;
     /// Whether the service takes calls: not before its warm-up has ended.
     fn is_ready(&self) -> bool;
     /// Whether the service refuses all calls, because it failed too often or its node stops.
@@ -348,6 +353,14 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn methods(&self) -> &'static [Method] {
         C::METHODS
+    }
+
+    fn description(&self) -> Description {
+        Description { service: self.core.name.to_string(), ..Description::of::<C>() }
+    }
+
+    fn revision(&self) -> &Arc<Revision> {
+        self.core.changes.revision()
     }
 
     fn is_ready(&self) -> bool {

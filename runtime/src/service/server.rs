@@ -533,6 +533,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             job_log: Arc::new(RateLimit::new(JOB_EVENTS, TELL_EVERY)),
             keys: OnceLock::new(),
             life: None,
+            changes: Arc::default(),
         });
         if *core.name != *C::NAME
             && let Some(watch) = core.telemetry.sink.watch()

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Rule, code, packages, sources};
 
 /// The rooms, in the order in which they may use each other.
-const ROOMS: [&str; 24] = [
+const ROOMS: [&str; 25] = [
     // What contracts name, with a node or without.
     "contract",
     // Settings, and what every part of the runtime uses.
@@ -19,6 +19,7 @@ const ROOMS: [&str; 24] = [
     "task",
     "call",
     "codec",
+    "description",
     "events",
     "supervisor",
     "report",

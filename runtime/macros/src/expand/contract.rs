@@ -15,7 +15,7 @@ impl Expansion<'_> {
         let Self { private, visibility, call, contract_type, service, .. } = self;
         let name = &self.contract.name;
         let methods = self.contract.methods.iter().map(|method| self.describe(method));
-        let (decode, refuse) = (self.decode(), self.refuse());
+        let (outline, decode, refuse) = (self.outline(), self.decode(), self.refuse());
         let doc = format!("The contract [`{service}`] as a type: its name and the table of its methods.");
         generate! {
             #[doc = #doc]
@@ -28,6 +28,8 @@ impl Expansion<'_> {
                 const NAME: &'static str = #name;
                 const METHODS: &'static [#private::Method] = &[#(#methods),*];
                 type Call = #call;
+
+                #outline
 
                 #decode
 

@@ -38,6 +38,7 @@ use crate::{
         },
         context::BlockingGuard,
         lifecycle::Job,
+        revision::StateLoss,
     },
     task,
     wire::head::Head,
@@ -55,6 +56,7 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     spare_future: Option<ReusableBoxFuture<'static, bool>>,
     /// The calls that wait for their keys. None before the first one.
     pub(super) keyed: Option<KeyedCalls<C>>,
+    _loss: StateLoss,
 }
 
 /// What a `&mut self` handler gives back when it has to wait.
@@ -87,7 +89,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             returned: Mutex::new(None),
         };
         let service = Arc::new(<C::State as Holder<S>>::hold(service));
-        Self { service, life: Arc::new(life), inbox, core, spare_future: None, keyed: None }
+        let loss = StateLoss(Arc::clone(&core.changes));
+        Self { service, life: Arc::new(life), inbox, core, spare_future: None, keyed: None, _loss: loss }
     }
 
     /// Runs the calls of a batch in order, and returns its empty buffer. The batch was taken `now`.
@@ -202,12 +205,16 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                     inherited::begin_again(context.head().allowance);
                 }
             });
-            poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await?;
+            let ended = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
+            // What ran before the panic may have been saved.
+            ended.inspect_err(|_panic| self.core.changes.made_before_loss())?;
             inherited.end();
             if context.is_cancelled() {
                 scope.core.host.counters().ran_cancelled();
             }
         }
+        // Once for all of these calls: no read could run between them.
+        self.core.changes.made();
         Ok(())
     }
 

@@ -1,0 +1,73 @@
+//! The outline of a contract: its doc comments and its types, from which a node describes it.
+
+use proc_macro2::TokenStream;
+use syn::{Attribute, Meta, Type};
+
+use super::Expansion;
+use crate::contract::{Method, Output};
+use crate::options::Protobuf;
+use crate::signature;
+
+// === impl Expansion ===
+
+impl Expansion<'_> {
+    /// `fn outline() -> Outline`, and `const PROTOBUF` if the contract began as a `.proto` file.
+    pub(super) fn outline(&self) -> TokenStream {
+        let Self { private, .. } = self;
+        let docs = docs(&self.contract.declaration.attrs);
+        let methods = self.contract.methods.iter().map(|method| self.outline_method(method));
+        let protobuf = self.contract.protobuf.as_ref().map(|Protobuf { service, files }| {
+            generate! {
+                const PROTOBUF: ::core::option::Option<#private::ProtobufFiles> =
+                    ::core::option::Option::Some(#private::ProtobufFiles { service: #service, files: #files });
+            }
+        });
+        generate! {
+            #protobuf
+
+            fn outline() -> #private::Outline {
+                #private::Outline { docs: #docs, methods: ::core::convert::From::from([#(#methods),*]) }
+            }
+        }
+    }
+
+    fn outline_method(&self, method: &Method) -> TokenStream {
+        let Self { private, .. } = self;
+        let Output { value, item, error } = &method.output;
+        let optional = |ty: Option<&Type>| match ty.map(|ty| self.outline_type(ty)) {
+            Some(ty) => generate!(::core::option::Option::Some(#ty)),
+            None => generate!(::core::option::Option::None),
+        };
+        let docs = docs(&method.attributes);
+        let names = method.values().map(|parameter| &parameter.name);
+        let types = method.values().map(|parameter| self.outline_type(&parameter.ty));
+        let upload = optional(method.upload().and_then(|upload| upload.item.as_ref()));
+        let answer = self.outline_type(item.as_ref().unwrap_or(value));
+        let error = optional(error.as_ref());
+        generate! {
+            #private::MethodOutline {
+                docs: #docs,
+                parameters: ::core::convert::From::from([#((#names, #types)),*]),
+                upload: #upload,
+                answer: #answer,
+                error: #error,
+            }
+        }
+    }
+
+    /// `probe::<Vec<Line>>().outline("Vec<Line>")`, which compiles with and without a schema.
+    fn outline_type(&self, ty: &Type) -> TokenStream {
+        let Self { private, .. } = self;
+        let rust = signature::of(ty);
+        generate!(#private::probe::<#ty>().outline(#rust))
+    }
+}
+
+/// `&[" The latest lines."]`. The values stay expressions, since one may be `include_str!`.
+fn docs(attributes: &[Attribute]) -> TokenStream {
+    let texts = attributes.iter().filter_map(|attribute| match &attribute.meta {
+        Meta::NameValue(doc) if doc.path.is_ident("doc") => Some(&doc.value),
+        _ => None,
+    });
+    generate!(&[#(#texts),*])
+}

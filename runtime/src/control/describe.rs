@@ -1,0 +1,88 @@
+//! Gets the description of a service from a node that serves it.
+
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+
+use crate::{
+    call::{Failure, Reason},
+    client,
+    control::{
+        query::{Answer, Query},
+        questions,
+    },
+    description::Description,
+    node::{NodeInner, offers},
+};
+
+/// How many endpoints are asked, one after the other.
+const DESCRIBERS_MAX: usize = 8;
+
+/// The description of this node's endpoint, or else of the endpoint that started last. Waits for up
+/// to `patience` for an endpoint.
+///
+/// # Errors
+/// No node serves the service, or none gave its description.
+pub(crate) async fn describe(
+    node: &Arc<NodeInner>,
+    service: &str,
+    patience: Duration,
+) -> Result<Description, Failure> {
+    let of_service = |failure: Failure| failure.of(service, "");
+    if node.service(service).is_none() && !node.snapshot().nodes().any(|record| offers(record, service)) {
+        // Waits for an endpoint as a call does, and fails with the same words.
+        client::methods(node, service, patience).await.map_err(of_service)?;
+    }
+    if node.service(service).is_some() {
+        return told(questions::description(node, service)).map_err(of_service);
+    }
+    let snapshot = node.snapshot();
+    let mut records: Vec<_> = snapshot.nodes().filter(|record| offers(record, service)).collect();
+    records.sort_by_key(|record| (Reverse(record.generation), record.id));
+    let mut failure = Failure::not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
+    for record in records.into_iter().take(DESCRIBERS_MAX) {
+        let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };
+        match questions::ask_in_time(node, record, query).await.and_then(told) {
+            Ok(description) => return Ok(description),
+            // An older node stays as it is. The failure of another node may pass, and so says more.
+            Err(old) if old.reason() == Reason::Incompatible && failure.reason() != Reason::NoEndpoint => {}
+            Err(other) => failure = other.at(&record.name),
+        }
+    }
+    Err(of_service(failure))
+}
+
+/// The description in the answer of a node.
+///
+/// # Errors
+/// The node gave none.
+pub(super) fn told(answer: Answer) -> Result<Description, Failure> {
+    match answer {
+        Answer::Description(description) => Ok(*description),
+        Answer::Failed(failure) => Err(failure),
+        Answer::Unknown(why) if why.starts_with("unknown variant `describe`") => Err(Failure::not_executed(
+            Reason::Incompatible,
+            "the node is of a version that describes no contracts; update qmesh there",
+        )),
+        Answer::Unknown(why) => Err(Failure::not_executed(Reason::Protocol, why)),
+        _ => Err(Failure::not_executed(Reason::Protocol, "the node answered another question")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_does_not_know_the_question_is_called_older() {
+        #[derive(Debug, serde::Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        enum OlderQuery {
+            Nodes,
+        }
+        let asked =
+            serde_json::to_vec(&Query::Describe { service: "a.B".to_owned(), timeout_ms: 0 }).unwrap();
+        let why = serde_json::from_slice::<OlderQuery>(&asked).unwrap_err().to_string();
+        let failure = told(Answer::Unknown(why)).unwrap_err();
+        assert_eq!(failure.reason(), Reason::Incompatible);
+        assert!(failure.detail().contains("update qmesh there"), "{failure}");
+    }
+}

@@ -1,0 +1,170 @@
+//! What `#[qmesh::service]` knows of a contract's types, and how that becomes a [`Description`].
+
+use std::{collections::BTreeMap, marker::PhantomData, ops::Deref};
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use serde_json::{Map, Value};
+
+use super::{Description, MethodDescription, ParameterDescription, TypeDescription, merge};
+use crate::call::Method;
+
+/// The doc comments and types of a contract.
+#[derive(Debug)]
+pub struct Outline {
+    /// The `doc` attributes of the trait.
+    pub docs: &'static [&'static str],
+    /// The methods, in the order of the trait.
+    pub methods: Vec<MethodOutline>,
+}
+
+/// The doc comments and types of a method.
+#[derive(Debug)]
+pub struct MethodOutline {
+    /// The `doc` attributes of the method.
+    pub docs: &'static [&'static str],
+    /// The parameters by name, without the stream.
+    pub parameters: Vec<(&'static str, TypeOutline)>,
+    /// The item of the stream that the method takes.
+    pub upload: Option<TypeOutline>,
+    /// The `Ok` value, or the item of the stream that the method returns.
+    pub answer: TypeOutline,
+    /// The service's own error.
+    pub error: Option<TypeOutline>,
+}
+
+/// A type, and the function that makes its schema if it has one.
+#[derive(Debug)]
+pub struct TypeOutline {
+    rust: &'static str,
+    schema: Option<fn(&mut SchemaGenerator) -> Schema>,
+}
+
+/// The `.proto` files that a contract was made from.
+#[derive(Clone, Copy, Debug)]
+pub struct ProtobufFiles {
+    /// The full name of the service in the files.
+    pub service: &'static str,
+    /// An encoded `FileDescriptorSet`.
+    pub files: &'static [u8],
+}
+
+/// Finds out whether `T` has a schema. If it has none, the compiler skips [`Probe::outline`], and
+/// reaches [`RustOnly::outline`] through `Deref`.
+#[derive(Debug)]
+pub struct Probe<T>(PhantomData<T>);
+
+/// What a [`Probe`] becomes for a type without a schema.
+#[derive(Debug)]
+pub struct RustOnly;
+
+/// The schemas of what serde reads, and of what it writes.
+struct Generators {
+    reading: SchemaGenerator,
+    writing: SchemaGenerator,
+}
+
+impl Outline {
+    /// The description of the service `name`, whose table of methods is `methods`.
+    pub(crate) fn describe(&self, name: &str, methods: &[Method]) -> Description {
+        let mut generators = Generators::new();
+        // Types with one name are numbered in the order of their first use. Going by names keeps
+        // those numbers when a method or a parameter moves.
+        let by_name: BTreeMap<_, _> = methods.iter().map(|method| method.name).zip(&self.methods).collect();
+        for method in by_name.values() {
+            let parameters: BTreeMap<_, _> = method.parameters.iter().map(|(name, ty)| (name, ty)).collect();
+            for ty in
+                parameters.into_values().chain(&method.upload).chain([&method.answer]).chain(&method.error)
+            {
+                generators.describe(ty);
+            }
+        }
+        let methods = methods.iter().zip(&self.methods);
+        let methods = methods.map(|(method, outline)| outline.describe(method, &mut generators)).collect();
+        let definitions = generators.into_definitions();
+        Description { service: name.to_owned(), docs: text(self.docs), methods, definitions, protobuf: None }
+    }
+}
+
+impl MethodOutline {
+    fn describe(&self, method: &Method, generators: &mut Generators) -> MethodDescription {
+        let parameter = |(name, ty): &(&str, TypeOutline)| ParameterDescription {
+            name: (*name).to_owned(),
+            ty: generators.describe(ty),
+        };
+        MethodDescription {
+            name: method.name.to_owned(),
+            docs: text(self.docs),
+            signature: method.to_string(),
+            parameters: self.parameters.iter().map(parameter).collect(),
+            upload: self.upload.as_ref().map(|ty| generators.describe(ty)),
+            answer: generators.describe(&self.answer),
+            error: self.error.as_ref().map(|ty| generators.describe(ty)),
+            download: method.download,
+            one_way: method.one_way,
+            idempotent: method.idempotent,
+            exclusive: method.exclusive,
+        }
+    }
+}
+
+impl Generators {
+    fn new() -> Self {
+        let settings = SchemaSettings::draft2020_12;
+        Self {
+            reading: settings().for_deserialize().into_generator(),
+            writing: settings().for_serialize().into_generator(),
+        }
+    }
+
+    fn describe(&mut self, ty: &TypeOutline) -> TypeDescription {
+        let schema =
+            ty.schema.map(|of| merge::schemas(of(&mut self.reading).into(), of(&mut self.writing).into()));
+        TypeDescription { rust: ty.rust.to_owned(), schema }
+    }
+
+    fn into_definitions(mut self) -> Map<String, Value> {
+        merge::by_name(self.reading.take_definitions(true), self.writing.take_definitions(true))
+    }
+}
+
+/// The text of `doc` attributes, without the indentation that all lines share.
+fn text(docs: &[&str]) -> String {
+    let joined = docs.join("\n");
+    let indentation = |line: &str| line.bytes().take_while(|&byte| byte == b' ').count();
+    let shared = joined.lines().filter(|line| !line.trim().is_empty()).map(indentation).min().unwrap_or(0);
+    let lines: Vec<_> =
+        joined.lines().map(|line| line.get(shared..).unwrap_or_default().trim_end()).collect();
+    lines.join("\n").trim_matches('\n').to_owned()
+}
+
+/// The probe of a type.
+#[must_use]
+pub const fn probe<T>() -> Probe<T> {
+    Probe(PhantomData)
+}
+
+impl<T: JsonSchema> Probe<T> {
+    /// The outline of a type with a schema.
+    #[must_use]
+    pub fn outline(&self, rust: &'static str) -> TypeOutline {
+        TypeOutline { rust, schema: Some(SchemaGenerator::subschema_for::<T>) }
+    }
+}
+
+impl RustOnly {
+    /// The outline of a type without a schema.
+    #[must_use]
+    pub const fn outline(&self, rust: &'static str) -> TypeOutline {
+        TypeOutline { rust, schema: None }
+    }
+}
+
+// === impl Probe ===
+
+impl<T> Deref for Probe<T> {
+    type Target = RustOnly;
+
+    fn deref(&self) -> &RustOnly {
+        &RustOnly
+    }
+}
