@@ -71,6 +71,7 @@ use crate::{
         attempts::CallAttempts, call::downcast, invocation::Invocation, options::CallTerms, pinning::Pinning,
         route::EndpointTable, selection::Selection,
     },
+    codec::Codec,
     handle::Node,
     layer::{CallLayer, LayerSide, Layers},
     node::NodeInner,
@@ -233,6 +234,17 @@ pub trait ServiceClient: Sized {
         Self::from_client(self.as_client().selecting(Selection::Key(CallKey::new(key))))
     }
 
+    /// A client whose calls to other nodes use this codec. The default is [`Codec::Exact`], or
+    /// [`Codec::Protobuf`] for a contract from a `.proto` file.
+    ///
+    /// If the service does not speak the codec, calls fail with [`Reason::UnknownCodec`](crate::Reason::UnknownCodec)
+    /// and do not run. A call to a service of the same node moves its values, and uses no codec. If this
+    /// client is [pinned](Self::pinned), the new one is pinned anew.
+    #[must_use]
+    fn with_codec(&self, codec: Codec) -> Self {
+        Self::from_client(self.as_client().in_codec(codec))
+    }
+
     /// A client whose calls go through a `tower` layer, for example a rate limit, a log, or a fault
     /// for a test. Its clones share the layer; this client stays without the layer. The first of
     /// several layers is the outermost, as in a `tower::ServiceBuilder`, whose `into_inner` makes
@@ -310,7 +322,8 @@ impl<C: Contract> Client<C> {
     }
 
     fn with_node(node: Arc<NodeInner>, service: &str, own_node: Option<Node>) -> Self {
-        let route = routes::route_of(&node, service, C::METHODS);
+        let codec = if C::PROTOBUF.is_some() { Codec::Protobuf } else { Codec::Exact };
+        let route = routes::route_of(&node, service, C::METHODS, codec);
         Self {
             core: Arc::new(ClientCore { node, route, pinning: None, _own_node: own_node }),
             layers: None,
@@ -336,7 +349,19 @@ impl<C: Contract> Client<C> {
     /// A client whose calls may go to some of the endpoints only. If this client is pinned, the new
     /// one is pinned anew.
     fn selecting(&self, selection: Selection) -> Self {
-        let route = Arc::new(self.route().part(selection));
+        self.on_route(Arc::new(self.route().part(selection)))
+    }
+
+    /// A client for the same endpoints, with channels in that codec.
+    fn in_codec(&self, codec: Codec) -> Self {
+        let whole = routes::route_of(self.node(), self.service_name(), C::METHODS, codec);
+        self.on_route(match &self.route().selection {
+            Selection::Any => whole,
+            some => Arc::new(whole.part(some.clone())),
+        })
+    }
+
+    fn on_route(&self, route: Arc<Route>) -> Self {
         let pinning = self.pinning().map(|_| Arc::default());
         Self {
             core: Arc::new(ClientCore { route, pinning, ..ClientCore::clone(&self.core) }),

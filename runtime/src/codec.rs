@@ -1,5 +1,6 @@
 //! The codecs: how arguments and answers become bytes.
 
+mod custom;
 mod decoder;
 mod depth;
 mod encoder;
@@ -13,6 +14,7 @@ mod shared;
 mod tests;
 mod unreadable;
 
+pub use custom::{AddedCodec, CodecError, CustomCodec};
 pub(crate) use encoder::Encoder;
 pub use json::Json;
 
@@ -20,7 +22,10 @@ use std::{any::type_name, cell::RefCell, fmt::Display};
 
 use serde::{Serialize, de, de::DeserializeOwned, ser};
 
-use crate::call::{Failure, Reason};
+use crate::{
+    call::{Failure, Reason},
+    contract::protobuf,
+};
 
 /// The encoding of the values on one channel. Caller and service agree on it when the channel is
 /// opened.
@@ -39,6 +44,8 @@ pub enum Codec {
     /// Protobuf, for contracts that began as `.proto` files. The arguments of a call are the request
     /// message itself. Other services refuse a channel with this codec.
     Protobuf,
+    /// A codec of the program's own: see [`CustomCodec`].
+    Custom(AddedCodec),
 }
 
 /// The two forms of MessagePack.
@@ -86,6 +93,8 @@ pub struct EncodeError(Box<str>);
 impl Codec {
     /// The codecs that every service speaks.
     pub(crate) const ALL: [Self; 3] = [Self::MessagePack, Self::Json, Self::Exact];
+    /// The codecs that no program has to add.
+    const BUILT_IN: [Self; 4] = [Self::MessagePack, Self::Json, Self::Exact, Self::Protobuf];
 
     /// The name on the wire.
     #[must_use]
@@ -95,13 +104,14 @@ impl Codec {
             Self::Json => "json",
             Self::Exact => "msgpack-exact",
             Self::Protobuf => "protobuf",
+            Self::Custom(codec) => codec.name(),
         }
     }
 
-    /// The codec with that name on the wire.
+    /// The built-in codec with that name on the wire.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Protobuf]).find(|codec| codec.name() == name)
+        Self::BUILT_IN.into_iter().find(|codec| codec.name() == name)
     }
 
     /// Encodes one value.
@@ -206,8 +216,17 @@ impl Codec {
     ) -> Result<Option<&'static str>, EncodeError> {
         match self.form() {
             Some(form) => encoder.append(value, form, role == Role::Arguments),
-            None if self == Self::Protobuf => Err(ser::Error::custom("the value is no Protobuf message")),
-            None => encode_json(value, encoder.bytes()).map(|()| None),
+            None => self.write_other(value, encoder.bytes()).map(|()| None),
+        }
+    }
+
+    /// Appends one value in a codec other than MessagePack.
+    #[inline(never)]
+    fn write_other<T: Serialize + ?Sized>(self, value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
+        match self {
+            Self::Protobuf => value.serialize(protobuf::Writer(bytes)).map_err(ser::Error::custom),
+            Self::Custom(codec) => codec.encode(value, bytes),
+            _ => encode_json(value, bytes),
         }
     }
 
@@ -232,20 +251,35 @@ impl Codec {
     /// The bytes are not valid for the codec, or do not fit `T`.
     #[inline]
     pub fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
-        match self.form() {
-            Some(form) => decoder::decode(bytes, form),
-            None if self == Self::Protobuf => Err(de::Error::custom("the type is no Protobuf message")),
-            None => decode_json(bytes).map_err(de::Error::custom),
-        }
+        self.read(bytes, Role::Value)
     }
 
-    /// Decodes the arguments of a call: in MessagePack an array of the values, in JSON an object by parameter name.
+    /// Decodes the arguments of a call: in MessagePack an array of the values, in JSON an object by parameter name,
+    /// in Protobuf the request.
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
     #[inline]
     pub fn arguments<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
-        self.decode(bytes)
+        self.read(bytes, Role::Arguments)
+    }
+
+    #[inline]
+    fn read<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
+        match self.form() {
+            Some(form) => decoder::decode(bytes, form),
+            None => self.read_other(bytes, role),
+        }
+    }
+
+    /// Decodes one value in a codec other than MessagePack.
+    #[inline(never)]
+    fn read_other<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
+        match self {
+            Self::Protobuf => T::deserialize(protobuf::Reader(bytes)).map_err(de::Error::custom),
+            Self::Custom(codec) => codec.decode(bytes, role),
+            _ => decode_json(bytes).map_err(de::Error::custom),
+        }
     }
 
     /// The form of MessagePack, if this codec is one.
@@ -253,18 +287,16 @@ impl Codec {
         match self {
             Self::MessagePack => Some(MessagePackForm::Plain),
             Self::Exact => Some(MessagePackForm::Exact),
-            Self::Json | Self::Protobuf => None,
+            Self::Json | Self::Protobuf | Self::Custom(_) => None,
         }
     }
 }
 
-#[inline(never)]
 fn encode_json<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
     let mut json = serde_json::Serializer::new(bytes);
     value.serialize(serde_stacker::Serializer::new(&mut json)).map_err(ser::Error::custom)
 }
 
-#[inline(never)]
 fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error> {
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let value = T::deserialize(serde_stacker::Deserializer::new(&mut json))?;

@@ -5,6 +5,8 @@ mod code;
 mod failure;
 #[cfg(not(feature = "node"))]
 mod names;
+#[cfg(feature = "protobuf")]
+pub(crate) mod protobuf;
 mod shareable;
 mod status;
 mod travels;

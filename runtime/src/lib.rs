@@ -201,7 +201,7 @@ pub use crate::{
         Call, DynamicCall, DynamicClient, DynamicError, FromNode, Monitor, OneWay, ServiceClient,
         ServiceError, StreamAnswer, StreamCall,
     },
-    codec::{Codec, Json},
+    codec::{AddedCodec, Codec, CodecError, CustomCodec, Json},
     config::{Config, ConfigError, Limits},
     control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
     events::{Events, Happened, MeshEvent, Severity},
@@ -327,6 +327,12 @@ pub mod __private {
 
     #[cfg(feature = "node")]
     pub use crate::service::{ErrorProbe, explained};
+    #[cfg(feature = "protobuf")]
+    pub use {
+        crate::contract::protobuf::{read_message, read_oneof, write_message},
+        prost,
+        qmesh_macros::protobuf_type,
+    };
 }
 
 /// Keeps what `#[qmesh::service]` writes for clients and servers, if this crate has the feature `node`.

@@ -10,6 +10,7 @@
 //! - `signature`: the canonical spelling of a type, which both sides of a call compare
 //! - `expand`: the items that are generated from a contract
 //! - `describe`: the derive for the types of a contract
+//! - `protobuf`: serde's traits for the messages of `.proto` files
 //! - `problems`: errors, collected so that all are reported at once
 
 mod contract;
@@ -17,6 +18,7 @@ mod describe;
 mod expand;
 mod options;
 mod problems;
+mod protobuf;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -40,4 +42,11 @@ pub fn describe(item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn discard(_attribute: TokenStream, _item: TokenStream) -> TokenStream {
     TokenStream::new()
+}
+
+/// For the code that `qmesh-build` writes. Not for use by hand: it changes without notice.
+#[doc(hidden)]
+#[proc_macro_attribute]
+pub fn protobuf_type(_: TokenStream, item: TokenStream) -> TokenStream {
+    protobuf::with_serde(syn::parse_macro_input!(item)).into()
 }

@@ -1,4 +1,4 @@
-//! The routes of a node's clients. All clients of one service with one contract share one route.
+//! The routes of a node's clients. All clients of one service with one contract and codec share one route.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -17,41 +17,52 @@ use crate::{
 /// names.
 const UNUSED_MAX: usize = 256;
 
-/// The routes, by the name of the service.
+/// The routes, by the name of the service and the codec.
 #[derive(Debug, Default)]
-pub(crate) struct Routes(DashMap<Arc<str>, Arc<Route>>);
+pub(crate) struct Routes(DashMap<RouteKey, Arc<Route>>);
 
-/// The route to a service, shared with the node's other clients of the same contract.
-pub(crate) fn route_of(node: &NodeInner, service: &str, contract: &'static [Method]) -> Arc<Route> {
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct RouteKey {
+    service: Arc<str>,
+    codec: Codec,
+}
+
+/// The route to a service, shared with the node's other clients of the same contract and codec.
+pub(crate) fn route_of(
+    node: &NodeInner,
+    service: &str,
+    contract: &'static [Method],
+    codec: Codec,
+) -> Arc<Route> {
     let routes = node.routes().as_any().downcast_ref::<Routes>().expect("a node keeps the routes of clients");
     let requested = methods::to_request(contract);
     let idempotent: Vec<_> = contract.iter().map(|method| method.idempotent).collect();
     let is_same = |known: &Route| known.spec.methods == requested && known.spec.idempotent == idempotent;
-    let known = routes.0.get(service).map(|route| Arc::clone(&route));
+    let key = RouteKey { service: service.into(), codec };
+    let known = routes.0.get(&key).map(|route| Arc::clone(&route));
     if let Some(known) = known.filter(|known| is_same(known)) {
         return known;
     }
-    let service = Arc::<str>::from(service);
     let spec = RouteSpec {
-        service: Arc::clone(&service),
-        codec: Codec::Exact,
+        service: Arc::clone(&key.service),
+        codec,
         methods: requested.clone(),
         idempotent: idempotent.clone(),
         guest: None,
     };
     let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
-    let kept = routes.keep(service, &route);
+    let kept = routes.keep(key, &route);
     // A second contract of the same name has a route of its own, which is not shared.
     if is_same(&kept) { kept } else { route }
 }
 
 impl Routes {
-    /// Keeps a route, unless there is one of that name. Returns the one that is kept.
-    fn keep(&self, service: Arc<str>, route: &Arc<Route>) -> Arc<Route> {
+    /// Keeps a route, unless there is one for that key. Returns the one that is kept.
+    fn keep(&self, key: RouteKey, route: &Arc<Route>) -> Arc<Route> {
         if self.0.len() >= UNUSED_MAX {
             self.0.retain(|_, route| Arc::strong_count(route) > 1);
         }
-        Arc::clone(&self.0.entry(service).or_insert_with(|| Arc::clone(route)))
+        Arc::clone(&self.0.entry(key).or_insert_with(|| Arc::clone(route)))
     }
 }
 

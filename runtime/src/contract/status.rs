@@ -1,8 +1,10 @@
 //! A ready-made error for services: a code and a text.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+#[cfg(feature = "protobuf")]
+use crate::contract::protobuf::{self, RpcStatus};
 use crate::contract::{
     code::{Code, ErrorCode},
     failure::{Failure, Reason},
@@ -13,13 +15,21 @@ use crate::contract::{
 ///
 /// It also ends a stream: after `sender.fail(status.into())`, the receiver gets a [`Failure`] with this
 /// [code](Failure::code), and with the message as its [detail](Failure::detail).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, JsonSchema, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
     /// The kind of the error.
     pub code: Code,
     /// What happened, for people.
     pub message: String,
+}
+
+/// A status in the codecs that name fields.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Status", rename = "Status")]
+struct Fields {
+    code: Code,
+    message: String,
 }
 
 impl Status {
@@ -30,6 +40,28 @@ impl Status {
 }
 
 // === impl Status ===
+
+impl Serialize for Status {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[cfg(feature = "protobuf")]
+        if protobuf::is_protobuf::<S::Error>() {
+            let status = RpcStatus { code: self.code.number(), message: self.message.clone() };
+            return protobuf::write_encoded(&status, serializer);
+        }
+        Fields::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Status {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[cfg(feature = "protobuf")]
+        if protobuf::is_protobuf::<D::Error>() {
+            let RpcStatus { code, message } = protobuf::read_encoded(deserializer)?;
+            return Ok(Self { code: Code::from_number(code).unwrap_or(Code::Unknown), message });
+        }
+        Fields::deserialize(deserializer)
+    }
+}
 
 impl ErrorCode for Status {
     fn code(&self) -> Code {

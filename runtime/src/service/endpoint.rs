@@ -46,6 +46,8 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn description(&self) -> Description;
     /// What tells watchers that the state has changed.
     fn revision(&self) -> &Arc<Revision>;
+    /// The codecs that the service speaks.
+    fn codecs(&self) -> &[Codec];
     /// Whether the service takes calls: not before its warm-up has ended.
     fn is_ready(&self) -> bool;
     /// Whether the service refuses all calls, because it failed too often or its node stops.
@@ -118,6 +120,7 @@ pub(crate) struct LocalEndpoint<C: Contract> {
     layers: Option<Arc<Layers>>,
     /// The entities, if the service has some.
     entities: Option<Arc<Lives>>,
+    codecs: Vec<Codec>,
 }
 
 impl<C: Contract> LocalEndpoint<C> {
@@ -126,6 +129,7 @@ impl<C: Contract> LocalEndpoint<C> {
         core: Arc<ServiceCore>,
         layers: Option<Layers>,
         caller: Caller,
+        codecs: Vec<Codec>,
     ) -> Self {
         let channels = Arc::<OpenChannels>::default();
         let callers = ChannelCallers { caller: caller.clone(), guest: None };
@@ -133,7 +137,16 @@ impl<C: Contract> LocalEndpoint<C> {
         let own_rights = channels.add(callers, methods, |caller, method| admits::<C>(&core, caller, method));
         let own_rights = Arc::new(own_rights);
         let own_scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
-        Self { inbox, core, own_scope, own_rights, channels, layers: layers.map(Arc::new), entities: None }
+        Self {
+            inbox,
+            core,
+            own_scope,
+            own_rights,
+            channels,
+            layers: layers.map(Arc::new),
+            entities: None,
+            codecs,
+        }
     }
 
     /// Adds the list of entities, which their keeper writes.
@@ -363,6 +376,10 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         self.core.changes.revision()
     }
 
+    fn codecs(&self) -> &[Codec] {
+        &self.codecs
+    }
+
     fn is_ready(&self) -> bool {
         self.core.ready.load(Acquire)
     }
@@ -438,6 +455,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>> {
         Box::pin(async move {
+            negotiate::codec_named(codec.name(), &*self)?;
             let scope = self.scope_of_single(guest, method, conditions.head.labels.key())?;
             let since = Instant::now();
             let deadline = conditions.deadline.unwrap_or(since);
@@ -467,7 +485,10 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         call: StreamsByName<'a>,
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<LocalStreams, Failure>> {
-        Box::pin(streams_by_name::call(self, call, conditions))
+        Box::pin(async move {
+            negotiate::codec_named(call.codec.name(), &*self)?;
+            streams_by_name::call(self, call, conditions).await
+        })
     }
 
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {

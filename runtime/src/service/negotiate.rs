@@ -49,10 +49,7 @@ pub(crate) fn negotiate(
     limits: &Limits,
     callers: ChannelCallers,
 ) -> Result<Negotiated, Failure> {
-    let Some(codec) = Codec::from_name(&open.codec).filter(|codec| Codec::ALL.contains(codec)) else {
-        let detail = format!("{} speaks msgpack and json, not `{}`", open.service, open.codec);
-        return Err(Failure::not_executed(Reason::UnknownCodec, detail));
-    };
+    let codec = codec_named(&open.codec, endpoint)?;
     if open.methods.len() > METHODS_MAX {
         let detail = format!(
             "the caller asks for {} methods; a contract has at most {METHODS_MAX}",
@@ -79,6 +76,24 @@ pub(crate) fn negotiate(
         metadata_bytes_max: limits.metadata_bytes_max as u64,
     };
     Ok(Negotiated { codec, rights, opened })
+}
+
+/// The service's codec of that name.
+///
+/// # Errors
+/// The service does not speak the codec: *not executed*.
+pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, Failure> {
+    let spoken = endpoint.codecs().iter().copied();
+    spoken.clone().find(|codec| codec.name() == name).ok_or_else(|| {
+        let spoken = spoken.map(Codec::name).collect::<Vec<_>>().join(", ");
+        let advice = match Codec::from_name(name) {
+            Some(Codec::Protobuf) => ", since its contract did not begin as a .proto file",
+            Some(_) => "",
+            None => "; `Server::codec` adds a codec to a service",
+        };
+        let detail = format!("{} speaks {spoken}, not `{name}`{advice}", endpoint.name());
+        Failure::not_executed(Reason::UnknownCodec, detail)
+    })
 }
 
 /// News for the callers of an open channel: which one-way methods they may not use now.

@@ -15,6 +15,7 @@ use ractor::{Actor, ActorCell, SpawnErr};
 
 use crate::{
     call::Caller,
+    codec::Codec,
     layer::{CallLayer, LayerSide, Layers},
     service::{
         Contract, Endpoint, LocalEndpoint, Serve,
@@ -65,6 +66,7 @@ pub struct Server<C, S> {
     lifecycle: Lifecycle<S>,
     layers: Option<Layers>,
     on_shard: bool,
+    codecs: Vec<Codec>,
     contract: PhantomData<fn() -> C>,
 }
 
@@ -186,6 +188,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             lifecycle: Lifecycle::NONE,
             layers: None,
             on_shard: false,
+            codecs: Codec::ALL.into_iter().chain(C::PROTOBUF.map(|_| Codec::Protobuf)).collect(),
             contract: PhantomData,
         }
     }
@@ -266,6 +269,17 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     #[must_use]
     pub const fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
+        self
+    }
+
+    /// Lets callers use a [codec of the program's own](crate::CustomCodec), too. Every service speaks
+    /// MessagePack and JSON, and a contract from a `.proto` file speaks Protobuf; naming a built-in
+    /// codec here changes nothing.
+    #[must_use]
+    pub fn codec(mut self, codec: Codec) -> Self {
+        if matches!(codec, Codec::Custom(_)) && !self.codecs.contains(&codec) {
+            self.codecs.push(codec);
+        }
         self
     }
 
@@ -540,7 +554,8 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         {
             watch.name_service(core.address(), Arc::clone(&core.name));
         }
-        let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), self.layers.take(), caller);
+        let (layers, codecs) = (self.layers.take(), self.codecs.clone());
+        let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
         Installed { inbox, core, endpoint, place }
     }
 

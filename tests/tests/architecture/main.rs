@@ -206,6 +206,8 @@ fn protobuf_stops_where_the_wire_does() {
         "discovery/src/record/",
         "discovery/src/gossip/",
         "runtime/src/wire/",
+        // The messages of contracts from .proto files.
+        "runtime/src/contract/protobuf",
         // Encoding and decoding of those messages, where they come in and go out.
         "runtime/src/client/open.rs",
         "runtime/src/control/client.rs",

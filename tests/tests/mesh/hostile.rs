@@ -196,7 +196,11 @@ async fn what_a_service_does_not_have_is_refused_with_a_reason(scene: Scene) {
             "msgpack",
             "node-0 has no service tests.Nothing; it has tests.Attic, tests.Depot, tests.Taps, tests.Work",
         ),
-        ("tests.Work", "morse", "tests.Work speaks msgpack and json, not `morse`"),
+        (
+            "tests.Work",
+            "morse",
+            "tests.Work speaks msgpack, json, msgpack-exact, not `morse`; `Server::codec` adds a codec to a service",
+        ),
     ] {
         let request = opening(service, codec, &[WHOAMI]);
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();

@@ -47,7 +47,8 @@ impl Parameters {
             if position == 0 && is_context_reference(&typed.ty) {
                 parameters.context = true;
                 check_pattern(typed, problems);
-            } else if mentions_context(&typed.ty) {
+            // Beside the context, a `Context` by value is a type of the user's: a message of a .proto file, say.
+            } else if mentions_context(&typed.ty) && !(parameters.context && is_context(&typed.ty)) {
                 refuse_context(typed, position, problems);
             } else if let Some(parameter) = Parameter::parse(typed, problems) {
                 if !names.insert(parameter.name.clone()) {

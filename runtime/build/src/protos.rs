@@ -1,0 +1,134 @@
+//! What a build script asks for, and the steps from its files to Rust.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use prost_build::{Config, Module};
+use protox::{Compiler, prost_reflect::FileDescriptor};
+
+use crate::{
+    BuildError, comments, files, modules,
+    receivers::{Receiver, Receivers},
+    services::{self, Traits},
+};
+
+/// The `.proto` files from which a build script makes contracts.
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before `write`"]
+pub struct Protos {
+    folders: Vec<PathBuf>,
+    files: Vec<PathBuf>,
+    receivers: Receivers,
+}
+
+impl Protos {
+    /// Looks for files, and for what they import, in this folder. The well-known types of `google/protobuf`
+    /// are built in.
+    pub fn new(folder: impl Into<PathBuf>) -> Self {
+        Self { folders: vec![folder.into()], files: Vec::new(), receivers: Receivers::default() }
+    }
+
+    /// Looks in this folder, too, after the earlier ones.
+    pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.folders.push(folder.into());
+        self
+    }
+
+    /// Makes contracts of the services in this file, which is named as in an `import`. Imported files give
+    /// their messages, but not their services.
+    pub fn file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.files.push(file.into());
+        self
+    }
+
+    /// Gives `&self` to a method (`shop.v1.Cart.Total`) or to all methods of a service (`shop.v1.Cart`), so
+    /// that their calls run concurrently. By default only methods with `idempotency_level = NO_SIDE_EFFECTS`
+    /// take `&self`. What is said of a method counts before what is said of its service.
+    ///
+    /// Live queries take such methods for reads: a method that changes something calls `cx.changed()`.
+    pub fn shared(mut self, name: impl Into<String>) -> Self {
+        self.receivers.choose(name.into(), Receiver::Shared);
+        self
+    }
+
+    /// As [`shared`](Self::shared), but gives `&mut self`, so that each call runs alone.
+    pub fn exclusive(mut self, name: impl Into<String>) -> Self {
+        self.receivers.choose(name.into(), Receiver::Exclusive);
+        self
+    }
+
+    /// Writes the code that `qmesh::include_protos!` includes by this name, and tells cargo to run the build
+    /// script again when a file changes. A build script may write several names.
+    ///
+    /// # Errors
+    /// A file is missing or wrong, or the code cannot be written.
+    pub fn write(self, name: &str) -> Result<(), BuildError> {
+        let compiler = self.compile()?;
+        let pool = compiler.descriptor_pool();
+        let named = compiler.files().filter(|file| !file.is_import());
+        let named: Vec<_> = named.filter_map(|file| pool.get_file_by_name(file.name())).collect();
+        let services: Vec<_> = named.iter().flat_map(FileDescriptor::services).collect();
+        self.receivers.check(&services)?;
+        services.iter().try_for_each(services::check)?;
+
+        let folder = PathBuf::from(env::var_os("OUT_DIR").ok_or(BuildError::NoBuildScript)?);
+        for service in &services {
+            let path = folder.join(services::descriptors_file(name, service.full_name()));
+            write_file(path, &files::descriptor_set(&service.parent_file()))?;
+        }
+        let path = folder.join(format!("{name}.rs"));
+        let code =
+            self.generate(name, &named).map_err(|cause| BuildError::Write { path: path.clone(), cause })?;
+        write_file(path, code.as_bytes())?;
+        compiler.files().filter_map(|file| file.path()).for_each(watch);
+        Ok(())
+    }
+
+    fn compile(&self) -> Result<Compiler, BuildError> {
+        if self.files.is_empty() {
+            return Err(BuildError::NoFiles);
+        }
+        // Only its `Debug` has the line.
+        let invalid = |error: protox::Error| BuildError::Invalid(format!("{error:?}"));
+        let mut compiler = Compiler::new(&self.folders).map_err(invalid)?;
+        compiler.include_source_info(true).include_imports(true);
+        for file in &self.files {
+            if !self.folders.iter().any(|folder| folder.join(file).is_file()) {
+                return Err(BuildError::NotFound { file: file.clone(), folders: self.folders.clone() });
+            }
+            compiler.open_file(file).map_err(invalid)?;
+        }
+        Ok(compiler)
+    }
+
+    fn generate(self, name: &str, named: &[FileDescriptor]) -> std::io::Result<String> {
+        let used = files::with_used_imports(named);
+        let requests = used.iter().map(|file| {
+            let mut proto = file.file_descriptor_proto().clone();
+            comments::mark_code_as_text(&mut proto);
+            // A contract has one method at least.
+            proto.service.retain(|service| named.contains(file) && !service.method.is_empty());
+            (Module::from_protobuf_package_name(file.package_name()), proto)
+        });
+        let packages = Config::new()
+            .prost_path("::qmesh::__private::prost")
+            // Those of prost-types lack serde's traits.
+            .compile_well_known_types()
+            .bytes(["."])
+            .type_attribute(".", "#[::qmesh::__private::protobuf_type]")
+            .service_generator(Box::new(Traits { output: name.to_owned(), receivers: self.receivers }))
+            .generate(requests.collect())?;
+        Ok(modules::nest(packages.into_iter().collect(), &used))
+    }
+}
+
+fn write_file(path: PathBuf, content: &[u8]) -> Result<(), BuildError> {
+    fs::write(&path, content).map_err(|cause| BuildError::Write { path, cause })
+}
+
+#[expect(clippy::print_stdout, reason = "cargo reads the output of a build script")]
+fn watch(file: &Path) {
+    println!("cargo::rerun-if-changed={}", file.display());
+}

@@ -1,0 +1,140 @@
+//! How messages of `.proto` files pass through code that knows only serde.
+//!
+//! The codec `protobuf` is a serializer and a deserializer that take nothing but encoded messages. The
+//! `Serialize` and `Deserialize` of a message recognise these two by the type of their error, and let prost do
+//! the work. With any other serializer, a message is a struct with named fields. The compiler decides which
+//! of the two it is, so other types and other codecs pay nothing.
+
+mod oneof;
+#[cfg(feature = "node")]
+mod reader;
+mod status;
+#[cfg(feature = "node")]
+mod writer;
+
+pub use oneof::read_oneof;
+pub(crate) use status::RpcStatus;
+#[cfg(feature = "node")]
+pub(crate) use {reader::Reader, writer::Writer};
+
+use std::{
+    any::TypeId,
+    fmt::{self, Display},
+    marker::PhantomData,
+};
+
+use prost::Message;
+use serde::{Deserializer, Serializer, de, ser};
+
+/// Messages up to this size are encoded on the stack.
+const STACK_BYTES: usize = 512;
+
+/// Why the codec `protobuf` cannot write or read a value.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct ProtobufError(Box<str>);
+
+/// Takes the bytes of a message of type `M`.
+struct Encoded<M>(PhantomData<M>);
+
+/// Declares the modules that a build script has written under this name by `qmesh_build::Protos::write`: one
+/// for each package of the `.proto` files.
+#[macro_export]
+macro_rules! include_protos {
+    ($name:literal) => {
+        ::core::include!(::core::concat!(::core::env!("OUT_DIR"), "/", $name, ".rs"));
+    };
+}
+
+/// Writes a message: in Protobuf if that is the codec, otherwise `by_fields`.
+///
+/// # Errors
+/// Those of the serializer.
+#[inline]
+pub fn write_message<M: Message, S: Serializer>(
+    message: &M,
+    serializer: S,
+    by_fields: impl FnOnce(&M, S) -> Result<S::Ok, S::Error>,
+) -> Result<S::Ok, S::Error> {
+    if is_protobuf::<S::Error>() {
+        write_encoded(message, serializer)
+    } else {
+        by_fields(message, serializer)
+    }
+}
+
+/// Reads a message: from Protobuf if that is the codec, otherwise `by_fields`.
+///
+/// # Errors
+/// The input is no such message.
+#[inline]
+pub fn read_message<'de, M: Message + Default, D: Deserializer<'de>>(
+    deserializer: D,
+    by_fields: impl FnOnce(D) -> Result<M, D::Error>,
+) -> Result<M, D::Error> {
+    if is_protobuf::<D::Error>() { read_encoded(deserializer) } else { by_fields(deserializer) }
+}
+
+/// Whether this is the error of the codec `protobuf`. serde's errors may have lifetimes, for which the
+/// standard library gives no id.
+#[inline]
+pub(crate) fn is_protobuf<E>() -> bool {
+    typeid::of::<E>() == TypeId::of::<ProtobufError>()
+}
+
+pub(crate) fn write_encoded<S: Serializer>(message: &impl Message, serializer: S) -> Result<S::Ok, S::Error> {
+    let length = message.encoded_len();
+    if length <= STACK_BYTES {
+        let mut bytes = [0; STACK_BYTES];
+        message.encode_raw(&mut &mut bytes[..length]);
+        serializer.serialize_bytes(&bytes[..length])
+    } else {
+        let mut bytes = Vec::with_capacity(length);
+        message.encode_raw(&mut bytes);
+        serializer.serialize_bytes(&bytes)
+    }
+}
+
+pub(crate) fn read_encoded<'de, M: Message + Default, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<M, D::Error> {
+    deserializer.deserialize_bytes(Encoded(PhantomData))
+}
+
+// === impl Encoded ===
+
+impl<M: Message + Default> de::Visitor<'_> for Encoded<M> {
+    type Value = M;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a Protobuf message")
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<M, E> {
+        M::decode(bytes).map_err(E::custom)
+    }
+}
+
+// === impl ProtobufError ===
+
+#[cfg(feature = "node")]
+impl ProtobufError {
+    #[cold]
+    fn no_message() -> Self {
+        Self("the codec `protobuf` carries only the messages of .proto files; choose another codec".into())
+    }
+}
+
+impl ser::Error for ProtobufError {
+    #[cold]
+    fn custom<T: Display>(detail: T) -> Self {
+        Self(detail.to_string().into())
+    }
+}
+
+impl de::Error for ProtobufError {
+    #[cold]
+    fn custom<T: Display>(detail: T) -> Self {
+        Self(detail.to_string().into())
+    }
+}

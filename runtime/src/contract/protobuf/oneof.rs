@@ -1,0 +1,108 @@
+//! Reads a `oneof` in the codecs that name fields. As in Protobuf, a choice that only a newer peer
+//! knows is skipped, and the `oneof` is then not set.
+
+use std::{fmt, marker::PhantomData};
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{
+        DeserializeSeed, EnumAccess, Error, IgnoredAny, IntoDeserializer, VariantAccess, Visitor,
+        value::EnumAccessDeserializer,
+    },
+};
+
+/// Visits the option, and then the enum `T` in it.
+struct Oneof<T>(PhantomData<T>);
+
+/// How the codec names a choice.
+enum ChoiceName {
+    Text(String),
+    Number(u64),
+}
+
+struct ChoiceNameVisitor;
+
+/// A choice whose name is read. Its value stays here if the enum does not know the name.
+struct Choice<'a, V> {
+    name: ChoiceName,
+    value: &'a mut Option<V>,
+}
+
+/// Reads the field of a `oneof`.
+///
+/// # Errors
+/// The input is no enum, or the value of a known choice does not fit.
+pub fn read_oneof<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    deserializer.deserialize_option(Oneof(PhantomData))
+}
+
+// === impl Oneof ===
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Oneof<T> {
+    type Value = Option<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("one field of a oneof")
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Option<T>, E> {
+        Ok(None)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<T>, D::Error> {
+        deserializer.deserialize_enum("oneof", &[], self)
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, choice: A) -> Result<Option<T>, A::Error> {
+        let (name, value) = choice.variant_seed(ChoiceNameVisitor)?;
+        let mut value = Some(value);
+        let read = T::deserialize(EnumAccessDeserializer::new(Choice { name, value: &mut value }));
+        match value {
+            Some(unknown) => unknown.newtype_variant().map(|IgnoredAny| None),
+            None => read.map(Some),
+        }
+    }
+}
+
+// === impl Choice ===
+
+impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Choice<'_, V> {
+    type Error = V::Error;
+    type Variant = V;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, V), V::Error> {
+        let known: Result<_, V::Error> = match self.name {
+            ChoiceName::Text(text) => seed.deserialize(text.into_deserializer()),
+            ChoiceName::Number(number) => seed.deserialize(number.into_deserializer()),
+        };
+        Ok((known?, self.value.take().expect("a choice is read once")))
+    }
+}
+
+// === impl ChoiceNameVisitor ===
+
+impl<'de> DeserializeSeed<'de> for ChoiceNameVisitor {
+    type Value = ChoiceName;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<ChoiceName, D::Error> {
+        deserializer.deserialize_identifier(self)
+    }
+}
+
+impl Visitor<'_> for ChoiceNameVisitor {
+    type Value = ChoiceName;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the name of a field of a oneof")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<ChoiceName, E> {
+        Ok(ChoiceName::Text(text.to_owned()))
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<ChoiceName, E> {
+        Ok(ChoiceName::Number(number))
+    }
+}

@@ -1,0 +1,46 @@
+//! Clients that send bytes as they are. Only a service can make such a client.
+
+use std::sync::{Arc, OnceLock};
+
+use qmesh::{Caller, Codec, Context, Node, NodeBuilder, NodeRef, ServiceClient, raw::RawClient};
+use qmesh_tests::{TestMesh, secs, watch};
+
+#[qmesh::service(name = "tests.Door")]
+trait Door {
+    async fn open(&self, cx: &Context);
+}
+
+/// Makes clients on one node.
+#[derive(Clone, Default)]
+pub(crate) struct RawClients(Arc<OnceLock<NodeRef>>);
+
+impl RawClients {
+    pub(crate) fn of(&self, service: &str, codec: Codec) -> RawClient {
+        self.0.get().unwrap().raw(service, codec, &Caller::outside("test").unwrap())
+    }
+}
+
+impl Door for RawClients {
+    async fn open(&self, cx: &Context) {
+        self.0.get_or_init(|| cx.node_ref());
+    }
+}
+
+/// A node as `furnish` completes it and another node, and clients on each of them.
+pub(crate) async fn host_and_guest(
+    furnish: impl FnOnce(NodeBuilder) -> NodeBuilder,
+) -> ([Node; 2], [RawClients; 2]) {
+    let mesh = TestMesh::new();
+    let start = async |builder: NodeBuilder| {
+        let clients = RawClients::default();
+        let door = clients.clone();
+        let node = builder.serve(DoorServer::new(move || door.clone())).start().await.unwrap();
+        node.client::<DoorClient>().at(node.name()).open().await.unwrap();
+        (node, clients)
+    };
+    let (host, on_host) = start(furnish(mesh.node("node-0"))).await;
+    let (guest, on_guest) = start(mesh.node("guest")).await;
+    let nodes = [host, guest];
+    watch::agree(&nodes, secs(10)).await;
+    (nodes, [on_host, on_guest])
+}
