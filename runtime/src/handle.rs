@@ -1,5 +1,6 @@
 //! The handle of a running node.
 
+pub(crate) mod drain_hold;
 pub(crate) mod node_ref;
 mod streams;
 

@@ -280,8 +280,12 @@ pub mod metrics {
 #[cfg(feature = "node")]
 pub mod outside {
     pub use qmesh_transport::outside::{
-        PortCertificate, QuicArrival, QuicPort, QuicStream, QuicVisitor, SecuredStream,
+        PortCertificate, QuicArrival, QuicPort, QuicStream, QuicVisitor, SecuredStream, accept_https,
     };
+    #[cfg(feature = "websocket")]
+    pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
+
+    pub use crate::handle::drain_hold::DrainHold;
 }
 
 /// What most programs import: `use qmesh::prelude::*;`.
@@ -299,7 +303,7 @@ pub mod prelude {
 pub mod __cli {
     pub use crate::run::{
         Exporting, args, console, health, hosting, identity, local_time, logs, parse, reload, rules,
-        settings, show, signals, terminal, with_causes, wrap,
+        run_with_flags, settings, show, signals, terminal, with_causes, wrap,
     };
 }
 

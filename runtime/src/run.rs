@@ -40,6 +40,7 @@ pub mod wrap;
 
 use std::{error::Error, future::pending, io, process::ExitCode};
 
+use clap::Command;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::builder::NodeBuilder;
@@ -106,7 +107,19 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
 /// # Panics
 /// As [`run`].
 pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
-    let read = match start::read() {
+    launch(|command| command, work)
+}
+
+/// As [`run_with`], for a program that has the flags `F` beside those of its node.
+pub fn run_with_flags<F: clap::Args>(work: impl AsyncFnOnce(Program, F) -> ProgramResult) -> ExitCode {
+    launch(F::augment_args, async move |program| {
+        let flags = F::from_arg_matches(program.matches())?;
+        work(program, flags).await
+    })
+}
+
+fn launch(add_flags: fn(Command) -> Command, work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
+    let read = match start::read(add_flags) {
         Ok(read) => read,
         Err(code) => return code,
     };

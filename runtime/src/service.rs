@@ -62,7 +62,7 @@ pub(crate) use actor::{Mailbox, Recipient};
 pub(crate) use batch::{BATCH, Batch, Envelope};
 pub(crate) use context::{CallScope, Conditions, ServiceCore};
 pub(crate) use contract::unreadable;
-pub(crate) use drain::{Drain, DrainedCall, ServedStream, counted};
+pub(crate) use drain::{Drain, DrainedCall, DrainedWork, ServedStream, counted};
 pub(crate) use endpoint::{Endpoint, LocalEndpoint, method_name};
 pub(crate) use entities::{LifeState, Lives, Unsaved};
 pub(crate) use host::Host;

@@ -4,6 +4,12 @@
 //! present a certificate of the mesh, and needs none.
 
 pub(crate) mod certificate;
+mod web;
 
-pub use self::certificate::{PortCertificate, SecuredStream};
+pub use self::{
+    certificate::{PortCertificate, SecuredStream},
+    web::accept_https,
+};
 pub use crate::quic::port::{QuicArrival, QuicPort, QuicStream, QuicVisitor};
+#[cfg(feature = "websocket")]
+pub use crate::websocket::server::{WebSocket, WebSocketMessage};

@@ -27,6 +27,7 @@ use rustls::{
     version::TLS13,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use webpki::anchor_from_trusted_cert;
 
 use self::visitor::VisitorVerifier;
 pub(crate) use self::{
@@ -140,8 +141,25 @@ impl Tls {
     ) -> Result<HandshakeSetup<ServerConfig>, Error> {
         let verifier = self.verifier(&self.credentials(), None);
         let verdict = Arc::clone(&verifier.verdict);
-        let mut config = self.server(Arc::new(VisitorVerifier(verifier)), presented)?;
+        let mut config = self.server(Arc::new(VisitorVerifier { verifier, hints: Vec::new() }), presented)?;
         config.alpn_protocols = protocol.map(<[u8]>::to_vec).into_iter().collect();
+        Ok(HandshakeSetup { config, verdict })
+    }
+
+    /// The configuration for one client of HTTP. Without a certificate, this side presents that of the mesh.
+    pub(crate) fn web_acceptor(
+        &self,
+        certificate: Option<Arc<SingleCertAndKey>>,
+    ) -> Result<HandshakeSetup<ServerConfig>, Error> {
+        let credentials = self.credentials();
+        let verifier = self.verifier(&credentials, None);
+        let verdict = Arc::clone(&verifier.verdict);
+        // Without hints, a browser offers its user every certificate that it has, and the mesh refuses them.
+        let anchors = credentials.authorities().iter().filter_map(|one| anchor_from_trusted_cert(one).ok());
+        let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
+        let certificate = certificate.unwrap_or_else(|| presented(&credentials));
+        let mut config = self.server(Arc::new(VisitorVerifier { verifier, hints }), certificate)?;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(HandshakeSetup { config, verdict })
     }
 

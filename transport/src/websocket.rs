@@ -14,6 +14,7 @@
 mod config;
 mod messages;
 mod proxy;
+pub(crate) mod server;
 mod tls;
 
 #[cfg(any(test, feature = "__fuzzing"))]

@@ -18,7 +18,7 @@ use crate::{
     codec::{Codec, Json},
     control::{changes, describe},
     description::Description,
-    handle::Node,
+    handle::{Node, drain_hold::DrainHold},
     node::NodeInner,
     service::{
         Context, KeyHost,
@@ -115,6 +115,19 @@ impl NodeRef {
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
         let is_admitted = Policies::new(self.0.policies().to_vec()).admits(caller, service, method);
         if is_admitted { Decision::Allow } else { Decision::Deny }
+    }
+
+    /// Whether [`Rules`](crate::Rules) stand in front of all services of this node. Then
+    /// [`decide`](Self::decide) allows only what a rule names.
+    #[must_use]
+    pub fn has_rules(&self) -> bool {
+        !self.0.rules().is_empty()
+    }
+
+    /// Makes the node's shutdown wait until the returned value is dropped. The holder learns from that value
+    /// when to finish its work.
+    pub fn hold_drain(&self) -> DrainHold {
+        DrainHold::new(self.0.drain())
     }
 
     /// As [`Node::call_text`], for a caller from [outside](Caller::outside) of the mesh, and within the

@@ -99,8 +99,11 @@ pub(super) enum Format {
 
 impl ProgramArgs {
     /// The command line. Its settings may also stand after `config show`.
-    pub(super) fn definition() -> Command {
-        lenient(Self::command().mut_args(|arg| arg.global(true)))
+    pub(super) fn definition(add_flags: fn(Command) -> Command) -> Command {
+        let command = Self::command();
+        // Added flags bring the comment of their type along.
+        let about = command.get_about().cloned().unwrap_or_default();
+        lenient(add_flags(command).about(about).long_about(None).mut_args(|arg| arg.global(true)))
     }
 }
 
@@ -126,6 +129,6 @@ mod tests {
 
     #[test]
     fn the_flags_do_not_contradict_each_other() {
-        ProgramArgs::definition().debug_assert();
+        ProgramArgs::definition(|command| command).debug_assert();
     }
 }

@@ -153,6 +153,11 @@ impl Program {
         async move { end.cancelled().await }
     }
 
+    /// The command line, with the values of all sources.
+    pub(super) fn matches(&self) -> &clap::ArgMatches {
+        &self.0.start.settings.matches
+    }
+
     /// Tells the work to end. Returns whether the work wants to finish.
     pub(super) fn end(&self) -> bool {
         self.0.end.cancel();

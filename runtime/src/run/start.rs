@@ -2,7 +2,7 @@
 
 use std::{env, process::ExitCode};
 
-use clap::FromArgMatches as _;
+use clap::{Command, FromArgMatches as _};
 
 use crate::run::{
     args::{ConfigAction, Format, NodeArgs, ProgramArgs, ProgramCommand},
@@ -22,9 +22,9 @@ pub(super) struct Read {
 ///
 /// # Errors
 /// The exit code, after an error or what was asked for has been printed.
-pub(super) fn read() -> Result<Read, ExitCode> {
+pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<Read, ExitCode> {
     let words = env::args_os().map(paths::trimmed).collect();
-    let read = Settings::read(ProgramArgs::definition(), words).map_err(refuse)?;
+    let read = Settings::read(ProgramArgs::definition(add_flags), words).map_err(refuse)?;
     let args = ProgramArgs::from_arg_matches(&read.matches).map_err(|error| refuse(error.into()))?;
     let settings = read.settings.expect("each program has settings");
     let Some(ProgramCommand::Config { action: ConfigAction::Show { output } }) = args.command else {

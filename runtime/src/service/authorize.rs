@@ -95,6 +95,10 @@ impl NodeRules {
         self.0.load().get(&of).cloned().unwrap_or_default()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.load().values().all(Vec::is_empty)
+    }
+
     /// All rules, as they are now.
     pub(crate) fn list(&self) -> Vec<Rules> {
         self.0.load().values().flatten().cloned().collect()

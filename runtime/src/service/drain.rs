@@ -57,7 +57,6 @@ pub(crate) struct DrainedCall {
 }
 
 /// Work of the program that the drain waits for until this value is dropped.
-#[cfg(feature = "run")]
 #[derive(Debug)]
 pub(crate) struct DrainedWork(Arc<Drain>);
 
@@ -131,7 +130,6 @@ impl Drain {
     }
 
     /// Makes the drain wait for work of the program until the returned value is dropped.
-    #[cfg(feature = "run")]
     pub(crate) fn track_work(self: &Arc<Self>) -> DrainedWork {
         self.work.fetch_add(1, Relaxed);
         DrainedWork(Arc::clone(self))
@@ -194,7 +192,6 @@ impl DrainedWork {
     }
 }
 
-#[cfg(feature = "run")]
 impl Drop for DrainedWork {
     fn drop(&mut self) {
         self.0.work.fetch_sub(1, Relaxed);

@@ -90,6 +90,10 @@ impl PortCertificate {
         Tls::new(mesh).acceptor_with(Arc::clone(&self.0), protocol).map_err(invalid)
     }
 
+    pub(super) fn presented(&self) -> Arc<SingleCertAndKey> {
+        Arc::clone(&self.0)
+    }
+
     fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> io::Result<Self> {
         if chain.is_empty() {
             return Err(invalid("the certificate is no certificate as PEM"));
@@ -107,7 +111,7 @@ pub(crate) fn proven(verdict: &Verdict) -> Option<PeerIdentity> {
     verdict.get()?.as_ref().ok().cloned()
 }
 
-fn invalid(why: impl fmt::Display) -> io::Error {
+pub(super) fn invalid(why: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 

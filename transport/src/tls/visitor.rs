@@ -11,7 +11,11 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 /// Checks a certificate as that of a member, if there is one.
 #[derive(Debug)]
-pub(super) struct VisitorVerifier<V>(pub(super) Arc<V>);
+pub(super) struct VisitorVerifier<V> {
+    pub(super) verifier: Arc<V>,
+    /// The authorities whose certificates the visitor is asked for. Without any, it may present any.
+    pub(super) hints: Vec<DistinguishedName>,
+}
 
 impl<V: ClientCertVerifier> ClientCertVerifier for VisitorVerifier<V> {
     fn client_auth_mandatory(&self) -> bool {
@@ -19,7 +23,7 @@ impl<V: ClientCertVerifier> ClientCertVerifier for VisitorVerifier<V> {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -28,7 +32,7 @@ impl<V: ClientCertVerifier> ClientCertVerifier for VisitorVerifier<V> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client_cert(end_entity, intermediates, now)
+        self.verifier.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -37,7 +41,7 @@ impl<V: ClientCertVerifier> ClientCertVerifier for VisitorVerifier<V> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signed)
+        self.verifier.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -46,10 +50,10 @@ impl<V: ClientCertVerifier> ClientCertVerifier for VisitorVerifier<V> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signed)
+        self.verifier.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.verifier.supported_verify_schemes()
     }
 }

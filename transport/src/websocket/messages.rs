@@ -130,7 +130,7 @@ impl<S: ByteStream> AsyncWrite for MessageBytes<S> {
     }
 }
 
-fn broken(error: tungstenite::Error) -> io::Error {
+pub(super) fn broken(error: tungstenite::Error) -> io::Error {
     match error {
         tungstenite::Error::Io(error) => error,
         tungstenite::Error::ConnectionClosed | tungstenite::Error::AlreadyClosed => {
