@@ -1,1 +1,17 @@
 //! The contracts of qmesh as Protobuf, OpenAPI, GraphQL and TypeScript.
+//!
+//! A [`Contract`] is a [`Description`](qmesh::description::Description) whose types are resolved.
+//! It converts values between the forms that callers from outside use and the codec of the mesh. A
+//! [`Lock`] is the file `contracts.lock`. This crate does no I/O.
+
+mod contract;
+mod convert;
+mod lock;
+mod names;
+mod protobuf;
+pub mod types;
+
+pub use contract::{Contract, ContractError, Method, RustOnly};
+pub use convert::{Form, Part, ValueError};
+pub use lock::{Lock, LockError};
+pub use protobuf::text::{ProtoFile, proto, proto_files};

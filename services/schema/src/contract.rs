@@ -1,0 +1,234 @@
+//! A contract whose description is resolved: its methods, its types and its Protobuf service.
+
+mod from_proto;
+mod from_rust;
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use prost_reflect::{MessageDescriptor, ServiceDescriptor};
+use qmesh::{
+    Codec,
+    description::{Description, MethodDescription},
+};
+
+use crate::{
+    Lock,
+    lock::numbers::Numbers,
+    names::camel_case,
+    types::{Record, Type, Types, from_schema::TYPE_STEPS_MAX},
+};
+
+/// The methods of one contract.
+const CONTRACT_METHODS_MAX: usize = 4096;
+/// Arrays and objects within each other in a schema. `contracts.lock` could not hold many more.
+const SCHEMA_DEPTH_MAX: usize = 100;
+
+/// A description, resolved.
+#[derive(Clone, Debug)]
+pub struct Contract {
+    description: Description,
+    types: Types,
+    methods: Vec<Method>,
+    rust_only: Vec<RustOnly>,
+    protobuf: ServiceDescriptor,
+    /// The numbers of the lock, with those that this description adds and removes.
+    pub(crate) numbers: Numbers,
+}
+
+/// A method that works from outside of Rust.
+#[derive(Clone, Debug)]
+pub struct Method {
+    /// The name in the mesh: `add_item`.
+    pub name: Arc<str>,
+    /// The name in paths and in Protobuf: `AddItem`.
+    pub pascal_name: String,
+    /// The name in JavaScript: `addItem`.
+    pub camel_name: String,
+    /// The doc comment.
+    pub docs: String,
+    /// The method takes a stream.
+    pub upload: bool,
+    /// The method returns a stream.
+    pub download: bool,
+    /// The caller gets no answer.
+    pub one_way: bool,
+    /// The method takes `&self`.
+    pub reads_only: bool,
+    /// A call may be repeated when its outcome is unknown.
+    pub idempotent: bool,
+    /// The method takes parameters and a stream. Where a call is one stream of messages, the first
+    /// message is [`Part::Arguments`](crate::Part::Arguments).
+    pub opens_with_arguments: bool,
+    /// The parameters, without the stream.
+    pub parameters: Record,
+    /// The item of the stream that the method takes.
+    pub upload_item: Option<Type>,
+    /// The answer, or the item of the stream that the method returns.
+    pub answer: Type,
+    /// The service's own error. A contract from a `.proto` file describes none.
+    pub error: Option<Type>,
+    pub(crate) messages: Option<Messages>,
+}
+
+/// The Protobuf messages of a method. A method has them from the end of [`Contract::new`] on.
+#[derive(Clone, Debug)]
+pub(crate) struct Messages {
+    pub(crate) request: MessageDescriptor,
+    pub(crate) response: MessageDescriptor,
+    pub(crate) error: Option<MessageDescriptor>,
+}
+
+/// A method that works from Rust only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RustOnly {
+    /// The name in the mesh.
+    pub name: String,
+    /// The types that lack the derive, as the contract spells them.
+    pub lacking: Vec<String>,
+}
+
+/// A description that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ContractError {
+    /// The description exceeds a limit.
+    #[error(
+        "the contract is too large: it may have {CONTRACT_METHODS_MAX} methods, about {TYPE_STEPS_MAX} types \
+         and fields, and schemas of {SCHEMA_DEPTH_MAX} levels; split it into several contracts"
+    )]
+    TooLarge,
+    /// Two methods, or two parameters of a method, have one name.
+    #[error("the description has the name {0:?} twice")]
+    Duplicate(String),
+    /// The Protobuf files do not have the service or the method of that name.
+    #[error("the Protobuf files of the description do not have {0:?}")]
+    NotInFiles(String),
+    /// The Protobuf files are not valid.
+    #[error("the contract is not valid Protobuf: {0}")]
+    Protobuf(String),
+}
+
+// === impl Contract ===
+
+impl Contract {
+    /// Resolves a description. The lock gives Protobuf's numbers. A field that the lock does not
+    /// know gets the number that [`Lock::update`] would give it.
+    ///
+    /// # Errors
+    /// The description exceeds a limit or contradicts itself.
+    pub fn new(description: Description, lock: &Lock) -> Result<Self, ContractError> {
+        if description.methods.len() > CONTRACT_METHODS_MAX || is_too_deep(&description) {
+            return Err(ContractError::TooLarge);
+        }
+        refuse_duplicates(description.methods.iter().map(|method| &method.name))?;
+        for method in &description.methods {
+            refuse_duplicates(method.parameters.iter().map(|parameter| &parameter.name))?;
+        }
+        let numbers = lock.numbers(&description.service);
+        match description.protobuf.clone() {
+            Some(origin) => from_proto::resolve(description, &origin, numbers),
+            None => from_rust::resolve(description, numbers),
+        }
+    }
+
+    /// The name of the service in the mesh.
+    pub fn name(&self) -> &str {
+        &self.description.service
+    }
+
+    /// The doc comment of the contract.
+    pub fn docs(&self) -> &str {
+        &self.description.docs
+    }
+
+    /// The description that the contract was made from.
+    pub fn description(&self) -> &Description {
+        &self.description
+    }
+
+    /// The named types that the methods use.
+    pub fn types(&self) -> &Types {
+        &self.types
+    }
+
+    /// The methods that work from outside of Rust.
+    pub fn methods(&self) -> &[Method] {
+        &self.methods
+    }
+
+    /// One of [`methods`](Self::methods), by any of its three names.
+    pub fn method(&self, name: &str) -> Option<&Method> {
+        let methods = || self.methods.iter();
+        methods()
+            .find(|method| method.pascal_name == name)
+            .or_else(|| methods().find(|method| *method.name == *name))
+            .or_else(|| methods().find(|method| method.camel_name == name))
+    }
+
+    /// The methods that work from Rust only.
+    pub fn rust_only(&self) -> &[RustOnly] {
+        &self.rust_only
+    }
+
+    /// The service as gRPC sees it, in a pool of its own.
+    pub fn protobuf(&self) -> &ServiceDescriptor {
+        &self.protobuf
+    }
+
+    /// The codec of calls in the mesh.
+    pub fn codec(&self) -> Codec {
+        if self.description.protobuf.is_some() { Codec::Protobuf } else { Codec::Json }
+    }
+}
+
+// === impl Method ===
+
+impl Method {
+    /// A method that takes and returns nothing so far.
+    fn new(described: &MethodDescription, pascal_name: String) -> Self {
+        Self {
+            name: described.name.as_str().into(),
+            camel_name: camel_case(&pascal_name),
+            pascal_name,
+            docs: described.docs.clone(),
+            upload: described.upload.is_some(),
+            download: described.download,
+            one_way: described.one_way,
+            reads_only: !described.exclusive,
+            idempotent: described.idempotent,
+            opens_with_arguments: false,
+            parameters: Record::default(),
+            upload_item: None,
+            answer: Type::Unit,
+            error: None,
+            messages: None,
+        }
+    }
+}
+
+// === impl RustOnly ===
+
+impl fmt::Display for RustOnly {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} works from Rust only: derive `Describe` for {}.", self.name, self.lacking.join(" and "))
+    }
+}
+
+fn refuse_duplicates<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), ContractError> {
+    let mut seen = BTreeSet::new();
+    names.find(|name| !seen.insert(*name)).map_or(Ok(()), |name| Err(ContractError::Duplicate(name.clone())))
+}
+
+fn is_too_deep(description: &Description) -> bool {
+    fn exceeds(value: &serde_json::Value, levels: usize) -> bool {
+        let mut inner = value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain(value.as_object().into_iter().flat_map(|map| map.values()));
+        inner.any(|inner| levels == 0 || exceeds(inner, levels - 1))
+    }
+    let of_methods = description.methods.iter().flat_map(from_rust::type_descriptions);
+    let mut schemas = of_methods.filter_map(|ty| ty.schema.as_ref()).chain(description.definitions.values());
+    schemas.any(|schema| exceeds(schema, SCHEMA_DEPTH_MAX))
+}

@@ -1,0 +1,46 @@
+//! Resolves a contract that began as a `.proto` file.
+
+use std::collections::BTreeMap;
+
+use prost_reflect::DescriptorPool;
+use qmesh::description::{Description, ProtobufOrigin};
+
+use super::{Contract, ContractError, Messages, Method};
+use crate::{lock::numbers::Numbers, protobuf::soundness, types::from_descriptors::Reader};
+
+pub(super) fn resolve(
+    description: Description,
+    origin: &ProtobufOrigin,
+    numbers: Numbers,
+) -> Result<Contract, ContractError> {
+    let pool: DescriptorPool = soundness::decode(&origin.files)?;
+    let service = pool
+        .get_service_by_name(&origin.service)
+        .ok_or_else(|| ContractError::NotInFiles(origin.service.clone()))?;
+    // Generators differ in where they put underscores, and a keyword of Rust gets one at its end.
+    let letters = |name: &str| name.replace('_', "").to_ascii_lowercase();
+    let mut rpcs = BTreeMap::<_, Vec<_>>::new();
+    for rpc in service.methods() {
+        rpcs.entry(letters(rpc.name())).or_default().push(rpc);
+    }
+    let (mut reader, mut methods) = (Reader::new(&pool), Vec::new());
+    for described in &description.methods {
+        let alike = rpcs.get_mut(&letters(&described.name)).filter(|alike| !alike.is_empty());
+        let alike = alike.ok_or_else(|| ContractError::NotInFiles(described.name.clone()))?;
+        let exact =
+            alike.iter().position(|rpc| heck::ToSnakeCase::to_snake_case(rpc.name()) == described.name);
+        let rpc = alike.remove(exact.unwrap_or(0));
+        let mut method = Method::new(described, rpc.name().to_owned());
+        (method.upload, method.download) = (rpc.is_client_streaming(), rpc.is_server_streaming());
+        if method.upload {
+            method.upload_item = Some(reader.message(&rpc.input()));
+        } else {
+            method.parameters = reader.parameters(&rpc.input());
+        }
+        method.answer = reader.message(&rpc.output());
+        method.messages = Some(Messages { request: rpc.input(), response: rpc.output(), error: None });
+        methods.push(method);
+    }
+    let types = reader.finish();
+    Ok(Contract { description, types, methods, rust_only: Vec::new(), protobuf: service, numbers })
+}

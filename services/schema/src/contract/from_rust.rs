@@ -1,0 +1,57 @@
+//! Resolves a contract that was written in Rust.
+
+use qmesh::description::{Description, MethodDescription, TypeDescription};
+
+use super::{Contract, ContractError, Method, RustOnly};
+use crate::{
+    lock::numbers::Numbers,
+    names::{Scope, pascal_case},
+    protobuf::descriptors,
+    types::{Type, from_schema::Reader},
+};
+
+pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<Contract, ContractError> {
+    let (mut reader, mut names) = (Reader::new(&description.definitions), Scope::default());
+    let (mut methods, mut rust_only) = (Vec::new(), Vec::new());
+    for described in &description.methods {
+        // The name is taken in any case, so that a new derive renames no other method.
+        let pascal_name = names.take(&pascal_case(&described.name, "Method"));
+        let undescribed = type_descriptions(described).filter(|ty| ty.schema.is_none());
+        let mut lacking: Vec<_> = undescribed.map(|ty| ty.rust.clone()).collect();
+        lacking.sort();
+        lacking.dedup();
+        if lacking.is_empty() {
+            methods.push(method(described, pascal_name, &mut reader));
+        } else {
+            rust_only.push(RustOnly { name: described.name.clone(), lacking });
+        }
+    }
+    let mut types = reader.finish()?;
+    numbers.assign(&mut types, &mut methods);
+    let protobuf = descriptors::build(&description, &types, &numbers, &mut methods)?;
+    Ok(Contract { description, types, methods, rust_only, protobuf, numbers })
+}
+
+/// All types that a method takes and returns.
+pub(super) fn type_descriptions(method: &MethodDescription) -> impl Iterator<Item = &TypeDescription> {
+    let parameters = method.parameters.iter().map(|parameter| &parameter.ty);
+    let answer = (!method.one_way).then_some(&method.answer);
+    parameters.chain(&method.upload).chain(answer).chain(&method.error)
+}
+
+fn method<'a>(described: &'a MethodDescription, pascal_name: String, reader: &mut Reader<'a>) -> Method {
+    let mut method = Method::new(described, pascal_name);
+    let name = &method.pascal_name;
+    method.parameters.fields =
+        described.parameters.iter().filter_map(|parameter| reader.parameter(parameter, name)).collect();
+    // A service refuses a parameter that it does not know, so that a typing error has no effect.
+    method.parameters.closed = true;
+    let mut read = |ty: &'a TypeDescription, role: &str| {
+        ty.schema.as_ref().map_or(Type::Unit, |schema| reader.ty(schema, &format!("{name}{role}")))
+    };
+    method.upload_item = described.upload.as_ref().map(|item| read(item, "Item"));
+    method.answer = read(&described.answer, "Answer");
+    method.error = described.error.as_ref().map(|error| read(error, "Error"));
+    method.opens_with_arguments = method.upload && !method.parameters.fields.is_empty();
+    method
+}

@@ -1,0 +1,51 @@
+//! Protobuf's JSON, which prost-reflect reads and writes.
+
+use prost::Message;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{Form, ValueError, excerpt, json_reader::not_json};
+
+/// The binary form of a message in JSON. Unknown fields are ignored, as in the binary form.
+pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
+    let (mut reader, mut track) =
+        (serde_json::Deserializer::from_slice(json), serde_path_to_error::Track::new());
+    let tracked = serde_path_to_error::Deserializer::new(&mut reader, &mut track);
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    match DynamicMessage::deserialize_with_options(descriptor.clone(), tracked, &options) {
+        Ok(message) => reader.end().map(|()| message.encode_to_vec()).map_err(not_json),
+        Err(error) if error.is_data() => {
+            let (path, problem) = (track.path().to_string(), error.to_string());
+            // The problem quotes the value, which can be long.
+            let problem = problem[..problem.floor_char_boundary(300)].to_owned();
+            Err(ValueError { path: if path == "." { String::new() } else { excerpt(&path) }, problem })
+        }
+        Err(error) => Err(not_json(error)),
+    }
+}
+
+/// As [`read`], for the message under the key `value`.
+pub(super) fn read_value(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
+    #[derive(Deserialize)]
+    #[serde(expecting = "an object with the field `value`")]
+    struct Arguments<'a> {
+        #[serde(borrow)]
+        value: &'a RawValue,
+    }
+    let Arguments { value } =
+        serde_json::from_slice(json).map_err(|error| ValueError::new(excerpt(&error.to_string())))?;
+    read(descriptor, value.get().as_bytes()).map_err(|error| error.within("value"))
+}
+
+/// A binary message in JSON. [`Form::Json`] also has the fields that hold their default.
+pub(super) fn write(descriptor: &MessageDescriptor, bytes: &[u8], form: Form) -> Result<Vec<u8>, ValueError> {
+    let message = DynamicMessage::decode(descriptor.clone(), bytes)
+        .map_err(|error| ValueError::new(error.to_string()))?;
+    let options = SerializeOptions::new().skip_default_fields(form == Form::ProtoJson);
+    let mut writer = serde_json::Serializer::new(Vec::new());
+    message
+        .serialize_with_options(&mut writer, &options)
+        .map_err(|error| ValueError::new(error.to_string()))?;
+    Ok(writer.into_inner())
+}

@@ -1,0 +1,425 @@
+//! Reads JSON by its type, one level at a time.
+//!
+//! serde_json splits an array or an object into the texts of its members. So no tree is built, a
+//! number keeps all of its digits, and a tag may stand behind the fields whose types it decides.
+
+use std::{borrow::Cow, cell::Cell, fmt, sync::LazyLock};
+
+use data_encoding::{BASE64, Encoding};
+use serde::{
+    Deserialize, Deserializer,
+    de::{self, MapAccess, SeqAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::{
+    VALUE_DEPTH_MAX, ValueError, excerpt, too_deep,
+    whole::{Whole, out_of_range},
+};
+use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Type, Types, Variant};
+
+/// How often each byte of a value may be read. Each level reads it once, and so does each variant of
+/// an untagged enum that is tried.
+const READS_OF_A_BYTE_MAX: usize = 128;
+/// The work that every value may cause, however short it is.
+const FREE_WORK: usize = 1 << 20;
+/// The work of a variant that does not fit, beside the bytes that it reads.
+const FAILED_TRIAL_WORK: usize = 32;
+/// The greatest `f32`, as JSON has it.
+pub(crate) const FLOAT_LIMIT: f64 = 3.402_823_5e38;
+
+/// As the pattern in the JSON Schema, it does not look at the bits that the last character has left.
+static LENIENT_BASE64: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut specification = BASE64.specification();
+    specification.check_trailing_bits = false;
+    specification.encoding().expect("base64 is valid without the check")
+});
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    /// Reads [`Form::Json`](super::Form::Json), with all restrictions that were declared.
+    ToMesh,
+    /// Reads what serde has written. Declared ranges and lengths are the service's business.
+    FromMesh,
+}
+
+/// Each `json` is the text of one valid value, without space around it.
+pub(super) struct Reader<'a> {
+    pub(super) types: &'a Types,
+    pub(super) direction: Direction,
+    depth: Cell<usize>,
+    work_left: Cell<usize>,
+    /// Unknown fields are refused in all records.
+    exact: Cell<bool>,
+}
+
+/// A string that is copied only if it has escapes.
+#[derive(Deserialize)]
+struct Borrowed<'a>(#[serde(borrow)] Cow<'a, str>);
+
+/// Hands each member to a function, and keeps the function's error.
+struct Members<'f, 'j> {
+    each: &'f mut dyn FnMut(&str, &'j str) -> Result<(), ValueError>,
+    error: &'f mut Option<ValueError>,
+}
+
+// === impl Reader ===
+
+impl<'a> Reader<'a> {
+    /// A reader, and the text of the value in `bytes`.
+    pub(super) fn new<'j>(
+        types: &'a Types,
+        direction: Direction,
+        bytes: &'j [u8],
+    ) -> Result<(Self, &'j str), ValueError> {
+        let json: &RawValue = serde_json::from_slice(bytes).map_err(not_json)?;
+        let work_left = Cell::new(bytes.len().saturating_mul(READS_OF_A_BYTE_MAX).saturating_add(FREE_WORK));
+        Ok((Self { types, direction, depth: Cell::new(0), work_left, exact: Cell::new(false) }, json.get()))
+    }
+
+    pub(super) fn shape(&self, ty: &Type) -> &'a Shape {
+        self.types.shape(ty).expect("each name in a contract has a definition")
+    }
+
+    pub(super) fn integer(&self, range: Integer, json: &str) -> Result<Whole, ValueError> {
+        let is_outside = self.direction == Direction::ToMesh;
+        let range = if is_outside { range } else { range.unrestricted() };
+        let is_string = is_outside && range.is_wide() && json.starts_with('"');
+        let whole = if is_string { Whole::from_digits(&string(json)?) } else { Whole::from_json(json) };
+        let whole =
+            whole.filter(|whole| whole.is_within(range)).ok_or_else(|| out_of_range(range, found(json)))?;
+        if is_outside && !is_string && !whole.is_within(Integer::ANY_64_BITS) {
+            return Err(ValueError::new("write an integer of more than 64 bits as a string"));
+        }
+        Ok(whole)
+    }
+
+    /// serde writes `null` for a float that is not finite.
+    pub(super) fn float(&self, ty: &Type, json: &str) -> Result<f64, ValueError> {
+        let limit = if *ty == Type::Float { FLOAT_LIMIT } else { f64::MAX };
+        match json.parse::<f64>() {
+            Ok(number) if number.abs() <= limit => Ok(number),
+            Ok(_) => Err(expected(format_args!("a number from -{limit:e} to {limit:e}"), json)),
+            Err(_) if json == "null" && self.direction == Direction::FromMesh => Ok(f64::NAN),
+            Err(_) => Err(expected("a number", json)),
+        }
+    }
+
+    pub(super) fn text<'j>(&self, text: &Text, json: &'j str) -> Result<Cow<'j, str>, ValueError> {
+        self.spend(json.len())?;
+        let value = string(json)?;
+        if self.direction == Direction::ToMesh {
+            check_characters(text, &value)?;
+        }
+        Ok(value)
+    }
+
+    pub(super) fn bytes(&self, json: &str) -> Result<Vec<u8>, ValueError> {
+        self.spend(json.len())?;
+        if self.direction == Direction::FromMesh {
+            let bytes = serde_json::from_str(json).ok();
+            return bytes.ok_or_else(|| expected("an array of bytes", json));
+        }
+        // data-encoding would also read several padded texts in a row.
+        let text = string(json).ok().filter(|text| !text.trim_end_matches('=').contains('='));
+        let bytes = text.and_then(|text| LENIENT_BASE64.decode(text.as_bytes()).ok());
+        bytes.ok_or_else(|| expected("a string in base64 with padding", json))
+    }
+
+    pub(super) fn list<'j>(
+        &self,
+        length: Length,
+        json: &'j str,
+        mut each: impl FnMut(&'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        let mut count = 0;
+        self.members('[', json, &mut |_, item| {
+            count += 1;
+            each(item).map_err(|error| error.at(count - 1))
+        })?;
+        if self.direction == Direction::ToMesh { check_items(length, count) } else { Ok(()) }
+    }
+
+    pub(super) fn tuple<'j>(
+        &self,
+        items: &[Type],
+        json: &'j str,
+        mut each: impl FnMut(&Type, &'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        let mut count = 0;
+        self.list(Length::default(), json, |item| {
+            count += 1;
+            items.get(count - 1).map_or(Ok(()), |ty| each(ty, item))
+        })?;
+        check_items(Length { min: items.len() as u64, max: Some(items.len() as u64) }, count)
+    }
+
+    /// Hands each key, its number if it is an integer, and the value to `each`.
+    pub(super) fn map<'j>(
+        &self,
+        key: Key,
+        json: &'j str,
+        mut each: impl FnMut(&str, Option<Whole>, &'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        self.members('{', json, &mut |name, value| {
+            let number =
+                match key {
+                    Key::String => None,
+                    Key::Integer(range) => {
+                        let number = Whole::from_digits(name).filter(|number| number.is_within(range));
+                        Some(number.ok_or_else(|| {
+                            out_of_range(range, format_args!("the key {:?}", excerpt(name)))
+                        })?)
+                    }
+                };
+            each(name, number, value).map_err(|error| error.within(name))
+        })
+    }
+
+    /// Hands each known field to `each`. `tag` is the key of the variant that the record belongs to.
+    pub(super) fn record<'j>(
+        &self,
+        record: &Record,
+        tag: Option<&str>,
+        json: &'j str,
+        mut each: impl FnMut(&Field, &'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        let (fields, is_outside) = (&record.fields, self.direction == Direction::ToMesh);
+        let (mut seen, mut next) = (vec![false; fields.len()], 0);
+        self.members('{', json, &mut |name, value| {
+            // Fields usually come in their order.
+            let Some(index) = (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name)
+            else {
+                let is_refused = tag != Some(name) && (self.exact.get() || (record.closed && is_outside));
+                let known = || names(fields.iter().map(|field| &field.name));
+                let refusal =
+                    || ValueError::new(format!("unknown field; the fields are: {}", known())).within(name);
+                return if is_refused { Err(refusal()) } else { Ok(()) };
+            };
+            if std::mem::replace(&mut seen[index], true) {
+                return Err(ValueError::new("the field is given twice").within(name));
+            }
+            next = index + 1;
+            each(&fields[index], value).map_err(|error| error.within(name))
+        })?;
+        let is_needed = |field: &Field| if is_outside { field.required } else { field.always_sent };
+        match fields.iter().zip(seen).find(|(field, seen)| !seen && is_needed(field)) {
+            Some((field, _)) => Err(ValueError::new("the field is missing").within(&field.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Hands the variant and its payload to `each`. Beside a tag, the payload is the whole object.
+    /// For an untagged enum, `each` is tried until it succeeds, and has to undo its last trial.
+    pub(super) fn union<'j>(
+        &self,
+        tagging: &Tagging,
+        variants: &[Variant],
+        json: &'j str,
+        mut each: impl FnMut(&Variant, &'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        match tagging {
+            Tagging::Untagged => self.nested(|| self.untagged(variants, json, &mut each)),
+            Tagging::Internal { tag } => {
+                let mut name = None;
+                self.members(
+                    '{',
+                    json,
+                    &mut |key, value| match key == tag && name.replace(value).is_some() {
+                        true => Err(ValueError::new("the field is given twice").within(tag)),
+                        false => Ok(()),
+                    },
+                )?;
+                let name = name.ok_or_else(|| ValueError::new("the field is missing").within(tag))?;
+                each(constant(variants, name).map_err(|error| error.within(tag))?, json)
+            }
+            Tagging::External if json.starts_with('"') => match constant(variants, json)? {
+                Variant { name, payload: Some(_), .. } => {
+                    Err(expected(format_args!("{{{name:?}: …}}"), json))
+                }
+                variant => each(variant, "null"),
+            },
+            Tagging::External => {
+                let mut count = 0;
+                self.members('{', json, &mut |name, payload| {
+                    count += 1;
+                    match variants.iter().find(|variant| variant.name == name) {
+                        _ if count > 1 => Ok(()),
+                        None => Err(unknown_variant(variants, &format!("the key {:?}", excerpt(name)))),
+                        Some(Variant { payload: None, .. }) => Err(expected(format_args!("{name:?}"), json)),
+                        Some(variant) => each(variant, payload).map_err(|error| error.within(name)),
+                    }
+                })?;
+                if count == 1 {
+                    Ok(())
+                } else {
+                    Err(ValueError::new(format!("expected one variant, found {count}")))
+                }
+            }
+        }
+    }
+
+    fn untagged<'j>(
+        &self,
+        variants: &[Variant],
+        json: &'j str,
+        each: &mut dyn FnMut(&Variant, &'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        let was_exact = self.exact.get();
+        // An answer goes to a variant that has all of its fields, if there is one, and so loses none.
+        let passes: &[bool] =
+            if self.direction == Direction::FromMesh && !was_exact { &[true, false] } else { &[was_exact] };
+        for (exact, variant) in
+            passes.iter().flat_map(|exact| variants.iter().map(move |variant| (*exact, variant)))
+        {
+            self.exact.set(exact);
+            let fits = each(variant, json).is_ok();
+            self.exact.set(was_exact);
+            if fits {
+                return Ok(());
+            }
+            self.spend(FAILED_TRIAL_WORK)?;
+        }
+        let types = names(variants.iter().map(|variant| &variant.name));
+        Err(expected(format_args!("a value of one of the types {types}"), json))
+    }
+
+    /// Hands each member of an object or array to `each`. The key of an item is empty.
+    fn members<'j>(
+        &self,
+        bracket: char,
+        json: &'j str,
+        each: &mut dyn FnMut(&str, &'j str) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
+        if !json.starts_with(bracket) {
+            return Err(expected(if bracket == '[' { "an array" } else { "an object" }, json));
+        }
+        self.spend(json.len())?;
+        self.nested(|| {
+            let mut error = None;
+            let read =
+                serde_json::Deserializer::from_str(json).deserialize_any(Members { each, error: &mut error });
+            read.map_err(|other| error.unwrap_or_else(|| not_json(other)))
+        })
+    }
+
+    fn nested(&self, read: impl FnOnce() -> Result<(), ValueError>) -> Result<(), ValueError> {
+        let depth = self.depth.get();
+        if depth == VALUE_DEPTH_MAX {
+            return Err(too_deep());
+        }
+        self.depth.set(depth + 1);
+        let result = read();
+        self.depth.set(depth);
+        result
+    }
+
+    fn spend(&self, work: usize) -> Result<(), ValueError> {
+        self.work_left.set(self.work_left.get().saturating_sub(work));
+        if self.work_left.get() == 0 {
+            return Err(ValueError::new("the value takes too much work to read: nest it less deeply"));
+        }
+        Ok(())
+    }
+}
+
+// === impl Members ===
+
+impl<'j> Members<'_, 'j> {
+    fn hand_over<E: de::Error>(&mut self, key: &str, value: &'j RawValue) -> Result<(), E> {
+        (self.each)(key, value.get()).map_err(|error| {
+            *self.error = Some(error);
+            E::custom("a member does not fit")
+        })
+    }
+}
+
+impl<'j> Visitor<'j> for Members<'_, 'j> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array or an object")
+    }
+
+    fn visit_seq<A: SeqAccess<'j>>(mut self, mut items: A) -> Result<(), A::Error> {
+        while let Some(item) = items.next_element()? {
+            self.hand_over::<A::Error>("", item)?;
+        }
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'j>>(mut self, mut entries: A) -> Result<(), A::Error> {
+        while let Some((Borrowed(key), value)) = entries.next_entry()? {
+            self.hand_over::<A::Error>(&key, value)?;
+        }
+        Ok(())
+    }
+}
+
+/// The variant whose name is the string `json`.
+pub(super) fn constant<'v>(variants: &'v [Variant], json: &str) -> Result<&'v Variant, ValueError> {
+    let name = string(json).ok();
+    let variant = variants.iter().find(|variant| Some(variant.name.as_str()) == name.as_deref());
+    variant.ok_or_else(|| unknown_variant(variants, &found(json)))
+}
+
+pub(super) fn boolean(json: &str) -> Result<bool, ValueError> {
+    json.parse().ok().ok_or_else(|| expected("true or false", json))
+}
+
+pub(super) fn unit(json: &str) -> Result<(), ValueError> {
+    if json == "null" { Ok(()) } else { Err(expected("null", json)) }
+}
+
+pub(super) fn check_items(length: Length, count: usize) -> Result<(), ValueError> {
+    if length.allows(count) {
+        Ok(())
+    } else {
+        Err(ValueError::new(format!("expected {length} items, found {count}")))
+    }
+}
+
+pub(super) fn check_characters(text: &Text, value: &str) -> Result<(), ValueError> {
+    if text.length == Length::default() || text.length.allows(value.chars().count()) {
+        return Ok(());
+    }
+    Err(ValueError::new(format!("expected {} characters, found {}", text.length, value.chars().count())))
+}
+
+pub(super) fn not_json(error: serde_json::Error) -> ValueError {
+    ValueError::new(format!("this is not JSON: {error}"))
+}
+
+/// The first names of a list, for an error.
+pub(super) fn names<'n>(mut all: impl Iterator<Item = &'n String>) -> String {
+    let shown: Vec<_> = all.by_ref().take(12).map(|name| excerpt(name)).collect();
+    shown.join(", ") + if all.next().is_some() { ", …" } else { "" }
+}
+
+fn string(json: &str) -> Result<Cow<'_, str>, ValueError> {
+    match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        None => Err(expected("a string", json)),
+        Some(plain) if !plain.contains('\\') => Ok(Cow::Borrowed(plain)),
+        Some(_) => serde_json::from_str(json).map(Cow::Owned).map_err(not_json),
+    }
+}
+
+fn unknown_variant(variants: &[Variant], found: &str) -> ValueError {
+    ValueError::new(format!(
+        "expected one of {}, found {found}",
+        names(variants.iter().map(|variant| &variant.name))
+    ))
+}
+
+fn expected(what: impl fmt::Display, json: &str) -> ValueError {
+    ValueError::new(format!("expected {what}, found {}", found(json)))
+}
+
+/// A value, for an error. A string is not shown in full.
+fn found(json: &str) -> String {
+    match json.as_bytes().first() {
+        Some(b'{') => "an object".to_owned(),
+        Some(b'[') => "an array".to_owned(),
+        _ => excerpt(json),
+    }
+}

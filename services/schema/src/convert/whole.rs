@@ -1,0 +1,89 @@
+//! Integers of up to 128 bits, signed or not, and their digits.
+
+use std::fmt;
+
+use super::ValueError;
+use crate::types::Integer;
+
+/// An integer. Zero is not negative.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Whole {
+    negative: bool,
+    magnitude: u128,
+}
+
+impl Whole {
+    /// Reads the one way to write an integer: no plus, no zero first.
+    pub(super) fn from_digits(text: &str) -> Option<Self> {
+        let digits = text.strip_prefix('-').unwrap_or(text);
+        let is_canonical = text == "0" || digits.starts_with(|first: char| matches!(first, '1'..='9'));
+        is_canonical.then_some(Self { negative: digits.len() < text.len(), magnitude: digits.parse().ok()? })
+    }
+
+    /// Reads a valid JSON value that is a whole number, such as `7`, `7.0` or `1e18`. Nothing is rounded.
+    pub(super) fn from_json(json: &str) -> Option<Self> {
+        if let Some(whole) = Self::from_digits(json) {
+            return Some(whole);
+        }
+        let unsigned = json.strip_prefix('-').unwrap_or(json);
+        if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {
+            return None;
+        }
+        let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+        let (integral, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let digits = [integral, fraction].concat();
+        let significant = digits.trim_end_matches('0');
+        if significant.is_empty() {
+            return Some(Self::from(0_u64));
+        }
+        let shift = i64::try_from(integral.len()).ok()? - i64::try_from(significant.len()).ok()?;
+        let zeros = u32::try_from(exponent.parse::<i64>().ok()?.checked_add(shift)?).ok()?;
+        let magnitude = significant.parse::<u128>().ok()?.checked_mul(10_u128.checked_pow(zeros)?)?;
+        Some(Self { negative: unsigned.len() < json.len(), magnitude })
+    }
+
+    pub(super) fn is_within(self, range: Integer) -> bool {
+        if self.negative {
+            range.min < 0 && self.magnitude <= range.min.unsigned_abs()
+        } else {
+            self.magnitude <= range.max && (range.min <= 0 || self.magnitude >= range.min.unsigned_abs())
+        }
+    }
+
+    /// The lowest 64 bits in two's complement, as a varint has them.
+    #[expect(clippy::cast_possible_truncation, reason = "the lowest bits are wanted")]
+    pub(super) fn low_bits(self) -> u64 {
+        if self.negative { (self.magnitude as u64).wrapping_neg() } else { self.magnitude as u64 }
+    }
+}
+
+/// The error for a value that is no integer of a range.
+pub(super) fn out_of_range(range: Integer, found: impl fmt::Display) -> ValueError {
+    ValueError::new(format!("expected an integer from {} to {}, found {found}", range.min, range.max))
+}
+
+// === impl Whole ===
+
+impl From<u64> for Whole {
+    fn from(value: u64) -> Self {
+        Self { negative: false, magnitude: value.into() }
+    }
+}
+
+impl From<i64> for Whole {
+    fn from(value: i64) -> Self {
+        Self { negative: value < 0, magnitude: value.unsigned_abs().into() }
+    }
+}
+
+impl fmt::Display for Whole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.negative {
+            f.write_str("-")?;
+        }
+        match u64::try_from(self.magnitude) {
+            Ok(short) => short.fmt(f),
+            Err(_) => self.magnitude.fmt(f),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The file `contracts.lock`: descriptions of contracts, and the numbers that Protobuf gives them.
+
+pub(crate) mod numbers;
+
+use std::{collections::BTreeMap, fmt};
+
+use data_encoding::BASE64;
+use qmesh::description::{Description, MethodDescription, ProtobufOrigin};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use self::numbers::Numbers;
+use crate::{Contract, ContractError};
+
+/// The version of the format.
+const VERSION: u64 = 1;
+
+/// The contents of `contracts.lock`. `Display` writes the file.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Lock {
+    descriptions: BTreeMap<String, Description>,
+    /// By service. The numbers of a contract outlive its description.
+    numbers: BTreeMap<String, Numbers>,
+}
+
+/// A text that is no lock file.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LockError {
+    /// The text is not JSON, or not what the format has.
+    #[error("this is no lock file of contracts: {0}")]
+    Malformed(String),
+    /// The text has the markers of a merge.
+    #[error(
+        "line {line} has the marker of a merge conflict: keep the numbers of both sides, then export again"
+    )]
+    Conflict {
+        /// The line of the first marker, from 1.
+        line: usize,
+    },
+    /// Another version of qmesh wrote the file.
+    #[error("the file has version {0}, and this qmesh reads version {VERSION}: use the qmesh that wrote it")]
+    Version(u64),
+    /// A number is used twice, or Protobuf does not allow it.
+    #[error(
+        "the number {number} of {owner:?} in {service:?} cannot be used: a number is from 1 to 536870911, \
+         is not from 19000 to 19999, and stands once in a type"
+    )]
+    Number {
+        /// The contract.
+        service: String,
+        /// The type or method that has the number.
+        owner: String,
+        /// The number.
+        number: u32,
+    },
+}
+
+/// The file. Unknown keys are refused, because writing the file again would lose them.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    version: u64,
+    numbers: BTreeMap<String, Numbers>,
+    contracts: BTreeMap<String, StoredContract>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredContract {
+    docs: String,
+    methods: Vec<MethodDescription>,
+    definitions: Map<String, Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protobuf: Option<StoredOrigin>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredOrigin {
+    service: String,
+    /// In base64.
+    files: String,
+}
+
+// === impl Lock ===
+
+impl Lock {
+    /// Reads the text of a file. It may begin with a byte order mark, and its lines may end in CRLF.
+    ///
+    /// # Errors
+    /// The text is no lock file of a known version, or its numbers contradict each other.
+    pub fn parse(text: &str) -> Result<Self, LockError> {
+        #[derive(Deserialize)]
+        #[serde(expecting = "an object with a version")]
+        struct Head {
+            version: u64,
+        }
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        if let Some(index) = text.lines().position(|line| line.starts_with("<<<<<<<")) {
+            return Err(LockError::Conflict { line: index + 1 });
+        }
+        let malformed = |error: serde_json::Error| LockError::Malformed(error.to_string());
+        let Head { version } = serde_json::from_str(text).map_err(malformed)?;
+        if version != VERSION {
+            return Err(LockError::Version(version));
+        }
+        let File { numbers, contracts, .. } = serde_json::from_str(text).map_err(malformed)?;
+        for (service, numbers) in &numbers {
+            numbers.validate(service)?;
+        }
+        let descriptions =
+            contracts.into_iter().map(|(service, stored)| Ok((service.clone(), stored.load(service)?)));
+        Ok(Self { descriptions: descriptions.collect::<Result<_, LockError>>()?, numbers })
+    }
+
+    /// Takes descriptions in place of those of the same names. Other contracts stay. No number
+    /// changes, and the numbers of fields and variants that are gone become reserved.
+    ///
+    /// # Errors
+    /// A description cannot be used. The lock is then as it was.
+    pub fn update(&mut self, descriptions: &[Description]) -> Result<(), ContractError> {
+        let mut updated = self.clone();
+        for description in descriptions {
+            let numbers = Contract::new(description.clone(), &updated)?.numbers;
+            if numbers != Numbers::default() {
+                updated.numbers.insert(description.service.clone(), numbers);
+            }
+            updated.descriptions.insert(description.service.clone(), description.clone());
+        }
+        *self = updated;
+        Ok(())
+    }
+
+    /// Removes the contracts whose names `keep` refuses. Their numbers stay.
+    pub fn retain(&mut self, mut keep: impl FnMut(&str) -> bool) {
+        self.descriptions.retain(|service, _| keep(service));
+    }
+
+    /// The descriptions, sorted by name.
+    pub fn descriptions(&self) -> impl Iterator<Item = &Description> {
+        self.descriptions.values()
+    }
+
+    /// The description of a service.
+    pub fn description(&self, service: &str) -> Option<&Description> {
+        self.descriptions.get(service)
+    }
+
+    pub(crate) fn numbers(&self, service: &str) -> Numbers {
+        self.numbers.get(service).cloned().unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let contracts =
+            self.descriptions().map(|description| (description.service.clone(), description.into()));
+        let file = File { version: VERSION, numbers: self.numbers.clone(), contracts: contracts.collect() };
+        writeln!(f, "{}", serde_json::to_string_pretty(&file).expect("all keys of the file are strings"))
+    }
+}
+
+// === impl StoredContract ===
+
+impl StoredContract {
+    fn load(self, service: String) -> Result<Description, LockError> {
+        let protobuf = self.protobuf.map(|origin| match BASE64.decode(origin.files.as_bytes()) {
+            Ok(files) => Ok(ProtobufOrigin { service: origin.service, files }),
+            Err(error) => {
+                Err(LockError::Malformed(format!("the files of {service:?} are not base64: {error}")))
+            }
+        });
+        let protobuf = protobuf.transpose()?;
+        Ok(Description {
+            service,
+            docs: self.docs,
+            methods: self.methods,
+            definitions: self.definitions,
+            protobuf,
+        })
+    }
+}
+
+impl From<&Description> for StoredContract {
+    fn from(description: &Description) -> Self {
+        let Description { docs, methods, definitions, protobuf, .. } = description.clone();
+        let protobuf = protobuf
+            .map(|origin| StoredOrigin { service: origin.service, files: BASE64.encode(&origin.files) });
+        Self { docs, methods, definitions, protobuf }
+    }
+}

@@ -1,0 +1,103 @@
+//! The numbers that Protobuf gives the fields and variants of one contract.
+//!
+//! A number is a hash of the name. So it depends on no order, and a gateway without the lock file
+//! has the same numbers as a gateway with the file, unless two hashes meet or a name comes back.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    LockError, Method,
+    types::{Field, Shape, Types},
+};
+
+/// The numbers of fields in Protobuf.
+const ALLOWED: RangeInclusive<u32> = 1..=536_870_911;
+/// The numbers that Protobuf keeps for itself.
+const FORBIDDEN: RangeInclusive<u32> = 19_000..=19_999;
+/// How many numbers have a key of three bytes at most.
+const SHORT_NUMBERS: u64 = (1 << 18) - 1;
+
+/// The numbers by their owner: a type such as `Item`, or the parameters of `add_item()`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Numbers(BTreeMap<String, Owner>);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Owner {
+    used: BTreeMap<String, u32>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    reserved: BTreeSet<u32>,
+}
+
+impl Numbers {
+    /// Gives each field, variant and parameter its number, and remembers the new ones.
+    pub(crate) fn assign(&mut self, types: &mut Types, methods: &mut [Method]) {
+        fn of_fields(fields: &mut [Field]) -> BTreeMap<&str, &mut u32> {
+            fields.iter_mut().map(|field| (field.name.as_str(), &mut field.number)).collect()
+        }
+        for (name, definition) in &mut types.0 {
+            let members = match &mut definition.shape {
+                Shape::Record(record) => of_fields(&mut record.fields),
+                Shape::Enum(variants) | Shape::Union(_, variants) => {
+                    variants.iter_mut().map(|variant| (variant.name.as_str(), &mut variant.number)).collect()
+                }
+            };
+            self.assign_in(name, members);
+        }
+        for method in methods {
+            self.assign_in(&parameters_of(method), of_fields(&mut method.parameters.fields));
+        }
+    }
+
+    /// The numbers that an owner had once.
+    pub(crate) fn reserved(&self, owner: &str) -> impl Iterator<Item = u32> {
+        self.0.get(owner).into_iter().flat_map(|owner| owner.reserved.iter().copied())
+    }
+
+    pub(super) fn validate(&self, service: &str) -> Result<(), LockError> {
+        for (owner, Owner { used, reserved }) in &self.0 {
+            let mut seen = BTreeSet::new();
+            let mut numbers = used.values().chain(reserved).copied();
+            if let Some(number) = numbers.find(|number| !is_allowed(*number) || !seen.insert(*number)) {
+                return Err(LockError::Number { service: service.to_owned(), owner: owner.clone(), number });
+            }
+        }
+        Ok(())
+    }
+
+    fn assign_in(&mut self, owner: &str, members: BTreeMap<&str, &mut u32>) {
+        if members.is_empty() && !self.0.contains_key(owner) {
+            return;
+        }
+        let Owner { used, reserved } = self.0.entry(owner.to_owned()).or_default();
+        let gone = used.extract_if(.., |name, _| !members.contains_key(name.as_str()));
+        reserved.extend(gone.map(|(_, number)| number));
+        let mut taken: BTreeSet<u32> = used.values().chain(&*reserved).copied().collect();
+        for (name, number) in members {
+            *number = *used.entry(name.to_owned()).or_insert_with(|| {
+                let hash = u32::try_from(xxh3_64(name.as_bytes()) % SHORT_NUMBERS).expect("it has 18 bits");
+                let mut candidate = hash + 1;
+                while !is_allowed(candidate) || !taken.insert(candidate) {
+                    candidate += 1;
+                }
+                candidate
+            });
+        }
+    }
+}
+
+/// The owner of the numbers of a method's parameters.
+pub(crate) fn parameters_of(method: &Method) -> String {
+    format!("{}()", method.name)
+}
+
+fn is_allowed(number: u32) -> bool {
+    ALLOWED.contains(&number) && !FORBIDDEN.contains(&number)
+}

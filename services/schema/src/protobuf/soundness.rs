@@ -1,0 +1,73 @@
+//! Refuses descriptors from another node that prost-reflect would take and then panic over.
+
+use prost::Message;
+use prost_reflect::{DescriptorPool, Kind};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
+
+use crate::ContractError;
+
+/// The encoded descriptors of one contract.
+const DESCRIPTOR_BYTES_MAX: usize = 16 << 20;
+
+/// The pool of an encoded `FileDescriptorSet`.
+pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
+    let invalid = |error: &dyn std::fmt::Display| ContractError::Protobuf(error.to_string());
+    if files.len() > DESCRIPTOR_BYTES_MAX {
+        return Err(invalid(&format_args!("its descriptors have more than {DESCRIPTOR_BYTES_MAX} bytes")));
+    }
+    let set = FileDescriptorSet::decode(files).map_err(|error| invalid(&error))?;
+    for file in &set.file {
+        check_file(file).map_err(|problem| invalid(&format_args!("{:?} has {problem}", file.name())))?;
+    }
+    let pool = DescriptorPool::decode(files).map_err(|error| invalid(&error))?;
+    for entry in pool.all_messages().filter(|message| message.is_map_entry()) {
+        let is_single =
+            |number| entry.get_field(number).is_some_and(|field| !field.is_list() && !field.is_map());
+        let has_key = entry.get_field(1).is_some_and(|key| {
+            !matches!(key.kind(), Kind::Message(_) | Kind::Enum(_) | Kind::Bytes | Kind::Float | Kind::Double)
+        });
+        if !(has_key && is_single(1) && is_single(2)) {
+            return Err(invalid(&format_args!("{:?} is no entry of a map", entry.full_name())));
+        }
+    }
+    Ok(pool)
+}
+
+fn check_file(file: &FileDescriptorProto) -> Result<(), String> {
+    if !matches!(file.syntax(), "" | "proto2" | "proto3") {
+        return Err(format!("the syntax {:?}; proto2 and proto3 are known", file.syntax()));
+    }
+    if !file.package().is_empty() {
+        file.package().split('.').try_for_each(check_name)?;
+    }
+    for service in &file.service {
+        check_name(service.name())?;
+        service.method.iter().try_for_each(|method| check_name(method.name()))?;
+    }
+    file.enum_type.iter().try_for_each(check_enum)?;
+    file.message_type.iter().try_for_each(check_message)
+}
+
+/// prost bounds how deep messages nest.
+fn check_message(message: &DescriptorProto) -> Result<(), String> {
+    check_name(message.name())?;
+    message.field.iter().try_for_each(|field| check_name(field.name()))?;
+    message.oneof_decl.iter().try_for_each(|oneof| check_name(oneof.name()))?;
+    message.enum_type.iter().try_for_each(check_enum)?;
+    message.nested_type.iter().try_for_each(check_message)
+}
+
+fn check_enum(enumeration: &EnumDescriptorProto) -> Result<(), String> {
+    check_name(enumeration.name())?;
+    if enumeration.value.is_empty() {
+        return Err(format!("the enum {} without values", enumeration.name()));
+    }
+    enumeration.value.iter().try_for_each(|value| check_name(value.name()))
+}
+
+/// Names go into paths and into generated source text.
+fn check_name(name: &str) -> Result<(), String> {
+    let is_identifier = name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_identifier { Ok(()) } else { Err(format!("the name {name:?}, which is no identifier")) }
+}

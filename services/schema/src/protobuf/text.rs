@@ -1,0 +1,341 @@
+//! The `.proto` text of a contract, written from its descriptors.
+//!
+//! The text has what decides the bytes and the JSON on the wire, and the comments. It leaves out
+//! extensions and the other options of a contract that began as a `.proto` file.
+
+use std::collections::BTreeSet;
+
+use prost_reflect::{
+    Cardinality, DescriptorPool, EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor,
+    ServiceDescriptor, Syntax,
+};
+use prost_types::method_options::IdempotencyLevel;
+
+use super::comments::Comments;
+use crate::Contract;
+
+/// One `.proto` file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProtoFile {
+    /// The name by which other files import it. It comes from the description: check it before you
+    /// use it as a path.
+    pub name: String,
+    /// The contents.
+    pub text: String,
+}
+
+struct Printer<'a> {
+    pool: &'a DescriptorPool,
+    comments: &'a Comments<'a>,
+    file: FileDescriptor,
+    text: String,
+    depth: usize,
+}
+
+/// The contract as a `.proto` file. If the file imports other files than Protobuf's own, their
+/// texts follow, each under a comment with its name: [`proto_files`] has them apart.
+pub fn proto(contract: &Contract) -> String {
+    match &proto_files(contract)[..] {
+        [only] => only.text.clone(),
+        files => {
+            let texts: Vec<_> =
+                files.iter().map(|file| format!("// File {:?}\n{}", file.name, file.text)).collect();
+            texts.join("\n")
+        }
+    }
+}
+
+/// The file of the contract, and then the files that it imports, without Protobuf's own.
+pub fn proto_files(contract: &Contract) -> Vec<ProtoFile> {
+    let pool = contract.protobuf().parent_pool();
+    let comments = Comments::of(pool);
+    let mut waiting = vec![contract.protobuf().parent_file()];
+    let (mut files, mut seen) = (Vec::new(), BTreeSet::from([waiting[0].index()]));
+    while let Some(file) = waiting.pop() {
+        let imports = file.dependencies().filter(|import| !import.name().starts_with("google/protobuf/"));
+        waiting.extend(imports.filter(|import| seen.insert(import.index())));
+        let mut printer = Printer { pool, comments: &comments, file, text: String::new(), depth: 0 };
+        printer.file(contract);
+        files.push(ProtoFile { name: printer.file.name().to_owned(), text: printer.text });
+    }
+    files
+}
+
+impl Printer<'_> {
+    fn file(&mut self, contract: &Contract) {
+        let file = self.file.clone();
+        self.line(if file.syntax() == Syntax::Proto3 {
+            "syntax = \"proto3\";"
+        } else {
+            "syntax = \"proto2\";"
+        });
+        if !file.package_name().is_empty() {
+            self.gap();
+            self.line(&format!("package {};", file.package_name()));
+        }
+        self.gap();
+        for import in file.dependencies() {
+            let public =
+                if file.public_dependencies().any(|public| public == import) { "public " } else { "" };
+            self.line(&format!("import {public}{};", quoted(import.name())));
+        }
+        if file == contract.protobuf().parent_file() {
+            self.service(contract.protobuf(), contract);
+        }
+        file.messages().for_each(|message| self.message(&message));
+        file.enums().for_each(|enumeration| self.enumeration(&enumeration));
+    }
+
+    fn service(&mut self, service: &ServiceDescriptor, contract: &Contract) {
+        self.gap();
+        self.comment(service.path());
+        self.open(&format!("service {}", service.name()));
+        for rpc in service.methods() {
+            let part = |streams: bool, message: MessageDescriptor| {
+                let name = self.reference(message.full_name(), service.full_name());
+                if streams { format!("stream {name}") } else { name }
+            };
+            let (input, output) =
+                (part(rpc.is_client_streaming(), rpc.input()), part(rpc.is_server_streaming(), rpc.output()));
+            let head = format!("rpc {}({input}) returns ({output})", rpc.name());
+            self.comment(rpc.path());
+            match rpc.method_descriptor_proto().options.as_ref().map(|options| options.idempotency_level()) {
+                None | Some(IdempotencyLevel::IdempotencyUnknown) => self.line(&format!("{head};")),
+                Some(level) => {
+                    self.open(&head);
+                    self.line(&format!("option idempotency_level = {};", level.as_str_name()));
+                    self.close();
+                }
+            }
+        }
+        for method in contract.rust_only() {
+            self.gap();
+            self.comment_text(&method.to_string());
+            self.gap();
+        }
+        self.close();
+    }
+
+    fn message(&mut self, message: &MessageDescriptor) {
+        self.gap();
+        self.comment(message.path());
+        self.open(&format!("message {}", message.name()));
+        self.body(message);
+        self.close();
+    }
+
+    fn body(&mut self, message: &MessageDescriptor) {
+        // In the order of the declarations, not of the numbers.
+        let declared = &message.descriptor_proto().field;
+        let fields: Vec<_> =
+            declared.iter().filter_map(|field| message.get_field_by_name(field.name())).collect();
+        let oneof_of =
+            |field: &FieldDescriptor| field.containing_oneof().filter(|oneof| !oneof.is_synthetic());
+        for run in fields.chunk_by(|one, other| oneof_of(one) == oneof_of(other)) {
+            let oneof = oneof_of(&run[0]);
+            if let Some(oneof) = &oneof {
+                self.comment(oneof.path());
+                self.open(&format!("oneof {}", oneof.name()));
+            }
+            run.iter().for_each(|field| self.field(field, oneof.is_some()));
+            if oneof.is_some() {
+                self.close();
+            }
+        }
+        let ranges =
+            message.reserved_ranges().map(|range| (i64::from(range.start), i64::from(range.end) - 1));
+        self.reserved(ranges, message.reserved_names());
+        let groups: BTreeSet<_> =
+            fields.iter().filter_map(own_group).map(|group| group.name().to_owned()).collect();
+        for child in
+            message.child_messages().filter(|child| !child.is_map_entry() && !groups.contains(child.name()))
+        {
+            self.message(&child);
+        }
+        message.child_enums().for_each(|enumeration| self.enumeration(&enumeration));
+    }
+
+    fn field(&mut self, field: &FieldDescriptor, in_oneof: bool) {
+        let (declared, scope) = (field.field_descriptor_proto(), field.parent_message().full_name());
+        let label = match field.cardinality() {
+            _ if in_oneof || field.is_map() => "",
+            Cardinality::Repeated => "repeated ",
+            Cardinality::Required => "required ",
+            Cardinality::Optional if declared.proto3_optional() || self.file.syntax() == Syntax::Proto2 => {
+                "optional "
+            }
+            Cardinality::Optional => "",
+        };
+        self.comment(field.path());
+        if let Some(group) = own_group(field) {
+            self.open(&format!("{label}group {} = {}", group.name(), field.number()));
+            self.body(&group);
+            return self.close();
+        }
+        let ty = match field.kind() {
+            Kind::Message(entry) if field.is_map() => {
+                let (key, value) = (entry.map_entry_key_field().kind(), entry.map_entry_value_field().kind());
+                format!("map<{}, {}>", self.kind(&key, scope), self.kind(&value, scope))
+            }
+            kind => self.kind(&kind, scope),
+        };
+        self.line(&format!("{label}{ty} {} = {}{};", field.name(), field.number(), options(field)));
+    }
+
+    fn enumeration(&mut self, enumeration: &EnumDescriptor) {
+        self.gap();
+        self.comment(enumeration.path());
+        self.open(&format!("enum {}", enumeration.name()));
+        let declared = enumeration.enum_descriptor_proto();
+        if declared.options.as_ref().is_some_and(|options| options.allow_alias()) {
+            self.line("option allow_alias = true;");
+        }
+        for value in declared.value.iter().filter_map(|value| enumeration.get_value_by_name(value.name())) {
+            self.comment(value.path());
+            self.line(&format!("{} = {};", value.name(), value.number()));
+        }
+        let ranges =
+            enumeration.reserved_ranges().map(|range| (i64::from(*range.start()), i64::from(*range.end())));
+        self.reserved(ranges, enumeration.reserved_names());
+        self.close();
+    }
+
+    fn reserved<'a>(
+        &mut self,
+        ranges: impl Iterator<Item = (i64, i64)>,
+        names: impl Iterator<Item = &'a str>,
+    ) {
+        let range = |(first, last): (i64, i64)| {
+            if first == last { first.to_string() } else { format!("{first} to {last}") }
+        };
+        for list in [ranges.map(range).collect::<Vec<_>>(), names.map(quoted).collect()] {
+            if !list.is_empty() {
+                self.line(&format!("reserved {};", list.join(", ")));
+            }
+        }
+    }
+
+    fn kind(&self, kind: &Kind, scope: &str) -> String {
+        match kind {
+            Kind::Message(message) => self.reference(message.full_name(), scope),
+            Kind::Enum(enumeration) => self.reference(enumeration.full_name(), scope),
+            // `Debug` writes a scalar as the language does.
+            scalar => format!("{scalar:?}"),
+        }
+    }
+
+    /// The shortest name that means `full_name` in a scope. A name is looked up by its first part,
+    /// from the innermost scope outwards.
+    fn reference(&self, full_name: &str, scope: &str) -> String {
+        let starts = full_name.rmatch_indices('.').map(|(dot, _)| dot + 1).chain([0]);
+        for start in starts {
+            let (owner, name) = (full_name[..start].trim_end_matches('.'), &full_name[start..]);
+            let first = name.split('.').next().unwrap_or(name);
+            let mut scopes = std::iter::successors(Some(scope), |scope| {
+                (!scope.is_empty()).then(|| scope.rsplit_once('.').map_or("", |(outer, _)| outer))
+            });
+            let could_be_keyword =
+                !first.starts_with(|letter: char| letter.is_ascii_uppercase()) && first != "google";
+            if !could_be_keyword
+                && scopes.find(|scope| *scope == owner || self.declares(scope, first)) == Some(owner)
+            {
+                return name.to_owned();
+            }
+        }
+        format!(".{full_name}")
+    }
+
+    fn declares(&self, scope: &str, name: &str) -> bool {
+        let (pool, full_name) =
+            (self.pool, if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") });
+        let is_package = |package: &str| {
+            package.strip_prefix(&full_name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        pool.get_message_by_name(&full_name).is_some()
+            || pool.get_enum_by_name(&full_name).is_some()
+            || pool.get_service_by_name(&full_name).is_some()
+            || pool
+                .get_message_by_name(scope)
+                .is_some_and(|message| message.get_field_by_name(name).is_some())
+            || pool
+                .get_service_by_name(scope)
+                .is_some_and(|service| service.methods().any(|rpc| rpc.name() == name))
+            || pool.file_descriptor_protos().any(|file| is_package(file.package()))
+    }
+
+    fn comment(&mut self, path: &[i32]) {
+        self.comment_text(&self.comments.at(&self.file, path));
+    }
+
+    fn comment_text(&mut self, text: &str) {
+        for line in text.lines() {
+            self.line(format!("// {}", line.replace(char::is_control, " ")).trim_end());
+        }
+    }
+
+    fn open(&mut self, head: &str) {
+        self.line(&format!("{head} {{"));
+        self.depth += 1;
+    }
+
+    fn close(&mut self) {
+        self.depth -= 1;
+        self.text.truncate(self.text.trim_end().len());
+        if self.text.ends_with('{') && !self.last_line_is_comment() {
+            self.text.push_str("}\n");
+        } else {
+            self.text.push('\n');
+            self.line("}");
+        }
+    }
+
+    /// An empty line, except at the start of a block.
+    fn gap(&mut self) {
+        if !self.text.ends_with("\n\n") && !self.text.ends_with("{\n") {
+            self.text.push('\n');
+        }
+    }
+
+    fn last_line_is_comment(&self) -> bool {
+        self.text.lines().next_back().is_some_and(|line| line.trim_start().starts_with("//"))
+    }
+
+    fn line(&mut self, line: &str) {
+        self.text.extend([&"  ".repeat(self.depth), line, "\n"]);
+    }
+}
+
+/// The message that a group of proto2 declares.
+fn own_group(field: &FieldDescriptor) -> Option<MessageDescriptor> {
+    let group = field.kind().as_message().filter(|_| field.is_group())?.clone();
+    let is_own = group.parent_message().as_ref() == Some(field.parent_message())
+        && group.name().to_ascii_lowercase() == field.name();
+    is_own.then_some(group)
+}
+
+fn options(field: &FieldDescriptor) -> String {
+    let (declared, mut options) = (field.field_descriptor_proto(), Vec::new());
+    if let Some(default) = &declared.default_value {
+        options.push(match field.default_value() {
+            prost_reflect::Value::String(text) => format!("default = {}", quoted(text)),
+            prost_reflect::Value::Bytes(bytes) => format!("default = {}", quoted(bytes)),
+            _ => format!("default = {}", default.escape_default()),
+        });
+    }
+    if let Some(packed) = declared.options.as_ref().and_then(|options| options.packed) {
+        options.push(format!("packed = {packed}"));
+    }
+    let mut words = field.name().split('_');
+    let mut usual = words.next().unwrap_or_default().to_owned();
+    for word in words.filter(|word| !word.is_empty()) {
+        usual.extend([&word[..1].to_ascii_uppercase(), &word[1..]]);
+    }
+    if field.json_name() != usual {
+        options.push(format!("json_name = {}", quoted(field.json_name())));
+    }
+    if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }
+}
+
+fn quoted(bytes: impl AsRef<[u8]>) -> String {
+    format!("\"{}\"", bytes.as_ref().escape_ascii())
+}

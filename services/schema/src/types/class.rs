@@ -1,0 +1,369 @@
+//! What one JSON Schema says of its value, without a look at the values inside.
+//!
+//! The schemas are those that schemars writes. A restriction that is not known here is left to the
+//! service. A structure that is not known here makes the value [`Type::Any`].
+
+use std::{cell::Cell, collections::BTreeSet};
+
+use serde_json::{Map, Value};
+
+use super::{Integer, Key, Length, Tagging, Text, Type};
+
+/// The keywords that put schemas beside each other.
+const COMBINATORS: [&str; 5] = ["$ref", "allOf", "anyOf", "oneOf", "if"];
+/// The keywords that say which fields an object has.
+const FIELD_KEYWORDS: [&str; 4] =
+    ["properties", "patternProperties", "additionalProperties", "unevaluatedProperties"];
+const ANY: Class<'static> = Class::Plain(Type::Any);
+
+/// The outermost level of a type.
+pub(super) enum Class<'a> {
+    Plain(Type),
+    /// A definition, with its key.
+    Reference(&'a str, &'a Value),
+    /// Whatever another schema says.
+    Same(&'a Value),
+    List(&'a Value, Length),
+    Tuple(&'a [Value]),
+    Map(Key, &'a Value),
+    Named(Members<'a>),
+}
+
+/// The fields or variants of a type that needs a name.
+pub(super) enum Members<'a> {
+    Fields(Properties<'a>),
+    Variants(Tagging, Vec<Choice<'a>>),
+}
+
+#[derive(Default)]
+pub(super) struct Properties<'a> {
+    pub(super) fields: Vec<Property<'a>>,
+    pub(super) closed: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Property<'a> {
+    pub(super) name: &'a str,
+    pub(super) schema: &'a Value,
+    pub(super) required: bool,
+}
+
+pub(super) struct Choice<'a> {
+    /// An untagged variant has no name.
+    pub(super) name: Option<&'a str>,
+    pub(super) docs: String,
+    pub(super) payload: Payload<'a>,
+}
+
+pub(super) enum Payload<'a> {
+    Nothing,
+    Schema(&'a Value),
+    Fields(Properties<'a>),
+}
+
+/// Finds the classes of the schemas of one description, and counts the work.
+pub(super) struct Classifier<'a> {
+    definitions: &'a Map<String, Value>,
+    steps_left: Cell<usize>,
+}
+
+impl<'a> Classifier<'a> {
+    pub(super) fn new(definitions: &'a Map<String, Value>, steps_max: usize) -> Self {
+        Self { definitions, steps_left: Cell::new(steps_max) }
+    }
+
+    /// Counts work. Gives nothing when the steps are used up.
+    pub(super) fn spend(&self, steps: usize) -> Option<()> {
+        self.steps_left.set(self.steps_left.get().saturating_sub(steps));
+        (!self.is_exhausted()).then_some(())
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.steps_left.get() == 0
+    }
+
+    /// The class of the values other than `null`.
+    pub(super) fn class(&self, schema: &'a Value) -> Class<'a> {
+        self.known_class(schema).unwrap_or(ANY)
+    }
+
+    fn known_class(&self, schema: &'a Value) -> Option<Class<'a>> {
+        let lists = ["type", "enum", "anyOf", "oneOf"].map(|keyword| array(schema, keyword).len());
+        self.spend(1 + lists.iter().sum::<usize>())?;
+        let has_fields = FIELD_KEYWORDS.iter().any(|keyword| schema.get(keyword).is_some());
+        match combinators(schema)[..] {
+            [] => self.simple(schema),
+            ["oneOf"] => self.tagged(schema).or_else(|| external(schema).filter(|_| !has_fields)),
+            ["$ref"] if !has_fields => self.target(schema).map(|(key, target)| Class::Reference(key, target)),
+            ["anyOf"] if !has_fields => self.untagged(array(schema, "anyOf")),
+            ["allOf"] if !has_fields => match array(schema, "allOf") {
+                [only] => Some(Class::Same(only)),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// The key and the definition that a schema refers to.
+    pub(super) fn target(&self, schema: &Value) -> Option<(&'a str, &'a Value)> {
+        let pointer = schema["$ref"].as_str()?.strip_prefix("#/$defs/")?;
+        self.spend(pointer.len() / 64)?;
+        let (key, target) = self.definitions.get_key_value(&unescape(pointer)?)?;
+        Some((key, target))
+    }
+
+    fn simple(&self, schema: &'a Value) -> Option<Class<'a>> {
+        let constants: Vec<_> = constants(schema).filter(|constant| !constant.is_null()).collect();
+        let ty = match type_names(schema)[..] {
+            [] if schema["type"] == "null" => Type::Unit,
+            [] | ["string"] if !constants.is_empty() => {
+                let choices = constants.iter().map(|name| Some(unit_variant(name.as_str()?, String::new())));
+                return variants(Tagging::External, choices.collect::<Option<_>>()?);
+            }
+            ["boolean"] => Type::Bool,
+            ["integer"] => Type::Integer(integer(schema, &constants)?),
+            ["number"] if schema["format"] == "float" => Type::Float,
+            ["number"] => Type::Double,
+            ["string"] => Type::String(Text {
+                length: length(schema, "minLength", "maxLength"),
+                format: schema["format"].as_str().filter(|format| format.len() <= 64).map(str::to_owned),
+            }),
+            ["array", "string"] if is_byte(&schema["items"]) => Type::Bytes,
+            ["array"] => return list(schema),
+            ["object"] => return self.object(schema),
+            _ => return None,
+        };
+        Some(Class::Plain(ty))
+    }
+
+    fn object(&self, schema: &'a Value) -> Option<Class<'a>> {
+        if let Some(properties) = self.properties(schema) {
+            return Some(Class::Named(Members::Fields(properties)));
+        }
+        if schema["properties"].as_object().is_some_and(|properties| !properties.is_empty()) {
+            return None;
+        }
+        let Some(patterns) = schema["patternProperties"].as_object() else {
+            return other_fields(schema).map(|value| Class::Map(Key::String, value));
+        };
+        let (pattern, value) = patterns.iter().next()?;
+        let key = match pattern.as_str() {
+            r"^\d+$" => Key::Integer(Integer::of(64, false)),
+            r"^-?\d+$" => Key::Integer(Integer::of(64, true)),
+            _ => Key::String,
+        };
+        (patterns.len() == 1 && *other_fields(schema)? == false).then_some(Class::Map(key, value))
+    }
+
+    /// The fields of an object that has no others. The required ones come first, in their order.
+    fn properties(&self, schema: &'a Value) -> Option<Properties<'a>> {
+        let others = other_fields(schema);
+        if schema.get("patternProperties").is_some() || others.is_some_and(|others| *others != false) {
+            return None;
+        }
+        let (required, all) = (array(schema, "required"), schema["properties"].as_object());
+        self.spend(required.len() + all.map_or(0, Map::len))?;
+        let (mut fields, mut seen) = (Vec::new(), BTreeSet::new());
+        for name in required {
+            let name = name.as_str()?;
+            if seen.insert(name) {
+                fields.push(Property { name, schema: all?.get(name)?, required: true });
+            }
+        }
+        let optional = all.into_iter().flatten().filter(|(name, _)| !seen.contains(name.as_str()));
+        fields.extend(optional.map(|(name, schema)| Property { name, schema, required: false }));
+        Some(Properties { fields, closed: others.is_some() })
+    }
+
+    /// An enum with a tag among its fields. A struct into which it is flattened adds its own fields.
+    fn tagged(&self, schema: &'a Value) -> Option<Class<'a>> {
+        let (options, common) = (array(schema, "oneOf"), self.properties(schema)?);
+        let name_in = |option: &'a Value, tag: &str| option["properties"][tag]["const"].as_str();
+        let tag = array(options.first()?, "required").first()?.as_str()?;
+        let mut choices = Vec::new();
+        for option in options {
+            let (name, mut own) = (name_in(option, tag)?, self.properties(option)?);
+            self.spend(common.fields.len())?;
+            own.fields.retain(|field| field.name != tag);
+            own.fields.extend(&common.fields);
+            own.closed |= common.closed;
+            let payload = match combinators(option)[..] {
+                [] if own.fields.is_empty() => Payload::Nothing,
+                [] => Payload::Fields(own),
+                ["$ref"] => self.newtype_beside_tag(option, own, tag)?,
+                _ => return None,
+            };
+            if let Payload::Fields(Properties { fields, .. }) = &payload {
+                distinct(fields.iter().map(|field| field.name).chain([tag]))?;
+            }
+            choices.push(Choice { name: Some(name), docs: docs(option), payload });
+        }
+        variants(Tagging::Internal { tag: tag.to_owned() }, choices)
+    }
+
+    fn newtype_beside_tag(&self, option: &Value, mut own: Properties<'a>, tag: &str) -> Option<Payload<'a>> {
+        let (_, target) = self.target(option)?;
+        let inner = self.properties(target)?;
+        let is_record = target["type"] == "object" && combinators(target).is_empty();
+        if !is_record || inner.fields.iter().any(|field| field.name == tag) {
+            return None;
+        }
+        if own.fields.is_empty() {
+            return Some(Payload::Schema(target));
+        }
+        own.fields.extend(inner.fields);
+        Some(Payload::Fields(own))
+    }
+
+    fn untagged(&self, options: &'a [Value]) -> Option<Class<'a>> {
+        let options: Vec<_> = options.iter().filter(|option| option["type"] != "null").collect();
+        if let [only] = options[..] {
+            return Some(Class::Same(only));
+        }
+        // Wide integers and bytes are strings outside, where nothing tells them from other strings.
+        let (mut strings, mut converted) = (0, 0);
+        for option in &options {
+            let schema = self.target(option).map_or(*option, |(_, target)| target);
+            match self.simple(schema) {
+                Some(Class::Plain(Type::Bytes)) => converted += 1,
+                Some(Class::Plain(Type::Integer(integer))) if integer.is_wide() => converted += 1,
+                Some(Class::Plain(Type::String(_)) | Class::Named(Members::Variants(..))) => strings += 1,
+                _ => {}
+            }
+        }
+        if converted > 0 && converted + strings > 1 {
+            return None;
+        }
+        let choice =
+            |option: &'a Value| Choice { name: None, docs: docs(option), payload: Payload::Schema(option) };
+        variants(Tagging::Untagged, options.into_iter().map(choice).collect())
+    }
+}
+
+/// Whether `null` is a value beside those of the schema's class.
+pub(super) fn is_nullable(schema: &Value) -> bool {
+    array(schema, "type").iter().any(|name| name == "null")
+        || array(schema, "enum").iter().any(Value::is_null)
+        || array(schema, "anyOf").iter().any(|option| option["type"] == "null")
+}
+
+/// The doc comment. schemars makes a heading in its first line the title.
+pub(super) fn docs(schema: &Value) -> String {
+    let parts: Vec<_> = ["title", "description"].iter().filter_map(|key| schema[key].as_str()).collect();
+    parts.join("\n\n")
+}
+
+/// An enum as serde writes it by default.
+fn external(schema: &Value) -> Option<Class<'_>> {
+    let mut choices = Vec::new();
+    for option in array(schema, "oneOf") {
+        if !combinators(option).is_empty() {
+            return None;
+        }
+        if option["type"] == "string" {
+            constants(option).next()?;
+            // Only a variant that stands alone has a doc comment.
+            let docs = || if option.get("const").is_some() { docs(option) } else { String::new() };
+            for name in constants(option) {
+                choices.push(unit_variant(name.as_str()?, docs()));
+            }
+            continue;
+        }
+        let properties = option["properties"].as_object().filter(|properties| properties.len() == 1)?;
+        let (name, payload) = properties.iter().next()?;
+        if !matches!(array(option, "required"), [only] if only == name) {
+            return None;
+        }
+        choices.push(Choice { name: Some(name), docs: docs(option), payload: Payload::Schema(payload) });
+    }
+    variants(Tagging::External, choices)
+}
+
+fn unit_variant(name: &str, docs: String) -> Choice<'_> {
+    Choice { name: Some(name), docs, payload: Payload::Nothing }
+}
+
+fn variants(tagging: Tagging, choices: Vec<Choice<'_>>) -> Option<Class<'_>> {
+    distinct(choices.iter().filter_map(|choice| choice.name))?;
+    (!choices.is_empty()).then_some(Class::Named(Members::Variants(tagging, choices)))
+}
+
+fn distinct<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<()> {
+    let mut seen = BTreeSet::new();
+    names.all(|name| seen.insert(name)).then_some(())
+}
+
+fn list(schema: &Value) -> Option<Class<'_>> {
+    let length = length(schema, "minItems", "maxItems");
+    if let Some(items) = schema["prefixItems"].as_array() {
+        let count = items.len() as u64;
+        return (length == Length { min: count, max: Some(count) }).then_some(Class::Tuple(items));
+    }
+    let is_bytes = is_byte(&schema["items"]) && length == Length::default() && schema["uniqueItems"] != true;
+    Some(if is_bytes { Class::Plain(Type::Bytes) } else { Class::List(&schema["items"], length) })
+}
+
+fn is_byte(schema: &Value) -> bool {
+    schema["type"] == "integer" && integer(schema, &[]) == Some(Integer::of(8, false))
+}
+
+fn integer(schema: &Value, constants: &[&Value]) -> Option<Integer> {
+    let whole = |value: &Value| value.as_number()?.as_i128();
+    let constants = constants.iter().map(|constant| whole(constant)).collect::<Option<Vec<_>>>()?;
+    let min = whole(&schema["minimum"]).or_else(|| constants.iter().copied().min());
+    let max = whole(&schema["maximum"]).or_else(|| constants.iter().copied().max());
+    let format = schema["format"].as_str().unwrap_or_default();
+    let is_small = |bound: Option<i128>| bound.is_some_and(|bound| i32::try_from(bound).is_ok());
+    let mut integer = match format.strip_prefix('u').unwrap_or(format).strip_prefix("int") {
+        Some("") => Integer::of(64, !format.starts_with('u')),
+        Some(bits @ ("8" | "16" | "32" | "64" | "128")) => {
+            Integer::of(bits.parse().ok()?, !format.starts_with('u'))
+        }
+        _ if is_small(min) && is_small(max) => Integer::of(32, true),
+        _ => Integer::of(64, min.is_none_or(|min| min < 0)),
+    };
+    integer.min = min.map_or(integer.min, |min| min.max(integer.min));
+    integer.max =
+        max.and_then(|max| u128::try_from(max).ok()).map_or(integer.max, |max| max.min(integer.max));
+    (integer.min <= 0 || integer.min.unsigned_abs() <= integer.max).then_some(integer)
+}
+
+fn length(schema: &Value, min: &str, max: &str) -> Length {
+    Length { min: schema[min].as_u64().unwrap_or(0), max: schema[max].as_u64() }
+}
+
+/// The names under `type` other than `null`, sorted.
+fn type_names(schema: &Value) -> Vec<&str> {
+    let names = array(schema, "type").iter().chain([&schema["type"]]).filter_map(Value::as_str);
+    let mut names: Vec<_> = names.filter(|name| *name != "null").collect();
+    names.sort_unstable();
+    names
+}
+
+fn constants(schema: &Value) -> impl Iterator<Item = &Value> {
+    array(schema, "enum").iter().chain(schema.get("const"))
+}
+
+fn combinators(schema: &Value) -> Vec<&'static str> {
+    COMBINATORS.into_iter().filter(|keyword| schema.get(keyword).is_some()).collect()
+}
+
+fn other_fields(schema: &Value) -> Option<&Value> {
+    schema.get("additionalProperties").or_else(|| schema.get("unevaluatedProperties"))
+}
+
+fn array<'a>(schema: &'a Value, keyword: &str) -> &'a [Value] {
+    schema[keyword].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The key that a JSON pointer in a URI names.
+fn unescape(pointer: &str) -> Option<String> {
+    let mut parts = pointer.split('%');
+    let mut key = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        key.push(u8::from_str_radix(digits, 16).ok()?);
+        key.extend(rest.as_bytes());
+    }
+    Some(String::from_utf8(key).ok()?.replace("~1", "/").replace("~0", "~"))
+}

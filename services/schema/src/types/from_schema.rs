@@ -1,0 +1,171 @@
+//! The types of a Rust contract, from its JSON Schemas.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use qmesh::description::ParameterDescription;
+use serde_json::{Map, Value};
+
+use super::{
+    Definition, Field, Record, Shape, Tagging, Type, Types, Variant,
+    class::{Choice, Class, Classifier, Members, Payload, Properties, Property, docs, is_nullable},
+};
+use crate::{
+    ContractError,
+    names::{Scope, pascal_case},
+};
+
+/// Lists, maps, tuples and newtypes within each other. What lies deeper is any JSON.
+const TYPE_DEPTH_MAX: usize = 32;
+/// The work for one contract: a step is a type, a field, a variant or 64 bytes of text.
+pub(crate) const TYPE_STEPS_MAX: usize = 200_000;
+
+/// Reads the schemas of one description. Fields and variants have no numbers yet.
+pub(crate) struct Reader<'a> {
+    classifier: Classifier<'a>,
+    names: Scope,
+    /// The names that are kept for the definitions, by the address of the schema.
+    kept_names: BTreeMap<*const Value, String>,
+    /// The named types that were met, by the address of the schema.
+    named: BTreeMap<*const Value, Type>,
+    /// Named types wait here, so that a long chain of them needs no stack.
+    waiting: VecDeque<Waiting<'a>>,
+    /// The schemas around the one that is being read.
+    enclosing: Vec<*const Value>,
+}
+
+struct Waiting<'a> {
+    name: String,
+    docs: String,
+    members: Members<'a>,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(definitions: &'a Map<String, Value>) -> Self {
+        let mut names = Scope::default();
+        let kept_names = definitions
+            .iter()
+            .map(|(key, schema)| (std::ptr::from_ref(schema), names.take(&pascal_case(key, "Type"))))
+            .collect();
+        Self {
+            classifier: Classifier::new(definitions, TYPE_STEPS_MAX),
+            names,
+            kept_names,
+            named: BTreeMap::new(),
+            waiting: VecDeque::new(),
+            enclosing: Vec::new(),
+        }
+    }
+
+    /// The type of a schema. A struct or an enum that has no name is named after `hint`.
+    pub(crate) fn ty(&mut self, schema: &'a Value, hint: &str) -> Type {
+        let address = std::ptr::from_ref(schema);
+        if let Some(ty) = self.named.get(&address) {
+            return ty.clone();
+        }
+        if self.enclosing.len() >= TYPE_DEPTH_MAX || self.enclosing.contains(&address) {
+            return Type::Any;
+        }
+        let class = self.classifier.class(schema);
+        if self.classifier.is_exhausted() {
+            return Type::Any;
+        }
+        let is_named = matches!(class, Class::Named(_));
+        self.enclosing.push(address);
+        let ty = match class {
+            Class::Plain(ty) => ty,
+            Class::Reference(key, target) => self.ty(target, &pascal_case(key, "Type")),
+            Class::Same(inner) => self.ty(inner, hint),
+            Class::List(item, length) => Type::List(Box::new(self.ty(item, hint)), length),
+            Class::Tuple(items) => {
+                self.classifier.spend(items.len());
+                Type::Tuple(items.iter().map(|item| self.ty(item, hint)).collect())
+            }
+            Class::Map(key, value) => Type::Map(key, Box::new(self.ty(value, hint))),
+            Class::Named(members) => match self.kept_names.remove(&address) {
+                Some(name) => self.define(name, docs(schema), members),
+                None => self.define_unnamed(hint, members),
+            },
+        };
+        self.enclosing.pop();
+        let ty = if is_nullable(schema) { ty.optional() } else { ty };
+        if is_named {
+            self.named.insert(address, ty.clone());
+        }
+        ty
+    }
+
+    /// A parameter of the method `owner`, if it has a schema. A caller may leave out an `Option`.
+    pub(crate) fn parameter(&mut self, parameter: &'a ParameterDescription, owner: &str) -> Option<Field> {
+        let schema = parameter.ty.schema.as_ref()?;
+        // `Option<serde_json::Value>` has the schema of any value.
+        let is_option = is_nullable(schema) || parameter.ty.rust.starts_with("Option<");
+        let required = !is_option && schema.get("default").is_none();
+        Some(self.field(Property { name: &parameter.name, schema, required }, owner))
+    }
+
+    /// All named types that were met, and those inside of them.
+    pub(crate) fn finish(mut self) -> Result<Types, ContractError> {
+        let mut types = Types::default();
+        while let Some(Waiting { name, docs, members }) = self.waiting.pop_front() {
+            self.classifier.spend(1 + docs.len() / 64).ok_or(ContractError::TooLarge)?;
+            let shape = match members {
+                Members::Fields(Properties { fields, closed }) => {
+                    let fields = fields.into_iter().map(|property| self.field(property, &name)).collect();
+                    Shape::Record(Record { fields, closed })
+                }
+                Members::Variants(tagging, choices) => self.variants(tagging, choices, &name),
+            };
+            types.0.insert(name.clone(), Definition { name, docs, shape });
+        }
+        if self.classifier.is_exhausted() { Err(ContractError::TooLarge) } else { Ok(types) }
+    }
+
+    fn define(&mut self, name: String, docs: String, members: Members<'a>) -> Type {
+        self.waiting.push_back(Waiting { name: name.clone(), docs, members });
+        Type::Named(name)
+    }
+
+    fn define_unnamed(&mut self, hint: &str, members: Members<'a>) -> Type {
+        let name = self.names.take(hint);
+        self.define(name, String::new(), members)
+    }
+
+    fn field(&mut self, Property { name, schema, required }: Property<'a>, owner: &str) -> Field {
+        let ty = self.ty(schema, &format!("{owner}{}", pascal_case(name, "Field")));
+        let mut text = docs(schema);
+        // A newtype has no definition, so its doc comment goes to the fields that have none.
+        if text.is_empty()
+            && !matches!(ty, Type::Named(_))
+            && !self.classifier.is_exhausted()
+            && let Some((_, target)) = self.classifier.target(schema)
+        {
+            text = docs(target);
+        }
+        self.classifier.spend(1 + (name.len() + text.len()) / 64);
+        let always_sent = required && schema["writeOnly"] != true;
+        Field { name: name.to_owned(), docs: text, ty, required, always_sent, number: 0 }
+    }
+
+    fn variants(&mut self, tagging: Tagging, choices: Vec<Choice<'a>>, owner: &str) -> Shape {
+        let (mut variants, mut labels) = (Vec::new(), Scope::default());
+        for Choice { name, docs, payload } in choices {
+            let hint = format!("{owner}{}", pascal_case(name.unwrap_or_default(), "Variant"));
+            let payload = match payload {
+                Payload::Nothing => None,
+                Payload::Schema(schema) => Some(self.ty(schema, &hint)),
+                Payload::Fields(properties) => Some(self.define_unnamed(&hint, Members::Fields(properties))),
+            };
+            let name = match name {
+                Some(name) => name.to_owned(),
+                None => labels.take(&payload.as_ref().unwrap_or(&Type::Unit).label()),
+            };
+            self.classifier.spend(1 + (name.len() + docs.len()) / 64);
+            variants.push(Variant { name, docs, payload, number: 0 });
+        }
+        if tagging == Tagging::External && variants.iter().all(|variant| variant.payload.is_none()) {
+            Shape::Enum(variants)
+        } else {
+            Shape::Union(tagging, variants)
+        }
+    }
+}
