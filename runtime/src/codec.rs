@@ -282,6 +282,36 @@ impl Codec {
         }
     }
 
+    /// Whether a service can [rearrange](Self::rearrange) arguments in this codec.
+    pub(crate) fn can_rearrange(self) -> bool {
+        self == Self::Json || self.form().is_some()
+    }
+
+    /// Arguments made of the `sent` ones at `places`, with nil where there is no place. Arguments
+    /// in JSON have names, and stay as they are.
+    ///
+    /// # Errors
+    /// The bytes are no array of `sent` values.
+    pub(crate) fn rearrange(
+        self,
+        arguments: &[u8],
+        sent: usize,
+        places: &[Option<usize>],
+    ) -> Result<Vec<u8>, BadArguments> {
+        let Some(form) = self.form() else { return Ok(arguments.to_vec()) };
+        let values = decoder::elements(arguments, form, sent)?;
+        let mut arranged = Vec::with_capacity(arguments.len() + places.len() + 4);
+        let count = u32::try_from(places.len()).map_err(<BadArguments as de::Error>::custom)?;
+        rmp::encode::write_array_len(&mut arranged, count).map_err(<BadArguments as de::Error>::custom)?;
+        for place in places {
+            match place.and_then(|place| values.get(place)) {
+                Some(value) => arranged.extend_from_slice(value),
+                None => arranged.push(rmp::Marker::Null.to_u8()),
+            }
+        }
+        Ok(arranged)
+    }
+
     /// The form of MessagePack, if this codec is one.
     const fn form(self) -> Option<MessagePackForm> {
         match self {

@@ -27,7 +27,7 @@ use tokio::{
 pub use served::runtime_served;
 
 use crate::{
-    call::{Reason, key::CallKey, stream::Receiver},
+    call::{Method, Parameter, Reason, key::CallKey, stream::Receiver},
     client::{
         outgoing_calls::{ChannelCaller, Outbound, SendRoom},
         outgoing_stream_call::{self, StreamCaller},
@@ -35,6 +35,7 @@ use crate::{
     codec::Codec,
     config::Limits,
     control::query::{Answer, Query},
+    service::ArgumentOrder,
     telemetry::TraceParent,
     wire::{
         failure_code,
@@ -120,6 +121,24 @@ pub fn runtime_claim(bytes: &[u8]) {
 /// The first frame of a call channel.
 pub fn runtime_open(bytes: &[u8]) {
     message::<Open>(bytes);
+    const METHOD: Method = Method {
+        name: "history",
+        parameters: &[
+            Parameter { name: "room", ty: "String" },
+            Parameter { name: "limit", ty: "Option<u32>" },
+        ],
+        output: "u8",
+        idempotent: false,
+        one_way: false,
+        upload: false,
+        download: false,
+        exclusive: false,
+    };
+    for asked in Open::decode(bytes).unwrap_or_default().methods {
+        if ArgumentOrder::of(&asked.signature, &METHOD).is_some() {
+            assert!(asked.signature.contains("room: String") && asked.signature.ends_with(") -> u8"));
+        }
+    }
 }
 
 /// The start of a call: its method and its head.
@@ -299,6 +318,12 @@ pub fn runtime_msgpack(bytes: &[u8]) {
 pub fn runtime_exact(bytes: &[u8]) {
     value::<Value>(Codec::Exact, bytes);
     value::<Exact>(Codec::Exact, bytes);
+    // Any value can be an argument that a service moves.
+    let (sent, moved) = ([&[0x92, 7], bytes].concat(), [&[0x92], bytes, &[7]].concat());
+    match Codec::Exact.rearrange(&sent, 2, &[Some(1), Some(0)]) {
+        Ok(arranged) => assert_eq!(arranged, moved),
+        Err(_) => assert!(Codec::Exact.decode::<serde::de::IgnoredAny>(bytes).is_err()),
+    }
 }
 
 /// Values in JSON.

@@ -25,9 +25,10 @@ use crate::{
     codec::Codec,
     config::{Config, Limits},
     control::{
-        query::{Answer, LifeQuestion, Query, RunState},
+        query::{Answer, LifeQuestion, Query, RevisionQuestion, RunState},
         questions,
     },
+    description::Description,
     node::peers::{
         gossip,
         hello::{self, LocalHello},
@@ -98,6 +99,10 @@ fn introductions() -> Vec<Vector> {
         ("answer", questions::framed(kind::ANSWER, &answer).into()),
         ("question_life", questions::framed(kind::QUESTION, &json(&life_question())).into()),
         ("answer_life", questions::framed(kind::ANSWER, &json(&life_answer())).into()),
+        ("question_describe", questions::framed(kind::QUESTION, &json(&describe_question())).into()),
+        ("answer_describe", questions::framed(kind::ANSWER, &json(&describe_answer())).into()),
+        ("question_revision", questions::framed(kind::QUESTION, &json(&revision_question())).into()),
+        ("answer_revision", questions::framed(kind::ANSWER, &json(&Answer::Revision(3))).into()),
     ]
 }
 
@@ -108,6 +113,19 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 fn life_question() -> Query {
     let service = "guests.Book".to_owned();
     Query::Life(LifeQuestion { service, incarnation: 7, key: None, run: Some(2), wait_ms: 30_000 })
+}
+
+fn describe_question() -> Query {
+    Query::Describe { service: "guests.Book".to_owned(), timeout_ms: 0 }
+}
+
+fn describe_answer() -> Answer {
+    Answer::Description(Box::new(Description { service: "guests.Book".to_owned(), ..Description::default() }))
+}
+
+fn revision_question() -> Query {
+    let service = "guests.Book".to_owned();
+    Query::Revision(RevisionQuestion { service, incarnation: 7, seen: Some(1), wait_ms: 30_000 })
 }
 
 fn life_answer() -> Answer {
@@ -369,6 +387,14 @@ fn the_golden_messages_are_read() {
         serde_json::from_slice::<Answer>(&payload("answer_life", kind::ANSWER)).unwrap(),
         life_answer()
     );
+    for (name, question) in
+        [("question_describe", describe_question()), ("question_revision", revision_question())]
+    {
+        assert_eq!(serde_json::from_slice::<Query>(&payload(name, kind::QUESTION)).unwrap(), question);
+    }
+    for (name, answer) in [("answer_describe", describe_answer()), ("answer_revision", Answer::Revision(3))] {
+        assert_eq!(serde_json::from_slice::<Answer>(&payload(name, kind::ANSWER)).unwrap(), answer);
+    }
     assert_eq!((hello.protocol, hello.incarnation, hello.refused.as_str()), (1, 7, "no"));
     assert_eq!((hello.mesh.as_str(), hello.name.as_str()), ("vectors", "lobby"));
     assert_eq!(hello.codecs, ["msgpack", "json", "msgpack-exact"]);

@@ -6,6 +6,7 @@
 
 mod acknowledgement;
 mod actor;
+mod argument_order;
 pub(crate) mod authorize;
 mod batch;
 mod call_table;
@@ -59,6 +60,7 @@ pub(crate) use withdrawal::Withdrawal;
 
 pub(crate) use acknowledgement::OneWays;
 pub(crate) use actor::{Mailbox, Recipient};
+pub(crate) use argument_order::{ArgumentOrder, ArgumentOrders};
 pub(crate) use batch::{BATCH, Batch, Envelope};
 pub(crate) use context::{CallScope, Conditions, ServiceCore};
 pub(crate) use contract::unreadable;

@@ -170,6 +170,8 @@ async fn all_instances_are_watched_as_they_come_and_go() {
 #[tokio::test(start_paused = true)]
 async fn entities_are_watched_and_reading_them_is_no_change() {
     let mesh = mesh_of(2, || CounterServer::per_key(|_| Count::default()).idle_timeout(secs(10))).await;
+    // A service with entities enters the directory after its node.
+    sleep(secs(30)).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     for key in ["a", "b", "c", "d"] {
         let entity = counter.by_key(key);

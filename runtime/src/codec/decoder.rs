@@ -72,6 +72,26 @@ fn decode_after_trouble<T: DeserializeOwned>(
     value.map_err(DecodeFailed::explained)
 }
 
+/// Splits an array of `count` values into the bytes of each.
+pub(super) fn elements(
+    bytes: &[u8],
+    form: MessagePackForm,
+    count: usize,
+) -> Result<Vec<&[u8]>, BadArguments> {
+    let mut decoder = Decoder::new(bytes, form, Stack::Usual);
+    let mut split = || {
+        if !matches!(decoder.token()?, Token::Array(length) if length == count) {
+            return Err(DecodeFailed::custom(format!("expected an array of {count} values")));
+        }
+        let elements = (0..count).map(|_| decoder.skip()).collect::<Read<Vec<_>>>()?;
+        match decoder.rest.len() {
+            0 => Ok(elements),
+            left => Err(followed_by(left)),
+        }
+    };
+    split().map_err(DecodeFailed::explained)
+}
+
 /// The next token: a value, or the start of a container.
 #[derive(Clone, Copy, Debug)]
 enum Token<'de> {
@@ -109,6 +129,20 @@ impl<'de> Decoder<'de> {
             0 => Ok(value),
             left => Err(followed_by(left)),
         }
+    }
+
+    /// Passes over one value, and returns its bytes.
+    fn skip(&mut self) -> Read<&'de [u8]> {
+        let (start, mut values_left) = (self.rest, 1_usize);
+        while values_left > 0 {
+            let inner = match self.token()? {
+                Token::Array(elements) => elements,
+                Token::Map(entries) => 2 * entries,
+                _ => 0,
+            };
+            values_left = self.claimed(values_left - 1 + inner, 1)?;
+        }
+        Ok(&start[..start.len() - self.rest.len()])
     }
 
     #[inline]

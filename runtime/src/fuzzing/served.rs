@@ -17,7 +17,7 @@ use crate::{
     fuzzing::{Peer, Sink, Value, all_frames, run, runtime},
     handle::Node,
     service::{
-        Endpoint,
+        ArgumentOrders, Endpoint,
         authorize::Decision,
         incoming_calls::{Agreed, ServedChannel},
         rights::ChannelCallers,
@@ -221,6 +221,7 @@ impl Scene {
             agreed: Agreed {
                 codec: Codec::MessagePack,
                 rights: Arc::new(self.endpoint.rights(callers, methods)),
+                orders: ArgumentOrders::new(),
                 takes_news: false,
                 limits: self.limits.clone(),
                 allowance: Allowance::USUAL,

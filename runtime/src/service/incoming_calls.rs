@@ -1,7 +1,7 @@
 //! The serving end of a call channel: here calls enter this node. Calls that arrive in one read are
 //! queued together.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::VecDeque, sync::Arc, time::Duration};
 
 use qmesh_transport::ChannelWriter;
 use tokio::time::Instant;
@@ -11,8 +11,8 @@ use crate::{
     codec::{BadArguments, Codec},
     config::{Limits, deadline_after},
     service::{
-        BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint, OneWays, Replies,
-        Responder, incoming_stream_call,
+        ArgumentOrders, BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint,
+        OneWays, Replies, Responder, incoming_stream_call,
         layered_calls::LayeredCalls,
         method_name,
         rights::{AgreedMethod, ChannelRights},
@@ -46,6 +46,8 @@ pub(crate) struct Agreed {
     pub(crate) codec: Codec,
     /// The service's method for each method number of the caller, and whether it is allowed.
     pub(crate) rights: Arc<ChannelRights>,
+    /// The methods whose arguments the caller sends in another order.
+    pub(crate) orders: ArgumentOrders,
     /// Whether the caller takes news of its rights to one-way methods.
     pub(crate) takes_news: bool,
     pub(crate) limits: Limits,
@@ -206,7 +208,8 @@ impl<C: Contract> CallReceiver<C> {
     /// Receives frames until the batch is full or the chunk is empty. Returns whether the batch is full.
     fn gather(&mut self, chunk: &mut Chunk, now: Instant) -> Result<bool, FrameError> {
         loop {
-            if chunk.kind() == Some(kind::ONE_WAY) && self.layered.is_none() {
+            if chunk.kind() == Some(kind::ONE_WAY) && self.layered.is_none() && self.agreed.orders.is_empty()
+            {
                 self.gather_usual_sends(chunk);
             }
             if self.gathered() >= self.batch_max {
@@ -262,7 +265,13 @@ impl<C: Contract> CallReceiver<C> {
                 }
                 let conditions = Conditions { deadline: Some(deadline), cancel, head };
                 if method.is_allowed {
-                    self.add_call(call, method.number, conditions, payload);
+                    match self.agreed.arguments(method.number, payload) {
+                        Ok(arguments) => self.add_call(call, method.number, conditions, &arguments),
+                        Err(error) => {
+                            let failure = unreadable::<C>(method.number, &error);
+                            self.refuse_call(call, method.number, &conditions.head.trace, &failure);
+                        }
+                    }
                 } else {
                     let failure = self.scope.refuse(method_name::<C>(method.number));
                     self.refuse_call(call, method.number, &conditions.head.trace, &failure);
@@ -273,7 +282,10 @@ impl<C: Contract> CallReceiver<C> {
                 self.spend_credit()?;
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
                 if method.is_allowed {
-                    self.add_one_way(method.number, head, payload);
+                    match self.agreed.arguments(method.number, payload) {
+                        Ok(arguments) => self.add_one_way(method.number, head, &arguments),
+                        Err(error) => self.refuse_unreadable(method.number, &head.trace, &error),
+                    }
                 } else {
                     // The sender learned that the policies deny the method when it opened the
                     // channel.
@@ -449,6 +461,18 @@ pub(super) async fn admit<C: Contract>(
 }
 
 impl Agreed {
+    /// The arguments of a call of the service's method `number`, in the service's order.
+    ///
+    /// # Errors
+    /// The caller has another order, and the arguments do not fit its own signature.
+    #[inline]
+    pub(crate) fn arguments<'a>(&self, number: usize, sent: &'a [u8]) -> Result<Cow<'a, [u8]>, BadArguments> {
+        match self.orders.get(&number) {
+            None => Ok(Cow::Borrowed(sent)),
+            Some(order) => order.arrange(self.codec, sent).map(Cow::Owned),
+        }
+    }
+
     /// Takes the method and the head of a call off the front of `payload`.
     ///
     /// # Errors

@@ -72,7 +72,9 @@ async fn serve<C: Contract>(
     let name = method_name::<C>(method.number);
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
     let decoded = if method.is_allowed {
-        C::decode_stream(method.number, codec, &arguments, &mut ports)
+        agreed
+            .arguments(method.number, &arguments)
+            .and_then(|arguments| C::decode_stream(method.number, codec, &arguments, &mut ports))
             .map_err(|error| unreadable::<C>(method.number, &error))
     } else {
         Err(scope.refuse(name))

@@ -6,7 +6,7 @@ use crate::{
     codec::Codec,
     config::Limits,
     service::{
-        Endpoint, authorize,
+        ArgumentOrder, ArgumentOrders, Endpoint, authorize,
         rights::{ChannelCallers, ChannelRights, Rights},
     },
     wire::{
@@ -35,6 +35,7 @@ pub(crate) struct Negotiated {
     pub(crate) codec: Codec,
     /// The rights of the callers to each method that they asked for.
     pub(crate) rights: ChannelRights,
+    pub(crate) orders: ArgumentOrders,
     /// The answer to the callers.
     pub(crate) opened: Opened,
 }
@@ -57,11 +58,12 @@ pub(crate) fn negotiate(
         );
         return Err(Failure::not_executed(Reason::Protocol, detail));
     }
+    let orders = if codec.can_rearrange() { orders(&open.methods, endpoint) } else { ArgumentOrders::new() };
     let (numbers, mut methods): (Vec<_>, Vec<_>) = if open.methods.is_empty() {
         let all = endpoint.methods().iter().map(methods::describe).enumerate();
         all.map(|(number, method)| (Some(number), method)).unzip()
     } else {
-        let verdicts = open.methods.iter().map(|asked| answer_for(asked, endpoint));
+        let verdicts = open.methods.iter().map(|asked| answer_for(asked, endpoint, &orders));
         verdicts.map(|verdict| (verdict.number, verdict.answer)).unzip()
     };
     let rights = endpoint.rights(callers, numbers);
@@ -75,7 +77,7 @@ pub(crate) fn negotiate(
         message_bytes_max: limits.message_bytes_max as u64,
         metadata_bytes_max: limits.metadata_bytes_max as u64,
     };
-    Ok(Negotiated { codec, rights, opened })
+    Ok(Negotiated { codec, rights, orders, opened })
 }
 
 /// The service's codec of that name.
@@ -116,8 +118,24 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
     })
 }
 
-fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint) -> MethodVerdict {
-    match find(asked, endpoint) {
+/// The methods whose signatures differ only so that the service can rearrange the arguments.
+fn orders(asked: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
+    let order = |(number, method): (usize, &Method)| {
+        let mut namesakes = asked.iter().filter(|asked| asked.name == method.name);
+        // A method has one order on a channel, so a caller that lists it twice has to match exactly.
+        let (Some(asked), None) = (namesakes.next(), namesakes.next()) else { return None };
+        if asked.signature.is_empty() || asked.signature == method.to_string() {
+            return None;
+        }
+        Some((number, ArgumentOrder::of(&asked.signature, method)?))
+    };
+    endpoint.methods().iter().enumerate().filter_map(order).collect()
+}
+
+fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint, orders: &ArgumentOrders) -> MethodVerdict {
+    let mut rearranged =
+        orders.keys().map(|&number| NumberedMethod { number, method: &endpoint.methods()[number] });
+    match rearranged.find(|found| found.method.name == asked.name).map_or_else(|| find(asked, endpoint), Ok) {
         Ok(NumberedMethod { number, method }) => {
             MethodVerdict { number: Some(number), answer: methods::to_answer(method) }
         }

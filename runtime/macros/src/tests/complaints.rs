@@ -24,6 +24,12 @@ fn check(attribute: &str, source: &str, expected: &[&str]) {
 }
 
 #[test]
+fn the_protobuf_option_is_a_pair() {
+    let said = complaints(r#"name = "c", protobuf = "orders.v1.Orders""#, "trait C { async fn f(&self); }");
+    assert!(matches!(&said[..], [only] if only.contains("write `protobuf = (")), "{said:?}");
+}
+
+#[test]
 fn a_sound_contract_causes_none() {
     options(r#"name = "chat.Chat""#, &[]);
     options(r#"name = "Chat_2.v1", crate = ::mesh::qmesh,"#, &[]);

@@ -117,7 +117,7 @@ pub(crate) async fn agree(
     // Dropped before the answer is written, since the peer may be slow to read it: a decoded
     // request may take 25 times its size on the wire.
     drop(request);
-    let (endpoint, guest, Negotiated { codec, rights, opened }) = match negotiated {
+    let (endpoint, guest, Negotiated { codec, rights, orders, opened }) = match negotiated {
         Ok(negotiated) => negotiated,
         Err(failure) => {
             refuse(node, &mut writer, &failure).await;
@@ -133,7 +133,8 @@ pub(crate) async fn agree(
     frames.set_share(link.large_frames(&limits));
     let link = link.add_served_channel();
     let rights = Arc::new(rights);
-    let agreed = Agreed { codec, rights, takes_news, limits, allowance: Allowance::of(node.config()) };
+    let agreed =
+        Agreed { codec, rights, orders, takes_news, limits, allowance: Allowance::of(node.config()) };
     let serving = endpoint.serve(ServedChannel { link, frames, writer, caller, guest, agreed });
     let node = Arc::clone(node);
     Some(Box::pin(async move {

@@ -3,7 +3,7 @@
 use qmesh::prelude::*;
 
 /// A line in the book.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, qmesh::Describe)]
 pub struct Line {
     /// Who wrote it.
     pub by: String,
@@ -12,7 +12,7 @@ pub struct Line {
 }
 
 /// Why the book takes no line.
-#[derive(Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize, qmesh::Describe)]
 pub enum Refused {
     /// The line says nothing.
     #[error("the line is empty")]

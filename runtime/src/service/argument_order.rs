@@ -1,0 +1,118 @@
+//! Lets a service take calls whose parameters stand in another order, or lack an `Option`.
+//!
+//! A parameter that only the caller has is never dropped: the caller may depend on it, and another
+//! instance may have it.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    call::{Method, Parameter},
+    codec::{BadArguments, Codec},
+};
+
+/// The methods whose parameters differ on a channel, by their numbers in the service's contract.
+pub(crate) type ArgumentOrders = BTreeMap<usize, ArgumentOrder>;
+
+/// Where the arguments of a method stand in the calls of one channel.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ArgumentOrder {
+    /// How many arguments the caller sends.
+    sent: usize,
+    /// For each argument of the service, its place among those. `None` if the caller lacks it.
+    places: Box<[Option<usize>]>,
+}
+
+impl ArgumentOrder {
+    /// The order of a caller with this signature. `None` if the two differ in more than this.
+    pub(crate) fn of(signature: &str, method: &Method) -> Option<Self> {
+        let list = signature.strip_prefix(method.name)?.strip_prefix('(')?;
+        let list = match method.one_way {
+            true => list.strip_suffix(") one-way")?,
+            false => list.strip_suffix(method.output)?.strip_suffix(") -> ")?,
+        };
+        let mut theirs: Vec<&Parameter> = Vec::new();
+        // Types are spelled without white space, so none has these separators.
+        for parameter in list.split(", ").filter(|_| !list.is_empty()) {
+            let (name, ty) = parameter.split_once(": ")?;
+            let ours = method.parameters.iter().find(|ours| ours.name == name && ours.ty == ty)?;
+            if theirs.contains(&ours) {
+                return None;
+            }
+            theirs.push(ours);
+        }
+        if !method.parameters.iter().all(|ours| theirs.contains(&ours) || ours.ty.starts_with("Option<")) {
+            return None;
+        }
+        let is_value = |parameter: &&Parameter| !(method.upload && parameter.ty.starts_with("Receiver<"));
+        theirs.retain(is_value);
+        let place = |ours: &Parameter| theirs.iter().position(|their| *their == ours);
+        Some(Self {
+            sent: theirs.len(),
+            places: method.parameters.iter().filter(is_value).map(place).collect(),
+        })
+    }
+
+    /// The caller's arguments as the service reads them.
+    ///
+    /// # Errors
+    /// The bytes are not the arguments of the caller's signature.
+    #[cold]
+    pub(crate) fn arrange(&self, codec: Codec, arguments: &[u8]) -> Result<Vec<u8>, BadArguments> {
+        codec.rearrange(arguments, self.sent, &self.places)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const METHOD: Method = Method {
+        name: "put",
+        parameters: &[
+            Parameter { name: "a", ty: "u8" },
+            Parameter { name: "items", ty: "Receiver<u8>" },
+            Parameter { name: "note", ty: "Option<String>" },
+            Parameter { name: "b", ty: "(u8,u8)" },
+        ],
+        output: "u8",
+        idempotent: false,
+        one_way: false,
+        upload: true,
+        download: false,
+        exclusive: false,
+    };
+    const MOVED: &str = "put(items: Receiver<u8>, b: (u8,u8), a: u8) -> u8";
+
+    #[test]
+    fn every_other_difference_has_no_order() {
+        assert!(ArgumentOrder::of(MOVED, &METHOD).is_some());
+        for (from, to) in [
+            ("-> u8", "-> u16"),
+            ("-> u8", "one-way"),
+            ("a: u8", "c: u8"),
+            ("a: u8", "a: i8"),
+            ("a: u8", "a: u8, a: u8"),
+            ("a: u8", "a: u8, more: Option<u8>"),
+            (", a: u8", ""),
+            ("items: Receiver<u8>, ", ""),
+            ("put(", "puts("),
+        ] {
+            assert_eq!(ArgumentOrder::of(&MOVED.replace(from, to), &METHOD), None, "{from} as {to}");
+        }
+    }
+
+    #[test]
+    fn arguments_are_moved_whole_and_malformed_ones_are_refused() {
+        let order = ArgumentOrder::of(MOVED, &METHOD).unwrap();
+        let sent = [0x92, 0x92, 1, 2, 3];
+        assert_eq!(order.arrange(Codec::Exact, &sent).unwrap(), [0x93, 3, 0xc0, 0x92, 1, 2]);
+        assert_eq!(order.arrange(Codec::MessagePack, &sent).unwrap(), [0x93, 3, 0xc0, 0x92, 1, 2]);
+        let by_name = br#"{"b":[1,2],"a":3}"#;
+        assert_eq!(order.arrange(Codec::Json, by_name).unwrap(), by_name);
+        let wrong: [&[u8]; 4] =
+            [&[0x91, 3], &[0x93, 1, 2, 3], &[0x92, 1, 2, 3], &[0x92, 0xdd, 255, 255, 255, 255]];
+        for bytes in (0..sent.len()).map(|cut| &sent[..cut]).chain(wrong) {
+            assert!(order.arrange(Codec::Exact, bytes).is_err(), "{bytes:?}");
+        }
+    }
+}
