@@ -1,6 +1,5 @@
 //! A ready-made error for services: a code and a text.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[cfg(feature = "protobuf")]
@@ -15,7 +14,8 @@ use crate::contract::{
 ///
 /// It also ends a stream: after `sender.fail(status.into())`, the receiver gets a [`Failure`] with this
 /// [code](Failure::code), and with the message as its [detail](Failure::detail).
-#[derive(Clone, Debug, PartialEq, Eq, JsonSchema, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct Status {
     /// The kind of the error.
