@@ -1,0 +1,85 @@
+//! One system with one message, and how it is timed.
+
+use std::{hint::black_box, time::Duration};
+
+use anyhow::{Result, ensure};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::{orders::Order, systems::System};
+
+/// One system with one message, and its times in all rounds so far.
+#[derive(Debug)]
+pub(crate) struct Cell {
+    system: &'static System,
+    message: &'static str,
+    order: Order,
+    encoded: Vec<u8>,
+    encode_ns: Vec<f64>,
+    decode_ns: Vec<f64>,
+}
+
+/// The results of a cell. The times are medians over the rounds.
+#[derive(Debug, Serialize)]
+pub(crate) struct Figures {
+    pub(crate) message: &'static str,
+    pub(crate) system: &'static str,
+    pub(crate) encode_ns: f64,
+    pub(crate) decode_ns: f64,
+    pub(crate) bytes: usize,
+}
+
+impl Cell {
+    /// Fails unless the system reads the order as it has written it.
+    pub(crate) fn new(system: &'static System, message: &'static str, order: Order) -> Result<Self> {
+        let mut encoded = Vec::new();
+        (system.encode)(&order, &mut encoded)?;
+        ensure!((system.decode)(&encoded)? == order, "{} changes the {message} message", system.name);
+        Ok(Self { system, message, order, encoded, encode_ns: Vec::new(), decode_ns: Vec::new() })
+    }
+
+    /// Adds a round. Encoding writes into one buffer again and again, as a node does. Decoding includes dropping
+    /// the order.
+    pub(crate) fn measure(&mut self, time: Duration) -> Result<()> {
+        let mut buffer = self.encoded.clone();
+        self.encode_ns.push(nanos_each(time, || {
+            buffer.clear();
+            (self.system.encode)(black_box(&self.order), black_box(&mut buffer))
+        })?);
+        self.decode_ns.push(nanos_each(time, || (self.system.decode)(black_box(&self.encoded)))?);
+        Ok(())
+    }
+
+    /// The results, after one round at least.
+    pub(crate) fn figures(&self) -> Figures {
+        Figures {
+            message: self.message,
+            system: self.system.name,
+            encode_ns: median(&self.encode_ns),
+            decode_ns: median(&self.decode_ns),
+            bytes: self.encoded.len(),
+        }
+    }
+}
+
+/// Repeats `work` for about this time. The batches grow, so that reading the clock costs next to nothing.
+fn nanos_each<T>(time: Duration, mut work: impl FnMut() -> Result<T>) -> Result<f64> {
+    let (start, mut done) = (Instant::now(), 0_u64);
+    loop {
+        let batch = done / 8 + 1;
+        for _ in 0..batch {
+            drop(black_box(work()?));
+        }
+        done += batch;
+        let elapsed = start.elapsed();
+        if elapsed >= time {
+            return Ok(elapsed.as_secs_f64() * 1e9 / done as f64);
+        }
+    }
+}
+
+fn median(values: &[f64]) -> f64 {
+    let mut values = values.to_vec();
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
+}
