@@ -10,8 +10,10 @@ mod lock;
 mod names;
 mod protobuf;
 pub mod types;
+mod typescript;
 
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{Form, Part, ValueError};
 pub use lock::{Lock, LockError};
 pub use protobuf::text::{ProtoFile, proto, proto_files};
+pub use typescript::typescript;
