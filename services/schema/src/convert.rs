@@ -13,6 +13,7 @@ use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
 
 use self::json_reader::Direction;
+pub(crate) use self::json_reader::FLOAT_LIMIT;
 use crate::{
     Contract, Method,
     protobuf::{ARGUMENTS, ITEM},

@@ -6,14 +6,18 @@
 
 mod contract;
 mod convert;
+mod json_schema;
 mod lock;
 mod names;
+mod openapi;
 mod protobuf;
 pub mod types;
 mod typescript;
 
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{Form, Part, ValueError};
+pub use json_schema::json_schema;
 pub use lock::{Lock, LockError};
+pub use openapi::{openapi, openapi_of};
 pub use protobuf::text::{ProtoFile, proto, proto_files};
 pub use typescript::typescript;

@@ -1,0 +1,193 @@
+//! The OpenAPI 3.1 document of what a gateway serves as HTTP with JSON.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    Contract, Method,
+    json_schema::{Schemas, described, docs_with_rust_only},
+};
+
+const SCHEMAS: &str = "#/components/schemas/";
+/// OpenAPI 3.1 cannot describe the items of a stream. This extension stands for `itemSchema` of 3.2.
+const ITEM_SCHEMA: &str = "x-oai-itemSchema";
+
+/// The document for all methods of the contracts.
+pub fn openapi(contracts: &[&Contract]) -> Value {
+    document(contracts, |_, _| true, true)
+}
+
+/// The document for one caller: it has the methods that `allows` accepts, and only their types.
+pub fn openapi_of(contracts: &[&Contract], allows: impl Fn(&Contract, &Method) -> bool) -> Value {
+    document(contracts, allows, false)
+}
+
+fn document(
+    contracts: &[&Contract],
+    allows: impl Fn(&Contract, &Method) -> bool,
+    marks_rust_only: bool,
+) -> Value {
+    let (mut paths, mut definitions, mut tags) = (Map::new(), Map::new(), Vec::new());
+    for contract in contracts {
+        let name = contract.name().replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");
+        let schemas = Schemas { contract, prefix: format!("{SCHEMAS}{name}.") };
+        for method in contract.methods().iter().filter(|method| allows(contract, method)) {
+            let path = format!("/{}/{}", contract.name(), method.pascal_name);
+            paths.insert(path, json!({ "post": operation(&schemas, method) }));
+        }
+        definitions.extend(schemas.definitions().map(|(ty, schema)| (format!("{name}.{ty}"), schema)));
+        let docs = if marks_rust_only { docs_with_rust_only(contract) } else { contract.docs().to_owned() };
+        tags.push(described(json!({ "name": contract.name() }), &docs));
+    }
+    let paths = Value::Object(paths);
+    let mut schemas = reachable(&paths, definitions);
+    schemas.insert("Problem".to_owned(), problem());
+    let title = if let [only] = contracts { only.name() } else { "qmesh" };
+    // Contracts have no versions. This one changes when a method or a type does.
+    let version = format!("{:016x}", xxh3_64(json!([&paths, &schemas]).to_string().as_bytes()));
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": title,
+            "version": version,
+            "description": "Integers of 64 bits and more are strings in answers. A request may also give them as numbers.",
+        },
+        "tags": tags,
+        "paths": paths,
+        // A certificate or a rule can name a caller that has no token.
+        "security": [{ "bearer": [] }, {}],
+        "components": {
+            "schemas": schemas,
+            "parameters": headers(),
+            "securitySchemes": { "bearer": { "type": "http", "scheme": "bearer" } },
+        },
+    })
+}
+
+fn operation(schemas: &Schemas<'_>, method: &Method) -> Value {
+    let service = schemas.contract.name();
+    let mut problem = json!({ "$ref": format!("{SCHEMAS}Problem") });
+    if let Some(error) = &method.error {
+        problem = json!({ "allOf": [problem, { "properties": { "error": schemas.ty(error) } }] });
+    }
+    let (status, success) = success(schemas, method, &problem);
+    let operation = json!({
+        "operationId": format!("{service}.{}", method.pascal_name),
+        "tags": [service],
+        "parameters": [{ "$ref": "#/components/parameters/timeout" }, { "$ref": "#/components/parameters/key" }],
+        "requestBody": request(schemas, method),
+        "responses": {
+            status: success,
+            "default": {
+                "description": "The call has failed, or the service has answered with its own error.",
+                "content": { "application/problem+json": { "schema": problem } },
+            },
+        },
+    });
+    described(operation, &method.docs)
+}
+
+fn request(schemas: &Schemas<'_>, method: &Method) -> Value {
+    let arguments = schemas.arguments(method);
+    let Some(item) = &method.upload_item else {
+        let required = method.parameters.fields.iter().any(|field| field.required);
+        return json!({ "required": required, "content": { "application/json": { "schema": arguments } } });
+    };
+    let (description, line) = if method.opens_with_arguments {
+        (
+            "The first line has the arguments, and each later line has an item.",
+            json!({ "anyOf": [arguments, schemas.ty(item)] }),
+        )
+    } else {
+        ("Each line has an item.", schemas.ty(item))
+    };
+    json!({
+        "description": description,
+        "required": method.opens_with_arguments,
+        "content": { "application/jsonl": { "schema": { "type": "string" }, ITEM_SCHEMA: line } },
+    })
+}
+
+/// The status and the response of a call that succeeds.
+fn success(schemas: &Schemas<'_>, method: &Method, problem: &Value) -> (&'static str, Value) {
+    let answer = schemas.ty(&method.answer);
+    if method.one_way {
+        return ("202", json!({ "description": "The call is on its way. Nothing says whether it runs." }));
+    }
+    if !method.download {
+        return (
+            "200",
+            json!({ "description": "The answer.", "content": { "application/json": { "schema": answer } } }),
+        );
+    }
+    let only = |key: &str, schema: &Value| json!({ "type": "object", "properties": { key: schema }, "required": [key] });
+    let line = json!({ "oneOf": [only("item", &answer), only("end", &json!({ "const": true })), only("error", problem)] });
+    let data = json!({ "type": "string", "contentMediaType": "application/json", "contentSchema": answer });
+    let event =
+        json!({ "anyOf": [only("data", &data), only("event", &json!({ "enum": ["end", "error"] }))] });
+    let response = json!({
+        "description": "A stream. Its last line or event is `end`, or `error` with a problem.",
+        "content": {
+            "application/jsonl": { "schema": { "type": "string" }, ITEM_SCHEMA: line },
+            "text/event-stream": { "schema": { "type": "string" }, ITEM_SCHEMA: event },
+        },
+    });
+    ("200", response)
+}
+
+fn headers() -> Value {
+    json!({
+        "timeout": {
+            "name": "qmesh-timeout-ms",
+            "in": "header",
+            "description": "How long the call may take, in milliseconds.",
+            "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
+        },
+        "key": {
+            "name": "qmesh-key",
+            "in": "header",
+            "description": "The key of the call. Calls with one key go to one endpoint.",
+            "schema": { "type": "string" },
+        },
+    })
+}
+
+fn problem() -> Value {
+    json!({
+        "type": "object",
+        "description": "Problem details (RFC 9457).",
+        "required": ["type", "title", "status", "detail", "code", "reason"],
+        "properties": {
+            "type": { "type": "string" },
+            "title": { "type": "string" },
+            "status": { "type": "integer" },
+            "detail": { "type": "string" },
+            "code": { "type": "string", "description": "The status code of gRPC, such as ABORTED." },
+            "reason": { "type": "string" },
+            "outcome": {
+                "type": "string",
+                "enum": ["not_sent", "not_executed", "unknown"],
+                "description": "Whether the call may have run. The service's own error has no outcome.",
+            },
+            "error": { "description": "The service's own error." },
+        },
+    })
+}
+
+/// The definitions to which the paths refer, and those to which these refer.
+fn reachable(paths: &Value, mut definitions: Map<String, Value>) -> Map<String, Value> {
+    let (mut waiting, mut wanted) = (vec![paths], BTreeSet::new());
+    while let Some(value) = waiting.pop() {
+        if let Some(name) = value["$ref"].as_str().and_then(|reference| reference.strip_prefix(SCHEMAS))
+            && wanted.insert(name.to_owned())
+        {
+            waiting.extend(definitions.get(name));
+        }
+        waiting.extend(value.as_array().into_iter().flatten());
+        waiting.extend(value.as_object().into_iter().flat_map(Map::values));
+    }
+    definitions.retain(|name, _| wanted.contains(name));
+    definitions
+}
