@@ -57,6 +57,8 @@ pub(crate) enum Command {
     Serve(commands::serve::Args),
     /// Run a node that calls built-in services at a steady rate, and count how the calls end.
     Load(commands::load::Args),
+    /// Run a node that serves the mesh to other programs: gRPC, HTTP with JSON, GraphQL and browsers.
+    Gateway(commands::gateway::Args),
     /// Put a TCP or Unix server behind a name of the mesh.
     Expose(commands::expose::Args),
     /// Open a port of this host that leads to an exposed server.
@@ -117,6 +119,7 @@ impl Command {
     const fn node_args(&self) -> Option<&NodeArgs> {
         match self {
             Self::Serve(serve) => Some(&serve.node),
+            Self::Gateway(gateway) => Some(&gateway.node),
             Self::Expose(expose) => Some(&expose.node),
             Self::Forward(forward) => Some(&forward.node),
             Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => Some(&serve.node),
@@ -145,6 +148,7 @@ impl Command {
         match self {
             Self::Dev(dev) => dev.hosting.metrics = address,
             Self::Serve(serve) => serve.node.hosting.metrics = address,
+            Self::Gateway(gateway) => gateway.node.hosting.metrics = address,
             Self::Expose(expose) => expose.node.hosting.metrics = address,
             Self::Forward(forward) => forward.node.hosting.metrics = address,
             Self::Load(load) => load.hosting.metrics = address,
@@ -163,6 +167,7 @@ impl Command {
         match self {
             Self::Dev(dev) => Some(dev.hosting.metrics),
             Self::Serve(serve) => Some(serve.node.hosting.metrics),
+            Self::Gateway(gateway) => Some(gateway.node.hosting.metrics),
             Self::Expose(expose) => Some(expose.node.hosting.metrics),
             Self::Forward(forward) => Some(forward.node.hosting.metrics),
             Self::Load(load) => Some(load.hosting.metrics),

@@ -9,6 +9,7 @@ pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod expose;
 pub(crate) mod forward;
+pub(crate) mod gateway;
 pub(crate) mod health;
 pub(crate) mod join;
 pub(crate) mod load;

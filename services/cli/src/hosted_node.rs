@@ -6,6 +6,7 @@ use qmesh::{
     __cli::{args::NodeArgs, reload::Reloader, rules::read},
     DataDirError, Node, NodeBuilder, OpenConsole, StartError,
 };
+use qmesh_gateway::{__cli::GatewayArgs, Port};
 
 use crate::{
     Process,
@@ -25,6 +26,7 @@ pub(crate) struct Offer<'a> {
     pub(crate) name: &'a str,
     /// The names of its services.
     pub(crate) services: &'a [&'a str],
+    pub(crate) gateway: &'a GatewayArgs,
 }
 
 /// A node that runs.
@@ -36,6 +38,8 @@ pub(crate) struct HostedNode {
     reloader: Reloader,
     /// Open as long as the node runs.
     _console: Option<OpenConsole>,
+    /// The node drains the gateway when it shuts down.
+    _gateway: Option<Port>,
     log: HeldLog,
     output: OutputFormat,
 }
@@ -74,10 +78,20 @@ impl HostedNode {
         };
         let node = plan.start(serve).await.map_err(|error| problem(error, &plan))?;
         let console = args.console.open(&node)?;
-        let started = Started::new(&plan, offer.services, &node, console.as_ref());
+        let gateway = offer.gateway.open(&node, false).await?;
+        let started = Started::new(&plan, offer.services, &node, console.as_ref(), gateway.as_ref());
         let reloader =
             Reloader { settings, node: node.clone(), identity: identity.clone(), logs: log.filter };
-        Ok(Self { node, started, signals, reloader, _console: console, log: log.held, output })
+        Ok(Self {
+            node,
+            started,
+            signals,
+            reloader,
+            _console: console,
+            _gateway: gateway,
+            log: log.held,
+            output,
+        })
     }
 
     /// Prints that the node runs, and where.

@@ -4,6 +4,7 @@ use std::io;
 
 pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
 use qmesh::{Address, Node, NodeBuilder, OpenConsole};
+use qmesh_gateway::{__cli::url, Port};
 use qmesh_services::Stock;
 use serde::Serialize;
 
@@ -26,6 +27,8 @@ pub(crate) struct Started {
     metrics: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     console: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gateway: Option<String>,
 }
 
 /// Adds built-in services to a node.
@@ -33,24 +36,10 @@ pub(crate) fn serve(services: &[Stock], node: NodeBuilder) -> NodeBuilder {
     services.iter().fold(node, |node, stock| stock.serve(node))
 }
 
-/// Prints that the node of a plan runs.
-///
-/// # Errors
-/// Standard output cannot be written to.
-pub(crate) fn announce(
-    plan: &Plan<'_>,
-    services: &[&str],
-    node: &Node,
-    console: Option<&OpenConsole>,
-    output: OutputFormat,
-) -> anyhow::Result<()> {
-    Started::new(plan, services, node, console).announce(output)
-}
-
 /// Says how to end the node, and begins to show its log.
 ///
 /// # Errors
-/// As [`announce`].
+/// Standard output cannot be written to.
 pub(crate) fn end_announcement(log: &HeldLog, output: OutputFormat) -> io::Result<()> {
     if output == OutputFormat::Table {
         output::line("\nCtrl-C shuts the node down. Its log follows.\n")?;
@@ -67,6 +56,7 @@ impl Started {
         services: &[&str],
         node: &Node,
         console: Option<&OpenConsole>,
+        gateway: Option<&Port>,
     ) -> Self {
         Self {
             node: node.name().to_owned(),
@@ -77,6 +67,7 @@ impl Started {
             data_dir: plan.data_dir.display().to_string(),
             metrics: plan.hosting.metrics.map(|address| address.url("metrics")),
             console: console.map(OpenConsole::url),
+            gateway: gateway.map(url),
         }
     }
 
@@ -103,6 +94,7 @@ impl Started {
             ("data", self.data_dir.clone()),
             ("metrics", self.metrics.clone().unwrap_or_default()),
             ("console", self.console.clone().unwrap_or_default()),
+            ("gateway", self.gateway.clone().unwrap_or_default()),
         ] {
             if value.is_empty() {
                 continue;

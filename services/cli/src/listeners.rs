@@ -1,11 +1,12 @@
 //! Ports for programs outside of the mesh: who gets in, and the port for clients of NATS.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
 use qmesh::{Node, outside::PortCertificate};
+use qmesh_gateway::__cli::{GatewayArgs, parse_address};
 use qmesh_services::{Port, nats::NatsListener, outside::Callers, topics::Topics};
 use serde_json::json;
 
@@ -18,7 +19,7 @@ use crate::{
 
 /// The ports for programs outside of the mesh, and who gets in.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Clients outside of the mesh")]
+#[command(next_help_heading = "Clients of other protocols")]
 pub(crate) struct ListenerArgs {
     /// Open a port for clients of NATS: PORT on 127.0.0.1, or IP:PORT.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
@@ -29,22 +30,8 @@ pub(crate) struct ListenerArgs {
     /// The private key of that certificate, as PEM.
     #[arg(long, value_name = "FILE", requires = "nats_cert", value_parser = paths::parser())]
     nats_key: Option<PathBuf>,
-    /// A file of bearer tokens. Each line has a name and a token; its bearer is client/NAME.
-    #[arg(long, value_name = "FILE", value_parser = paths::parser())]
-    tokens: Option<PathBuf>,
-    /// A file with a key set (JWKS). The bearer of a JWT that one of its keys has signed is client/SUB.
-    #[arg(long, value_name = "FILE", requires_all = ["jwt_issuer", "jwt_audience"], value_parser = paths::parser())]
-    jwt_keys: Option<PathBuf>,
-    /// The issuer that a JWT has to name.
-    #[arg(long, value_name = "ISSUER", requires = "jwt_keys")]
-    jwt_issuer: Option<String>,
-    /// The audience that a JWT has to name.
-    #[arg(long, value_name = "AUDIENCE", requires = "jwt_keys")]
-    jwt_audience: Option<String>,
-    /// Let clients in that have neither a certificate of the mesh nor a token, as client/NAME, for example
-    /// anonymous.
-    #[arg(long, value_name = "NAME")]
-    without_proof: Option<String>,
+    #[command(flatten)]
+    pub(crate) gateway: GatewayArgs,
 }
 
 /// A port that is open.
@@ -52,13 +39,6 @@ pub(crate) struct OpenPort {
     /// Its protocol, as a scheme.
     pub(crate) protocol: &'static str,
     pub(crate) port: Port,
-}
-
-/// A port of 127.0.0.1, or an address with its port.
-pub(crate) fn parse_address(typed: &str) -> Result<SocketAddr, String> {
-    let port = typed.strip_prefix("localhost:").unwrap_or(typed).parse::<u16>();
-    let address = port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_no_port| typed.parse());
-    address.map_err(|_no_address| "write a port, or IP:PORT".to_owned())
 }
 
 fn wrong_file(path: &Path, why: impl std::fmt::Display) -> Problem {
@@ -75,24 +55,13 @@ impl ListenerArgs {
     /// # Errors
     /// A file cannot be read, or a port would let nobody in.
     pub(crate) fn callers(&self, has_port: bool) -> Result<Callers, Problem> {
-        let mut callers = Callers::new();
-        if let Some(path) = &self.tokens {
-            callers = callers.tokens(&read(path)?).map_err(|why| wrong_file(path, why))?;
-        }
-        if let (Some(path), Some(issuer), Some(audience)) =
-            (&self.jwt_keys, &self.jwt_issuer, &self.jwt_audience)
-        {
-            callers = callers.jwt(&read(path)?, issuer, audience).map_err(|why| wrong_file(path, why))?;
-        }
-        if let Some(name) = &self.without_proof {
-            return callers.without_proof(name).map_err(|why| Problem::usage(why.to_string()));
-        }
-        let takes_tokens = self.tokens.is_some() || self.jwt_keys.is_some();
-        if !takes_tokens && self.nats.is_some() && self.nats_cert.is_none() {
+        let callers = self.gateway.callers.read().map_err(|error| Problem::from(&error))?;
+        let needs_certificates = self.gateway.callers.need_certificates();
+        if needs_certificates && self.nats.is_some() && self.nats_cert.is_none() {
             let hint = "name its clients: --tokens FILE or --jwt-keys FILE\nor let everybody in: --without-proof anonymous";
             return Err(Problem::usage("no client could get in at the port for NATS").hint(hint));
         }
-        if !takes_tokens && (has_port || self.nats.is_some()) {
+        if needs_certificates && (has_port || self.nats.is_some()) {
             tracing::warn!(target: "qmesh::cli", "only clients with a certificate of the mesh get in; see --without-proof");
         }
         Ok(callers)

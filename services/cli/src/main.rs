@@ -99,6 +99,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Dev(dev) => Box::pin(commands::dev::run(dev, process, output)).await,
         Command::Serve(serve) => Box::pin(commands::serve::run(serve, process, output)).await,
+        Command::Gateway(gateway) => Box::pin(commands::gateway::run(gateway, process, output)).await,
         Command::Expose(expose) => Box::pin(commands::expose::run(expose, process, output)).await,
         Command::Forward(forward) => Box::pin(commands::forward::run(forward, process, output)).await,
         Command::Mailbox(mailbox) => Box::pin(commands::mailbox::run(mailbox, process, output)).await,

@@ -1,1 +1,61 @@
 //! The services of a mesh for gRPC, HTTP with JSON, GraphQL and browsers, on one port.
+//!
+//! ```no_run
+//! use qmesh::Rules;
+//! use qmesh_gateway::{Callers, Gateway};
+//!
+//! # async fn open(node: qmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! let callers = Callers::new().tokens("billing 5f1c0e7a9b3d4e2f8a6c")?;
+//! let rules = Rules::new().allow(["client/billing"], ["shop.Cart/*"])?;
+//! let port = Gateway::new(callers).authorize_by(rules).listen(&node, "127.0.0.1:8080".parse()?).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Modules, in reading order
+//! - `gateway`, `limits`: the settings, and how a port opens
+//! - `port`, `connection`, `certificate`: connections, from their first byte to the drain of the node
+//! - `origins`, `router`: which requests are let in, and which way in serves them
+//! - `catalog`: the contracts of the services in the directory
+//! - `shared`, `access`, `call`, `metadata`, `status`: what all ways in share: names, rules, calls and their failures
+//! - `body`, `websocket`, `counters`: bodies of HTTP, upgrades, and what is counted
+//! - `args`, `run`: the flags of a gateway, and a program that has them
+//! - `json`: HTTP with JSON
+
+#![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
+
+mod access;
+#[cfg(feature = "run")]
+mod args;
+mod body;
+mod call;
+mod catalog;
+mod certificate;
+mod connection;
+mod counters;
+mod gateway;
+mod json;
+mod limits;
+mod metadata;
+mod origins;
+mod port;
+mod router;
+#[cfg(feature = "run")]
+mod run;
+mod shared;
+mod status;
+mod websocket;
+
+pub use qmesh_schema::Lock;
+pub use qmesh_services::outside::Callers;
+
+pub use crate::{gateway::Gateway, limits::Limits, port::Port};
+#[cfg(feature = "run")]
+pub use run::run;
+
+/// What the command line `qmesh` shares with [`run`]. Not for use by hand: it changes without notice.
+#[cfg(feature = "run")]
+#[doc(hidden)]
+pub mod __cli {
+    pub use crate::args::{CallerArgs, GatewayArgs, parse_address, url};
+}

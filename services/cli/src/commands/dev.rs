@@ -3,13 +3,14 @@
 use std::{io, process::ExitCode};
 
 use qmesh::{__cli::console::ConsoleArgs, Node, OpenConsole, StartError};
+use qmesh_gateway::{__cli::GatewayArgs, Port};
 use qmesh_services::Stock;
 
 use crate::{
     Process,
     connect::identity::DataDir,
     exit::Problem,
-    hosting::{self, Hosting, Plan},
+    hosting::{self, Hosting, Plan, Started},
     next_steps::{self, NextStep},
     output::{self, OutputFormat},
     parse::names::{self, Name},
@@ -26,6 +27,9 @@ const NEXT: [NextStep; 4] = [
 
 /// Which node to run.
 #[derive(Debug, clap::Args)]
+#[command(
+    after_help = "With --gateway, every program of this host may call every service, as client/anonymous."
+)]
 pub(crate) struct Args {
     /// The node's name, for example `$(hostname)`. Characters that a name cannot have are replaced.
     #[arg(long, default_value = "dev", value_parser = Name::parse)]
@@ -42,12 +46,15 @@ pub(crate) struct Args {
     pub(crate) hosting: Hosting,
     #[command(flatten)]
     console: ConsoleArgs,
+    #[command(flatten)]
+    gateway: GatewayArgs,
 }
 
-/// The running node. Its console is served until `console` is dropped.
+/// The running node. Its console and its gateway are served until they are dropped.
 struct DevNode {
     node: Node,
     console: Option<OpenConsole>,
+    gateway: Option<Port>,
 }
 
 /// Runs the node until a signal comes.
@@ -69,7 +76,8 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
     };
     let console = (!args.no_console).then(|| args.console.by_default());
-    let DevNode { node, console: _console } = start(plan, console.as_ref(), &args.data_dir, output).await?;
+    let DevNode { node, console: _console, gateway: _gateway } =
+        start(plan, console.as_ref(), &args.gateway, &args.data_dir, output).await?;
     hosting::end_announcement(&process.log.held, output)?;
     Ok(signals::run_until_signal(node, signals, || {}).await)
 }
@@ -77,6 +85,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 async fn start(
     mut plan: Plan<'_>,
     console: Option<&ConsoleArgs>,
+    gateway: &GatewayArgs,
     data_dir: &DataDir,
     output: OutputFormat,
 ) -> anyhow::Result<DevNode> {
@@ -91,7 +100,9 @@ async fn start(
     }
     let node = started.map_err(Problem::from)?;
     let console = console.map(|console| console.open(&node)).transpose()?.flatten();
-    hosting::announce(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), output)?;
+    let gateway = gateway.open(&node, true).await?;
+    Started::new(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), gateway.as_ref())
+        .announce(output)?;
     if output == OutputFormat::Table {
         let room = usize::from(output::terminal_width().unwrap_or(80));
         let commands = next_steps::format(data_dir, room, &NEXT, output::has_colours(&io::stdout()));
@@ -99,5 +110,5 @@ async fn start(
             "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;
     }
-    Ok(DevNode { node, console })
+    Ok(DevNode { node, console, gateway })
 }

@@ -4,6 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::ValueEnum;
 use qmesh::{__cli::args::NodeArgs, Address};
+use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{DRAIN_MAX, Exposure};
 
 use crate::{
@@ -34,6 +35,8 @@ pub(crate) struct Args {
     check_every: Duration,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    gateway: GatewayArgs,
 }
 
 /// The versions of the PROXY protocol that can be written.
@@ -48,9 +51,9 @@ enum ProxyProtocol {
 /// # Errors
 /// The node does not start.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Args { server, tunnel, proxy_protocol, check_every, node } = args;
+    let Args { server, tunnel, proxy_protocol, check_every, node, gateway } = args;
     let exposure = Exposure::of(server).proxy_header(proxy_protocol.is_some()).check_every(check_every);
-    let offer = Offer { name: &tunnel, services: &[tunnel.as_str()] };
+    let offer = Offer { name: &tunnel, services: &[tunnel.as_str()], gateway: &gateway };
     let serve = |node: qmesh::NodeBuilder| {
         node.configure(|config| config.drain_timeout = DRAIN_MAX).serve(exposure.server(&tunnel))
     };

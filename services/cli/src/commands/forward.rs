@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::ValueEnum;
 use qmesh::{__cli::args::NodeArgs, Address, Node};
+use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{Forwarder, Forwarding, Protocol};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -35,6 +36,8 @@ pub(crate) struct Args {
     socks: Option<Address>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    gateway: GatewayArgs,
 }
 
 /// Protocols that need help.
@@ -57,8 +60,8 @@ struct Opened<'a> {
 /// # Errors
 /// The node does not start, or a port cannot be opened.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Args { tunnel, port, protocol, socks, node } = args;
-    let offer = Offer { name: "forward", services: &[] };
+    let Args { tunnel, port, protocol, socks, node, gateway } = args;
+    let offer = Offer { name: "forward", services: &[], gateway: &gateway };
     let mut node = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
     let protocol = protocol.map_or(Protocol::Any, |Spoken::Postgres| Protocol::Postgres);
     let mut wanted = Vec::new();

@@ -124,7 +124,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
     };
     let node = plan.start(|node| node).await.map_err(Problem::from)?;
-    hosting::announce(&plan, &[], &node, None, output)?;
+    hosting::Started::new(&plan, &[], &node, None, None).announce(output)?;
     if output == OutputFormat::Table {
         let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();
         output::line(format!("\ncalling {}, {}", services.join(", "), describe_rate(args.rate)))?;

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use qmesh::__cli::{args::NodeArgs, rules::read};
+use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::Stock;
 
 use crate::{
@@ -28,6 +29,8 @@ pub(crate) struct Args {
     check: Vec<String>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    gateway: GatewayArgs,
 }
 
 /// Runs the node until a signal comes.
@@ -45,7 +48,7 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     args.services.sort_unstable();
     args.services.dedup();
     let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();
-    let offer = Offer { name: &name_of(&args.services), services: &services };
+    let offer = Offer { name: &name_of(&args.services), services: &services, gateway: &args.gateway };
     let serve = |node| hosting::serve(&args.services, node);
     Box::pin(HostedNode::start(args.node, process, offer, output, serve)).await?.run().await
 }

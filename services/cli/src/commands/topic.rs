@@ -123,7 +123,9 @@ async fn serve(
 ) -> anyhow::Result<ExitCode> {
     let (callers, topics) = (listeners.callers(false)?, Topics::new());
     let (offer, serve) =
-        (Offer { name: "topics", services: &[SERVICE] }, |node: NodeBuilder| node.serve(topics.server()));
+        (Offer { name: "topics", services: &[SERVICE], gateway: &listeners.gateway }, |node: NodeBuilder| {
+            node.serve(topics.server())
+        });
     let node = Box::pin(HostedNode::start(node, process, offer, output, serve)).await?;
     let ports = listeners.open_nats(callers, &node.node, &topics).await.map(Vec::from_iter);
     listeners::run(node, ports, output).await

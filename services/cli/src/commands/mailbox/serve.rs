@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use qmesh::{__cli::args::NodeArgs, ActorInfo, Node, NodeBuilder, outside::PortCertificate};
+use qmesh_gateway::__cli::parse_address;
 use qmesh_services::{
     mailbox::{self, Embedded, MailboxService, Postgres},
     outside::Callers,
@@ -15,7 +16,7 @@ use crate::{
     Process,
     exit::{Exit, Problem},
     hosted_node::{HostedNode, Offer},
-    listeners::{self, ListenerArgs, OpenPort, parse_address},
+    listeners::{self, ListenerArgs, OpenPort},
     output::OutputFormat,
     parse::{durations, paths},
 };
@@ -89,7 +90,11 @@ pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let (callers, topics) = (args.listeners.callers(args.qight.is_some())?, Topics::new());
     let service = args.service()?.topics(&topics);
     let serve = |node: NodeBuilder| node.serve(topics.server()).serve(service.server());
-    let offer = Offer { name: "mailbox", services: &[mailbox::SERVICE, topics::SERVICE] };
+    let offer = Offer {
+        name: "mailbox",
+        services: &[mailbox::SERVICE, topics::SERVICE],
+        gateway: &args.listeners.gateway,
+    };
     let node = Box::pin(HostedNode::start(args.node.clone(), process, offer, output, serve)).await?;
     let ports = async {
         wait_for_store(&node.node).await?;

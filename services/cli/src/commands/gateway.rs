@@ -1,0 +1,49 @@
+//! `qmesh gateway`: runs a node whose one job is its gateway.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    process::ExitCode,
+};
+
+use qmesh::__cli::args::NodeArgs;
+use qmesh_gateway::__cli::{GatewayArgs, parse_address};
+
+use crate::{
+    Process,
+    hosted_node::{HostedNode, Offer},
+    output::OutputFormat,
+};
+
+/// The port on 127.0.0.1, unless an address is given.
+const PORT: u16 = 8080;
+
+const HELP: &str = "\
+For example, for the holders of tokens, and then a call:
+
+  qmesh gateway 8080 --tokens tokens --gateway-allow 'echo.Echo/*'
+  curl localhost:8080/echo.Echo/Say --json '{\"text\":\"hi\"}' --oauth2-bearer TOKEN";
+
+/// Where the gateway listens, and who may call what.
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct Args {
+    /// Where to listen: PORT on 127.0.0.1, or IP:PORT (default: that of --gateway, or else 8080).
+    #[arg(value_name = "ADDRESS", value_parser = parse_address)]
+    address: Option<SocketAddr>,
+    #[command(flatten)]
+    gateway: GatewayArgs,
+    #[command(flatten)]
+    #[command(next_help_heading = "Node")]
+    pub(crate) node: NodeArgs,
+}
+
+/// Runs the node until a signal comes.
+///
+/// # Errors
+/// The node does not start, or its gateway does not open.
+pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let Args { address, mut gateway, node } = args;
+    gateway.gateway = address.or(gateway.gateway).or_else(|| Some((Ipv4Addr::LOCALHOST, PORT).into()));
+    let offer = Offer { name: "gateway", services: &[], gateway: &gateway };
+    Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?.run().await
+}

@@ -1,0 +1,111 @@
+//! Who a caller is, what it may call, and for how long.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use http::HeaderValue;
+use qmesh::{Caller, Code, Decision, Role, Rules};
+use qmesh_schema::Method;
+use qmesh_services::outside::{Named, Unnamed};
+use tokio::time::sleep;
+
+use crate::{catalog::Service, connection::Peer, shared::Shared, status::Status};
+
+/// The name of callers without proof on loopback.
+pub(crate) const ANONYMOUS: &str = "anonymous";
+/// How often the rights of a caller with a stream or a WebSocket are checked again.
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The gateway's own rules.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Access {
+    pub(crate) rules: Option<Rules>,
+    pub(crate) trusts_loopback: bool,
+}
+
+/// What a request shows of its caller. It has no `Debug`, since it has a token.
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) authorization: Option<HeaderValue>,
+}
+
+impl Visit {
+    /// The bearer token. Other schemes are meant for a proxy.
+    fn bearer(&self) -> Option<&str> {
+        let (scheme, token) = self.authorization.as_ref()?.as_bytes().split_at_checked("bearer".len())?;
+        scheme.eq_ignore_ascii_case(b"bearer").then(|| str::from_utf8(token).unwrap_or_default().trim())
+    }
+}
+
+fn is_anonymous(caller: &Caller) -> bool {
+    caller.name() == ANONYMOUS && caller.role() == Role::Client && caller.identity().is_none()
+}
+
+impl Shared {
+    /// Names a caller: by its certificate, or else by `token`, or else by its bearer token, or else by the rule.
+    ///
+    /// # Errors
+    /// The caller has no name.
+    pub(crate) fn name(&self, visit: &Visit, token: Option<&str>) -> Result<Named, Status> {
+        let (certificate, token) = (visit.peer.certificate.as_ref(), token.or_else(|| visit.bearer()));
+        let named = self.callers.name(certificate, token).and_then(|named| {
+            // The name has all rights then.
+            let is_kept =
+                self.access.trusts_loopback && is_anonymous(&named.caller) && !visit.peer.is_on_loopback();
+            if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
+        });
+        let named = named.map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()));
+        let checked = named.and_then(|named| self.check_proof(&named.caller, named.until).map(|()| named));
+        checked.inspect_err(|_| self.counters.count_refused_request())
+    }
+
+    /// Whether the caller may call the method. The policies of the service decide later, at the service.
+    pub(crate) fn allows(&self, caller: &Caller, service: &Service, method: &Method) -> bool {
+        self.allows_named(caller, service.contract.name(), &method.name)
+    }
+
+    fn allows_named(&self, caller: &Caller, service: &str, method: &str) -> bool {
+        let has_rule = match &self.access.rules {
+            _ if self.access.trusts_loopback && is_anonymous(caller) => true,
+            Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
+            // A node without rules allows everything, which is meant for members.
+            None => self.node.has_rules(),
+        };
+        has_rule && self.node.decide(caller, service, method) == Decision::Allow
+    }
+
+    /// # Errors
+    /// No rule allows the call.
+    pub(crate) fn check_rules(&self, caller: &Caller, service: &str, method: &str) -> Result<(), Status> {
+        if self.allows_named(caller, service, method) {
+            return Ok(());
+        }
+        let text = format!("no rule of the gateway lets {caller} call {service}/{method}");
+        Err(Status::refusal(Code::PermissionDenied, text))
+    }
+
+    /// # Errors
+    /// The caller's token has expired at `until`, or its certificate is revoked.
+    pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
+        if until.is_some_and(|until| until <= self.node.now()) {
+            return Err(Status::refusal(Code::Unauthenticated, "the token has expired"));
+        }
+        if caller.identity().is_some_and(|peer| self.node.credentials().revocations().revoke(peer)) {
+            return Err(Status::refusal(Code::Unauthenticated, "the certificate is revoked"));
+        }
+        Ok(())
+    }
+
+    /// Resolves when the caller's token has expired, or its certificate is revoked. Cancel safe.
+    pub(crate) async fn lapse(&self, named: &Named) -> Status {
+        loop {
+            if let Err(status) = self.check_proof(&named.caller, named.until) {
+                return status;
+            }
+            sleep(CHECK_EVERY).await;
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The flags of a gateway, and of who gets in at any port for callers from outside.
+
+use std::{
+    fmt::Display,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use qmesh::{
+    __cli::parse::{encoding, paths},
+    Node, NodeRef, ProgramError, Rules,
+};
+use qmesh_schema::Lock;
+use qmesh_services::outside::Callers;
+
+use crate::{gateway::Gateway, port::Port};
+
+/// The file of field numbers that is read if no other is named.
+const LOCK_FILE: &str = "contracts.lock";
+
+/// Whether a node has a gateway, and its settings.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Gateway")]
+pub struct GatewayArgs {
+    /// Serve the mesh's services by gRPC, HTTP with JSON, GraphQL and WebSocket: PORT on 127.0.0.1, or IP:PORT.
+    /// The port speaks TLS, and to this host also plaintext.
+    #[arg(long, env = "QMESH_GATEWAY", value_name = "ADDRESS", value_parser = parse_address)]
+    pub gateway: Option<SocketAddr>,
+    /// Allow calls through the gateway: 'shop.Cart/*' to every caller with a name, 'client/billing=shop.Cart/total'
+    /// to one. May be repeated (default: what the rules of --authorize allow).
+    #[arg(long, env = "QMESH_GATEWAY_ALLOW", value_name = "[CALLERS=]CALLS", value_delimiter = ',')]
+    gateway_allow: Vec<String>,
+    /// The certificate of the gateway, as PEM (default: the node's, which browsers do not take). A renewed file
+    /// applies within seconds.
+    #[arg(long, env = "QMESH_GATEWAY_CERT", value_name = "FILE", value_parser = paths::parser())]
+    gateway_cert: Option<PathBuf>,
+    /// The private key of that certificate, as PEM (default: the file of the certificate).
+    #[arg(long, env = "QMESH_GATEWAY_KEY", value_name = "FILE", value_parser = paths::parser())]
+    #[arg(requires = "gateway_cert")]
+    gateway_key: Option<PathBuf>,
+    /// Let the pages of this origin use the gateway (CORS), for example `https://shop.example`. May be repeated.
+    #[arg(long, env = "QMESH_GATEWAY_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    gateway_origin: Vec<String>,
+    /// Take plaintext requests for this host name, as a proxy on this host sends them. May be repeated.
+    #[arg(long, env = "QMESH_GATEWAY_HOST", value_name = "HOST", value_delimiter = ',')]
+    gateway_host: Vec<String>,
+    /// The file with the field numbers of Protobuf (default: contracts.lock, if it is there).
+    #[arg(long, env = "QMESH_GATEWAY_CONTRACTS", value_name = "FILE", value_parser = paths::parser())]
+    gateway_contracts: Option<PathBuf>,
+    /// Who gets in.
+    #[command(flatten)]
+    pub callers: CallerArgs,
+}
+
+/// Who gets in at the ports for callers from outside of the mesh.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Callers from outside of the mesh")]
+pub struct CallerArgs {
+    /// A file of bearer tokens. Each line has a name and a token; its bearer is client/NAME.
+    #[arg(long, value_name = "FILE", value_parser = paths::parser())]
+    tokens: Option<PathBuf>,
+    /// A file with a key set (JWKS). The bearer of a JWT that one of its keys has signed is client/SUB.
+    #[arg(long, value_name = "FILE", requires_all = ["jwt_issuer", "jwt_audience"], value_parser = paths::parser())]
+    jwt_keys: Option<PathBuf>,
+    /// The issuer that a JWT has to name.
+    #[arg(long, value_name = "ISSUER", requires = "jwt_keys")]
+    jwt_issuer: Option<String>,
+    /// The audience that a JWT has to name.
+    #[arg(long, value_name = "AUDIENCE", requires = "jwt_keys")]
+    jwt_audience: Option<String>,
+    /// Let clients in that have neither a certificate of the mesh nor a token, as client/NAME, for example
+    /// anonymous.
+    #[arg(long, value_name = "NAME")]
+    without_proof: Option<String>,
+}
+
+/// A port of 127.0.0.1, or an address with its port.
+///
+/// # Errors
+/// The text is neither.
+pub fn parse_address(typed: &str) -> Result<SocketAddr, String> {
+    let port = typed.strip_prefix("localhost:").unwrap_or(typed).parse::<u16>();
+    let address = port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_no_port| typed.parse());
+    address.map_err(|_no_address| "write a port, or IP:PORT".to_owned())
+}
+
+/// Where a caller on this host, or else any caller, reaches a gateway.
+#[must_use]
+pub fn url(port: &Port) -> String {
+    let scheme = if port.address().ip().is_loopback() { "http" } else { "https" };
+    format!("{scheme}://{}", port.address())
+}
+
+fn wrong_file(path: &Path, why: impl Display) -> ProgramError {
+    ProgramError::usage(format!("{}: {why}", path.display()))
+}
+
+fn read(path: &Path) -> Result<String, ProgramError> {
+    encoding::read_file(path).map_err(|error| wrong_file(path, error))
+}
+
+impl GatewayArgs {
+    /// Opens the gateway, if `--gateway` asks for one. Shuts the node down if that fails, since its peers would
+    /// otherwise report that it died.
+    ///
+    /// # Errors
+    /// A flag or a file is wrong, no rule allows anything, or the port cannot be opened.
+    pub async fn open(&self, node: &Node, trusts_loopback: bool) -> Result<Option<Port>, ProgramError> {
+        let opened = Box::pin(self.listen(node.into(), trusts_loopback)).await;
+        if opened.is_err() {
+            node.shutdown().await;
+        }
+        opened
+    }
+
+    async fn listen(&self, node: NodeRef, trusts_loopback: bool) -> Result<Option<Port>, ProgramError> {
+        let Some(address) = self.gateway else { return self.check_unused().map(|()| None) };
+        let mut gateway = Gateway::new(self.callers.read()?).contracts(self.lock()?);
+        if !self.gateway_allow.is_empty() {
+            gateway = gateway.authorize_by(self.rules()?);
+        } else if !trusts_loopback && !node.has_rules() {
+            let hint = "name the calls: --gateway-allow 'shop.Cart/*', or '*' for all\nor give the node rules: --authorize FILE";
+            return Err(ProgramError::usage("no rule allows a call through the gateway").hint(hint));
+        }
+        if trusts_loopback {
+            if self.callers.without_proof.is_some() {
+                let what = "here, callers without proof are client/anonymous, and come from this host alone";
+                return Err(
+                    ProgramError::usage(what).hint("leave out --without-proof, or run `qmesh gateway`")
+                );
+            }
+            gateway = gateway.trust_loopback();
+        } else if self.callers.need_certificates() {
+            tracing::warn!(target: "qmesh::gateway", "only callers with a certificate of the mesh get in; see --tokens and --without-proof");
+        }
+        if let Some(chain) = &self.gateway_cert {
+            gateway = gateway.tls_files(chain, self.gateway_key.as_ref().unwrap_or(chain));
+        }
+        let gateway =
+            self.gateway_origin.iter().map(|origin| origin.trim()).fold(gateway, Gateway::allow_origin);
+        let gateway = self.gateway_host.iter().map(|host| host.trim()).fold(gateway, Gateway::allow_host);
+        let port = gateway.listen(node, address).await;
+        port.map(Some)
+            .map_err(|why| ProgramError::usage(format!("the gateway at {address} cannot be opened: {why}")))
+    }
+
+    fn check_unused(&self) -> Result<(), ProgramError> {
+        let given = [
+            ("allow", !self.gateway_allow.is_empty()),
+            ("cert", self.gateway_cert.is_some()),
+            ("origin", !self.gateway_origin.is_empty()),
+            ("host", !self.gateway_host.is_empty()),
+            ("contracts", self.gateway_contracts.is_some()),
+        ];
+        given.iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(flag, _)| {
+            Err(ProgramError::usage(format!("--gateway-{flag} needs a gateway"))
+                .hint("add --gateway ADDRESS"))
+        })
+    }
+
+    fn rules(&self) -> Result<Rules, ProgramError> {
+        let rules = self.gateway_allow.iter().try_fold(Rules::new(), |rules, rule| {
+            let (callers, calls) = rule.split_once('=').unwrap_or(("*", rule));
+            rules.allow([callers.trim()], [calls.trim()])
+        });
+        rules.map_err(|why| ProgramError::usage(format!("--gateway-allow: {why}")))
+    }
+
+    fn lock(&self) -> Result<Lock, ProgramError> {
+        let here = || Some(Path::new(LOCK_FILE)).filter(|path| path.exists());
+        let Some(path) = self.gateway_contracts.as_deref().or_else(here) else { return Ok(Lock::default()) };
+        Lock::parse(&read(path)?).map_err(|why| wrong_file(path, why))
+    }
+}
+
+impl CallerArgs {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// A file or a name is wrong.
+    pub fn read(&self) -> Result<Callers, ProgramError> {
+        let mut callers = Callers::new();
+        if let Some(path) = &self.tokens {
+            callers = callers.tokens(&read(path)?).map_err(|why| wrong_file(path, why))?;
+        }
+        if let (Some(path), Some(issuer), Some(audience)) =
+            (&self.jwt_keys, &self.jwt_issuer, &self.jwt_audience)
+        {
+            callers = callers.jwt(&read(path)?, issuer, audience).map_err(|why| wrong_file(path, why))?;
+        }
+        match &self.without_proof {
+            Some(name) => callers.without_proof(name).map_err(|why| ProgramError::usage(why.to_string())),
+            None => Ok(callers),
+        }
+    }
+
+    /// Whether only the owners of certificates of the mesh get in.
+    #[must_use]
+    pub const fn need_certificates(&self) -> bool {
+        self.tokens.is_none() && self.jwt_keys.is_none() && self.without_proof.is_none()
+    }
+}

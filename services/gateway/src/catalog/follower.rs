@@ -1,0 +1,182 @@
+//! Follows the directory, and asks for the contracts of its services.
+//!
+//! The node asks the endpoint that started last: in a rolling upgrade it has the new contract, and after a
+//! rollback the old one. Each change of the endpoints leads to a question, since their fingerprints do not
+//! change with the fields of a type.
+
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use qmesh::{Failure, NodeId, NodeRecord, NodeRef, description::Description};
+use qmesh_schema::Contract;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Catalog, Progress, Service};
+
+/// How many services the catalog has.
+const SERVICES_MAX: usize = 4096;
+/// How many services are asked at a time.
+const QUESTIONS_MAX: usize = 8;
+/// How long a service stays after its last endpoint, so that its callers hear *unavailable*.
+const GONE_MAX: Duration = Duration::from_mins(5);
+/// The pause after a question that has failed. It doubles with each failure.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The longest pause.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// After this many failures in a row, the log hears of them.
+const WARN_AFTER: u32 = 4;
+
+/// The one owner of what is known about each service.
+pub(super) struct Follower<'a> {
+    catalog: &'a Catalog,
+    node: &'a NodeRef,
+    entries: BTreeMap<String, Entry>,
+    questions: FuturesUnordered<BoxFuture<'a, Answer>>,
+    knows_mesh: bool,
+    /// Whether the catalog has other contracts than the entries.
+    is_changed: bool,
+}
+
+#[derive(Default)]
+struct Entry {
+    service: Option<Arc<Service>>,
+    endpoints: Vec<Endpoint>,
+    /// Whether no question has been asked since the endpoints have changed, or the last one has failed.
+    is_outdated: bool,
+    is_asked: bool,
+    failures: u32,
+    failure: Option<String>,
+    /// When to ask again or, without endpoints, when to forget the service.
+    due: Option<Instant>,
+}
+
+/// One run of a service on one node.
+#[derive(PartialEq)]
+struct Endpoint {
+    incarnation: u64,
+    node: NodeId,
+    fingerprint: u64,
+}
+
+struct Answer {
+    name: String,
+    description: Result<Description, Failure>,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(catalog: &'a Catalog, node: &'a NodeRef) -> Self {
+        let (entries, questions) = (BTreeMap::new(), FuturesUnordered::new());
+        Self { catalog, node, entries, questions, knows_mesh: false, is_changed: false }
+    }
+
+    pub(super) async fn run(mut self) {
+        let node = self.node;
+        let (mut changes, mut knows_mesh) = (node.directory().watch(), pin!(node.knows_mesh()));
+        self.read_directory();
+        loop {
+            let now = Instant::now();
+            self.forget_and_ask(now);
+            self.publish();
+            // What is due already waits for a question to end.
+            let due = self.entries.values().filter_map(|entry| entry.due).filter(|due| *due > now).min();
+            tokio::select! {
+                biased;
+                Some(answer) = self.questions.next() => self.take(answer),
+                _ = changes.next() => self.read_directory(),
+                () = &mut knows_mesh, if !self.knows_mesh => self.knows_mesh = true,
+                () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
+            }
+        }
+    }
+
+    fn read_directory(&mut self) {
+        let snapshot = self.node.directory().snapshot();
+        for name in snapshot.service_names() {
+            if self.entries.len() < SERVICES_MAX && !self.entries.contains_key(name) {
+                self.entries.insert(name.to_owned(), Entry::default());
+            }
+        }
+        for (name, entry) in &mut self.entries {
+            let endpoints: Vec<_> =
+                snapshot.endpoints(name).iter().map(|record| Endpoint::of(record, name)).collect();
+            if endpoints != entry.endpoints {
+                (entry.is_outdated, entry.failures, entry.failure) = (!endpoints.is_empty(), 0, None);
+                entry.due = endpoints.is_empty().then(|| Instant::now() + GONE_MAX);
+            }
+            entry.endpoints = endpoints;
+        }
+    }
+
+    fn forget_and_ask(&mut self, now: Instant) {
+        let is_due = |entry: &Entry| entry.due.is_none_or(|due| due <= now);
+        let known = self.entries.len();
+        self.entries.retain(|_, entry| !entry.endpoints.is_empty() || entry.is_asked || !is_due(entry));
+        if self.entries.len() < known {
+            self.is_changed = true;
+            self.read_directory();
+        }
+        for (name, entry) in &mut self.entries {
+            if !entry.is_outdated || entry.is_asked || !is_due(entry) || self.questions.len() >= QUESTIONS_MAX
+            {
+                continue;
+            }
+            (entry.is_outdated, entry.is_asked) = (false, true);
+            let (node, name) = (self.node, name.clone());
+            let question = async move {
+                let description = node.describe(&name).await;
+                Answer { name, description }
+            };
+            self.questions.push(question.boxed());
+        }
+    }
+
+    fn take(&mut self, Answer { name, description }: Answer) {
+        let Some(entry) = self.entries.get_mut(&name) else { return };
+        entry.is_asked = false;
+        let taken = description.map_err(|failure| failure.to_string()).and_then(|mut description| {
+            // A node must not describe one service as another one.
+            description.service.clone_from(&name);
+            if entry.service.as_ref().is_none_or(|known| *known.contract.description() != description) {
+                let contract =
+                    Contract::new(description, &self.catalog.lock).map_err(|why| why.to_string())?;
+                entry.service = Some(Arc::new(Service::new(contract)));
+                self.is_changed = true;
+            }
+            Ok(())
+        });
+        match taken {
+            Ok(()) => entry.failure = None,
+            // The endpoints have changed meanwhile.
+            Err(_) if entry.is_outdated || entry.endpoints.is_empty() => {}
+            Err(why) => {
+                let pause = PAUSE.saturating_mul(2_u32.saturating_pow(entry.failures)).min(PAUSE_MAX);
+                entry.failures = entry.failures.saturating_add(1);
+                if entry.failures == WARN_AFTER {
+                    tracing::warn!(target: "qmesh::gateway", service = name, why, "the gateway cannot read a contract");
+                }
+                (entry.is_outdated, entry.failure, entry.due) =
+                    (true, Some(why), Some(Instant::now() + pause));
+            }
+        }
+    }
+
+    fn publish(&mut self) {
+        if std::mem::take(&mut self.is_changed) {
+            let known =
+                self.entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.service.clone()?)));
+            self.catalog.publish(known.collect());
+        }
+        let failures =
+            self.entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.failure.clone()?)));
+        let (is_settled, knows_mesh) = (self.questions.is_empty(), self.knows_mesh);
+        self.catalog.progress.send_replace(Progress { is_settled, knows_mesh, failures: failures.collect() });
+    }
+}
+
+impl Endpoint {
+    fn of(record: &NodeRecord, name: &str) -> Self {
+        let service = record.services.iter().find(|service| service.name == name);
+        let fingerprint = service.map_or(0, |service| service.fingerprint);
+        Self { incarnation: record.incarnation, node: record.id, fingerprint }
+    }
+}

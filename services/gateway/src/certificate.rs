@@ -1,0 +1,79 @@
+//! The certificate that the port presents, and its renewal from files.
+
+use std::{future::pending, io, path::PathBuf, time::Duration};
+
+use parking_lot::RwLock;
+use qmesh::outside::PortCertificate;
+use tokio::{fs, time::sleep};
+
+/// How often the files are read again.
+const READ_EVERY: Duration = Duration::from_secs(2);
+
+/// Where the certificate comes from.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    /// The node has it, and renews it.
+    Mesh,
+    Fixed(PortCertificate),
+    Files {
+        chain: PathBuf,
+        key: PathBuf,
+    },
+}
+
+/// The certificate for the next handshake.
+pub(crate) struct Certificate {
+    source: Source,
+    current: RwLock<Option<PortCertificate>>,
+}
+
+impl Certificate {
+    pub(crate) async fn open(source: Source) -> io::Result<Self> {
+        Ok(Self { current: RwLock::new(source.read().await?), source })
+    }
+
+    /// `None` stands for the node's certificate.
+    pub(crate) fn current(&self) -> Option<PortCertificate> {
+        self.current.read().clone()
+    }
+
+    /// Takes over what the files say, for ever. Keeps the certificate while the files are not valid.
+    pub(crate) async fn follow(&self) {
+        if !matches!(self.source, Source::Files { .. }) {
+            return pending().await;
+        }
+        let mut failures = 0_u64;
+        loop {
+            sleep(READ_EVERY).await;
+            match self.source.read().await {
+                Ok(certificate) => {
+                    *self.current.write() = certificate;
+                    failures = 0;
+                }
+                Err(error) => {
+                    failures += 1;
+                    // The first failure may have fallen between the renewal of one file and of the other.
+                    if failures == 2 {
+                        tracing::warn!(target: "qmesh::gateway", %error, "the gateway keeps its old certificate");
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Source {
+    async fn read(&self) -> io::Result<Option<PortCertificate>> {
+        let (chain, key) = match self {
+            Self::Mesh => return Ok(None),
+            Self::Fixed(certificate) => return Ok(Some(certificate.clone())),
+            Self::Files { chain, key } => (chain, key),
+        };
+        let of = |path: &PathBuf, error: io::Error| {
+            io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+        };
+        let chain_text = fs::read_to_string(chain).await.map_err(|error| of(chain, error))?;
+        let key_text = fs::read_to_string(key).await.map_err(|error| of(key, error))?;
+        PortCertificate::from_pem(&chain_text, &key_text).map(Some).map_err(|error| of(chain, error))
+    }
+}

@@ -1,0 +1,135 @@
+//! The settings of a gateway, and how its port opens.
+
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
+
+use qmesh::{NodeRef, Rules, outside::PortCertificate};
+use qmesh_schema::Lock;
+use qmesh_services::outside::Callers;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    access::{ANONYMOUS, Access},
+    catalog::Catalog,
+    certificate::{Certificate, Source},
+    counters::{self, Counters},
+    limits::Limits,
+    origins::Origins,
+    port::Port,
+    shared::Shared,
+};
+
+/// The settings of a port on which programs outside of the mesh call its services.
+///
+/// **A call that no rule allows is refused.** The rules are those of [`authorize_by`](Self::authorize_by), or
+/// else those of the node. The policies of the node and of the service have to allow the call, too.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Gateway {
+    callers: Callers,
+    access: Access,
+    certificate: Source,
+    lock: Lock,
+    origins: Vec<String>,
+    hosts: Vec<String>,
+    limits: Limits,
+}
+
+impl Gateway {
+    /// A gateway that admits these callers. A caller gives its token as `Authorization: Bearer TOKEN`.
+    pub fn new(callers: Callers) -> Self {
+        Self {
+            callers,
+            access: Access::default(),
+            certificate: Source::Mesh,
+            lock: Lock::default(),
+            origins: Vec::new(),
+            hosts: Vec::new(),
+            limits: Limits::default(),
+        }
+    }
+
+    /// Sets who may call what through this port. The rules replace earlier ones.
+    pub fn authorize_by(mut self, rules: Rules) -> Self {
+        self.access.rules = Some(rules);
+        self
+    }
+
+    /// For development: a caller on this host that has no proof is `client/anonymous`, and needs no rule of the
+    /// gateway. Callers on other hosts need proof then.
+    pub const fn trust_loopback(mut self) -> Self {
+        self.access.trusts_loopback = true;
+        self
+    }
+
+    /// Presents this certificate instead of the node's, which browsers and most clients of gRPC do not take.
+    pub fn tls(mut self, certificate: PortCertificate) -> Self {
+        self.certificate = Source::Fixed(certificate);
+        self
+    }
+
+    /// As [`tls`](Self::tls), from two PEM files. The port takes a renewed certificate within seconds.
+    pub fn tls_files(mut self, chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.certificate = Source::Files { chain: chain.into(), key: key.into() };
+        self
+    }
+
+    /// Takes the field numbers of Protobuf from a `contracts.lock`.
+    pub fn contracts(mut self, lock: Lock) -> Self {
+        self.lock = lock;
+        self
+    }
+
+    /// Lets the pages of an origin, such as `https://shop.example`, use the port (CORS).
+    pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
+        self.origins.push(origin.into());
+        self
+    }
+
+    /// Takes plaintext requests for a host name, as a proxy on this host sends them. Otherwise, such requests
+    /// have to name `localhost`, an IP address, or the host of an allowed origin.
+    pub fn allow_host(mut self, host: impl Into<String>) -> Self {
+        self.hosts.push(host.into());
+        self
+    }
+
+    /// Sets the bounds.
+    pub const fn limits(mut self, limits: Limits) -> Self {
+        self.limits = limits;
+        self
+    }
+
+    /// Opens the port. It speaks TLS, and to callers on loopback also plaintext. When the node shuts down, the
+    /// port closes, and the node waits for the requests that are under way.
+    ///
+    /// # Errors
+    /// A setting is wrong, the files of the certificate cannot be read, or the system refuses the address.
+    pub async fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
+        let node = node.into();
+        let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        self.limits.validate().map_err(wrong)?;
+        let origins = Origins::new(&self.origins, &self.hosts).map_err(wrong)?;
+        let certificate = Certificate::open(self.certificate).await?;
+        let callers = match self.access.trusts_loopback {
+            true => self.callers.without_proof(ANONYMOUS).map_err(|why| wrong(why.to_string()))?,
+            false => self.callers,
+        };
+        let listener = TcpListener::bind(address).await?;
+        let shared = Arc::new(Shared {
+            node,
+            callers,
+            access: self.access,
+            catalog: Catalog::new(self.lock),
+            origins,
+            limits: self.limits,
+            counters: Counters::default(),
+            drain_begun: CancellationToken::new(),
+            streams_cut: CancellationToken::new(),
+            closed: CancellationToken::new(),
+        });
+        counters::export(&shared);
+        let port = Port::open(listener, &shared, certificate)?;
+        shared.catalog.settled().await;
+        Ok(port)
+    }
+}

@@ -1,0 +1,77 @@
+//! The bounds of a gateway that a program can set.
+
+use std::time::Duration;
+
+/// The bounds of a gateway. Change the fields of [`Limits::default`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// How many connections of HTTP the port has at a time. Further ones wait. Default: 1024.
+    pub connections: usize,
+    /// How many WebSockets the port has beside those. Further ones are refused. Default: 4096.
+    pub websockets: usize,
+    /// How many requests one connection of HTTP/2 has at a time. Further ones wait. Default: 256.
+    pub requests_per_connection: u32,
+    /// How many calls without streams are under way. Further ones are refused. Default: 8192.
+    pub calls: usize,
+    /// How many calls with streams are under way. Further ones are refused. Default: 8192.
+    pub streams: usize,
+    /// The size of the arguments of a call, and of one item that a caller sends. Default: 4 MiB.
+    pub message_bytes_max: usize,
+    /// The size of all bodies of JSON that are being read. Further requests are refused. Default: 256 MiB.
+    pub bodies_bytes_max: usize,
+    /// The longest timeout that a caller gets. Default: 10 min.
+    pub call_time: Duration,
+    /// How long a new connection may take for its first byte and for TLS. Default: 10 s.
+    pub handshake_time: Duration,
+    /// How long a body of JSON may take. Default: 30 s.
+    pub body_time: Duration,
+    /// How long a connection may have no request, take for the head of one, or read nothing of what waits for
+    /// it. Default: 60 s.
+    pub idle_time: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            connections: 1024,
+            websockets: 4096,
+            requests_per_connection: 256,
+            calls: 8192,
+            streams: 8192,
+            message_bytes_max: 4 << 20,
+            bodies_bytes_max: 256 << 20,
+            call_time: Duration::from_mins(10),
+            handshake_time: Duration::from_secs(10),
+            body_time: Duration::from_secs(30),
+            idle_time: Duration::from_secs(60),
+        }
+    }
+}
+
+impl Limits {
+    /// Says which bound would let nobody in, or cannot be added to the time.
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        let counts = [
+            ("connections", self.connections),
+            ("requests_per_connection", self.requests_per_connection as usize),
+            ("calls", self.calls),
+            ("message_bytes_max", self.message_bytes_max),
+            ("bodies_bytes_max", self.bodies_bytes_max),
+        ];
+        if let Some((name, _)) = counts.iter().find(|(_, count)| *count == 0) {
+            return Err(format!("the limit `{name}` must be at least 1"));
+        }
+        let times = [
+            ("call_time", self.call_time),
+            ("handshake_time", self.handshake_time),
+            ("body_time", self.body_time),
+            ("idle_time", self.idle_time),
+        ];
+        let allowed = Duration::from_millis(1)..=Duration::from_hours(24);
+        match times.iter().find(|(_, time)| !allowed.contains(time)) {
+            Some((name, _)) => Err(format!("the limit `{name}` must be between 1 ms and 1 day")),
+            None => Ok(()),
+        }
+    }
+}

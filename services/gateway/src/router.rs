@@ -1,0 +1,62 @@
+//! Checks each request, and hands it to its way in.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
+use hyper::body::Incoming;
+use qmesh::Code;
+
+use crate::{
+    access::Visit, body::Body, connection::Peer, json::Json, origins, shared::Shared, status::Status,
+};
+
+/// Names under which clients put tokens into URLs.
+const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
+
+/// All ways in.
+pub(crate) struct Router {
+    pub(crate) shared: Arc<Shared>,
+    json: Json,
+}
+
+impl Router {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), json: Json::new(shared) }
+    }
+
+    pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+        let origin = match self.check(peer, &request) {
+            Ok(origin) => origin,
+            Err(status) => {
+                self.shared.counters.count_refused_request();
+                return status.problem();
+            }
+        };
+        let visit =
+            Visit { peer: Arc::clone(peer), authorization: request.headers().get(AUTHORIZATION).cloned() };
+        let mut response = match origin.as_ref().and_then(|_| origins::preflight(&request)) {
+            Some(response) => response,
+            None => self.serve(visit, request).await,
+        };
+        if let Some(origin) = origin {
+            origins::share_with(origin, response.headers_mut());
+        }
+        response
+    }
+
+    /// Each way in is boxed, so that a request does not carry the state of all of them.
+    async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+        Box::pin(self.json.serve(visit, request)).await
+    }
+
+    /// Returns the origin that CORS has to name.
+    fn check(&self, peer: &Peer, request: &Request<Incoming>) -> Result<Option<HeaderValue>, Status> {
+        let origin = self.shared.origins.check(request, peer.is_plaintext)?;
+        let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+        if parameters.any(|(name, _)| TOKEN_PARAMETERS.iter().any(|token| name.eq_ignore_ascii_case(token))) {
+            let text = "a token must not be in a URL, where logs keep it: send the header `Authorization: Bearer TOKEN`";
+            return Err(Status::refusal(Code::InvalidArgument, text));
+        }
+        Ok(origin)
+    }
+}

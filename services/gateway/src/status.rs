@@ -1,0 +1,208 @@
+//! Why a call from outside has no answer. This is the one place that maps failures to codes.
+
+use bytes::Bytes;
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{RETRY_AFTER, WWW_AUTHENTICATE},
+};
+use qmesh::{
+    Code, Failure, Outcome, Reason,
+    raw::{AnswerMetadata, RawError},
+};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::{
+    body::{self, Body},
+    metadata,
+};
+
+/// The reason of a service's own error.
+const SERVICE_ERROR: &str = "service_error";
+/// The reason of a call that met a bound, and may be repeated after a pause.
+pub(crate) const OVERLOADED: &str = "overloaded";
+
+/// The end of a call without an answer.
+#[derive(Clone, Debug)]
+pub(crate) struct Status {
+    pub(crate) code: Code,
+    pub(crate) text: String,
+    /// `None` for the service's own error.
+    pub(crate) outcome: Option<Outcome>,
+    /// As in the metrics: `deadline_exceeded`.
+    pub(crate) reason: &'static str,
+    /// The service's own error, in `Form::Json`.
+    pub(crate) error: Option<Bytes>,
+    pub(crate) metadata: AnswerMetadata,
+}
+
+/// Problem details, as in RFC 9457.
+#[derive(Serialize)]
+struct Problem<'a> {
+    r#type: &'static str,
+    title: &'static str,
+    status: u16,
+    detail: &'a str,
+    code: &'static str,
+    reason: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a RawValue>,
+}
+
+impl Status {
+    /// The gateway itself refuses: the call is *not sent*.
+    pub(crate) fn refusal(code: Code, text: impl Into<String>) -> Self {
+        let reason = match code {
+            Code::Cancelled => "cancelled",
+            Code::InvalidArgument => "bad_arguments",
+            Code::DeadlineExceeded => "deadline_exceeded",
+            Code::NotFound | Code::Unimplemented => "unknown_method",
+            Code::ResourceExhausted => "too_large",
+            Code::Unavailable => "unavailable",
+            Code::Unauthenticated => "unauthenticated",
+            _ => "refused",
+        };
+        Self::new(code, text.into(), Some(Outcome::NotSent), reason)
+    }
+
+    /// A refusal because a bound of the gateway is reached.
+    pub(crate) fn overloaded(text: impl Into<String>) -> Self {
+        Self { reason: OVERLOADED, ..Self::refusal(Code::Unavailable, text) }
+    }
+
+    fn new(code: Code, text: String, outcome: Option<Outcome>, reason: &'static str) -> Self {
+        Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
+    }
+
+    /// The response of HTTP.
+    pub(crate) fn problem(&self) -> Response<Body> {
+        self.problem_as(self.http_status())
+    }
+
+    /// As [`problem`](Self::problem), where HTTP has a more exact status.
+    pub(crate) fn problem_as(&self, status: StatusCode) -> Response<Body> {
+        let mut response = body::typed(status, "application/problem+json", body::full(self.details(status)));
+        let headers = response.headers_mut();
+        metadata::add_to(headers, "", &self.metadata.headers);
+        metadata::add_to(headers, "trailer-", &self.metadata.trailers);
+        if self.code == Code::Unauthenticated {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if self.code == Code::Unavailable && self.outcome.is_some() {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+
+    /// The problem details as JSON.
+    pub(crate) fn details(&self, status: StatusCode) -> Vec<u8> {
+        let problem = Problem {
+            r#type: "about:blank",
+            title: status.canonical_reason().unwrap_or("Client Closed Request"),
+            status: status.as_u16(),
+            detail: &self.text,
+            code: self.code.name(),
+            reason: self.reason,
+            outcome: self.outcome.map(|outcome| match outcome {
+                Outcome::NotSent => "not_sent",
+                Outcome::NotExecuted => "not_executed",
+                Outcome::Unknown => "unknown",
+            }),
+            error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
+        };
+        serde_json::to_vec(&problem).expect("texts and numbers can be written")
+    }
+
+    pub(crate) fn http_status(&self) -> StatusCode {
+        let has_not_run = matches!(self.outcome, Some(Outcome::NotSent | Outcome::NotExecuted));
+        match self.code {
+            Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
+            Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
+            // Clients repeat after 429, and this call may have run.
+            Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+            Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        }
+    }
+}
+
+/// UNAVAILABLE invites clients to repeat a call. So only a call that did not run gets that code.
+const fn code_of(reason: Reason, outcome: Outcome) -> Code {
+    match (reason, outcome) {
+        (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
+        (Reason::UnknownMethod | Reason::Incompatible | Reason::UnknownCodec, _) => Code::Unimplemented,
+        (Reason::Refused, _) => Code::PermissionDenied,
+        (Reason::TooLarge, _) => Code::ResourceExhausted,
+        (Reason::BadArguments, _) => Code::InvalidArgument,
+        (Reason::BadReply, _) => Code::Internal,
+        (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,
+        (_, Outcome::Unknown) => Code::Unknown,
+    }
+}
+
+const fn name_of(reason: Reason) -> &'static str {
+    match reason {
+        Reason::NoEndpoint => "no_endpoint",
+        Reason::DeadlineExceeded => "deadline_exceeded",
+        Reason::Idle => "idle",
+        Reason::Cancelled => "cancelled",
+        Reason::Overloaded => OVERLOADED,
+        Reason::Unreachable => "unreachable",
+        Reason::ConnectionLost => "connection_lost",
+        Reason::Panicked => "panicked",
+        Reason::Unavailable => "unavailable",
+        Reason::UnknownService => "unknown_service",
+        Reason::UnknownMethod => "unknown_method",
+        Reason::Incompatible => "incompatible",
+        Reason::UnknownCodec => "unknown_codec",
+        Reason::BadArguments => "bad_arguments",
+        Reason::BadReply => "bad_reply",
+        Reason::TooLarge => "too_large",
+        Reason::Refused => "refused",
+        Reason::Protocol => "protocol",
+        Reason::TooManyHops => "too_many_hops",
+        Reason::Moving => "moving",
+        _ => "other",
+    }
+}
+
+// === impl Status ===
+
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Self {
+        if let Some(code) = failure.code() {
+            return Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR);
+        }
+        let (reason, outcome) = (failure.reason(), failure.outcome());
+        // The text of a panic is for the log of the service, and may have anything in it.
+        let text = match reason {
+            Reason::Panicked => format!("{outcome}: the handler panicked"),
+            _ => failure.to_string(),
+        };
+        Self::new(code_of(reason, outcome), text, Some(outcome), name_of(reason))
+    }
+}
+
+impl From<RawError> for Status {
+    /// Leaves out the value of the service's own error, which only its contract can convert.
+    fn from(error: RawError) -> Self {
+        match error {
+            RawError::Failed(failure) => failure.into(),
+            RawError::Service(own) => Self {
+                metadata: own.metadata,
+                ..Self::new(own.code.unwrap_or(Code::Aborted), own.text, None, SERVICE_ERROR)
+            },
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The gateway as its callers see it: real sockets on loopback, in front of a mesh in memory.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by it")]
+
+#[path = "../../../../examples/examples/gateway/basket.rs"]
+mod basket;
+#[path = "../../../../examples/examples/gateway/contract.rs"]
+pub mod contract;
+mod fixture;
+
+mod json;
