@@ -1,7 +1,5 @@
 //! Watching a service for changes of its state.
 
-#![expect(clippy::unwrap_used, reason = "what cannot be unwrapped fails the test")]
-
 use std::{
     sync::{
         Arc,
