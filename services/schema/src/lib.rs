@@ -6,6 +6,7 @@
 
 mod contract;
 mod convert;
+pub mod graphql;
 mod json_schema;
 mod lock;
 mod names;
@@ -16,6 +17,7 @@ mod typescript;
 
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{Form, Part, ValueError};
+pub use graphql::graphql;
 pub use json_schema::json_schema;
 pub use lock::{Lock, LockError};
 pub use openapi::{openapi, openapi_of};

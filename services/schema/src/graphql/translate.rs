@@ -1,0 +1,262 @@
+//! Makes the fields and types of GraphQL from the methods and types of contracts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Definition, Field, Kind, Scalar, Schema, Source, Type,
+    names::{self, Scope},
+};
+use crate::{
+    Contract, Method,
+    types::{self, Integer, Record, Shape, Tagging, Types, Variant},
+};
+
+const SERVICES_DOCS: &str = "The names of the services that the caller may use.";
+const LIVE_DOCS: &str = "Sends the answer to a query now, and again whenever the answer has changed.";
+const UPLOAD_DOCS: &str = "The items of the stream that the method takes.";
+const UNION_DOCS: &str = "Exactly one field is not null.";
+
+/// GraphQL has different types for arguments and for answers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Input,
+    Output,
+}
+
+/// The translation of one contract. Its types have a prefix that no other contract has.
+struct Translation<'a> {
+    schema: &'a mut Schema,
+    types: &'a Types,
+    prefix: &'a str,
+    names: Scope,
+    /// The places of the definitions that have been begun, by all that is known of their type.
+    places: BTreeMap<(String, Side), usize>,
+    /// The definitions that have no fields yet. A list instead of recursion, since a chain of
+    /// named types has no bound.
+    unfinished: Vec<(usize, types::Type, Side)>,
+}
+
+pub(super) fn schema(contracts: &[&Contract], shows: &dyn Fn(usize, usize) -> bool) -> Schema {
+    let strings = Type::List(Box::new(Type::Scalar(Scalar::String)));
+    let services = field("services".to_owned(), SERVICES_DOCS, strings, Source::Services);
+    let live = field("live".to_owned(), LIVE_DOCS, Type::Named(Schema::QUERY), Source::Live);
+    let definitions = vec![root("Query", vec![services]), root("Subscription", vec![live])];
+    let mut schema = Schema { definitions, mutation: None, subscription: 1, scalars: BTreeSet::new() };
+
+    let is_shown = |&place: &usize| (0..contracts[place].methods().len()).any(|method| shows(place, method));
+    let shown: Vec<_> = (0..contracts.len()).filter(is_shown).collect();
+    let prefixes = names::prefixes(&shown.iter().map(|&place| contracts[place].name()).collect::<Vec<_>>());
+    for (&contract, prefix) in shown.iter().zip(&prefixes) {
+        let mut translation = Translation::new(&mut schema, contracts[contract].types(), prefix);
+        let mut scope = Scope::default();
+        for (place, method) in contracts[contract].methods().iter().enumerate() {
+            // A hidden method takes its name, too: all callers have the same names.
+            let name = format!("{prefix}_{}", scope.take(&names::field(&method.name)));
+            if shows(contract, place) {
+                translation.method(name, method, Source::Method { contract, method: place });
+            }
+        }
+        translation.finish();
+    }
+    open_circles(&mut schema.definitions);
+    schema
+}
+
+fn root(name: &str, fields: Vec<Field>) -> Definition {
+    Definition { name: name.to_owned(), docs: String::new(), kind: Kind::Object, fields }
+}
+
+fn field(name: String, docs: &str, ty: Type, source: Source) -> Field {
+    Field { name, docs: docs.trim().to_owned(), ty, arguments: Vec::new(), source }
+}
+
+/// GraphQL refuses a schema with an input type that has to contain itself. No value has such a
+/// type, so nothing is lost if its fields are nullable.
+fn open_circles(definitions: &mut [Definition]) {
+    let mut possible: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
+    let can_be = |field: &Field, possible: &[bool]| !matches!(field.ty, Type::Named(it) if !possible[it]);
+    let mut has_grown = true;
+    while std::mem::take(&mut has_grown) {
+        // Inner types come after outer ones.
+        for (place, definition) in definitions.iter().enumerate().rev() {
+            if !possible[place] && definition.fields.iter().all(|field| can_be(field, &possible)) {
+                (possible[place], has_grown) = (true, true);
+            }
+        }
+    }
+    for field in definitions.iter_mut().flat_map(|definition| &mut definition.fields) {
+        if !can_be(field, &possible) {
+            field.ty = field.ty.clone().omissible();
+        }
+    }
+}
+
+impl<'a> Translation<'a> {
+    fn new(schema: &'a mut Schema, types: &'a Types, prefix: &'a str) -> Self {
+        // The contract's own names go before those that are derived, such as `ItemInput`.
+        let mut names = Scope::default();
+        for definition in types.iter() {
+            names.take(&definition.name);
+        }
+        Self { schema, types, prefix, names, places: BTreeMap::new(), unfinished: Vec::new() }
+    }
+
+    fn method(&mut self, name: String, method: &Method, source: Source) {
+        let mut scope = Scope::default();
+        let mut arguments = self.record(&method.parameters, Side::Input, &mut scope);
+        if let Some(item) = &method.upload_item {
+            let items = Type::List(Box::new(self.ty(item, Side::Input)));
+            arguments.push(field(scope.take("items"), UPLOAD_DOCS, items, Source::Upload));
+        }
+        // Nullable, so that a call that fails costs no other part of the answer.
+        let answer = self.ty(&method.answer, Side::Output).omissible();
+        let Schema { definitions, mutation, subscription, .. } = &mut *self.schema;
+        let place = if method.download {
+            *subscription
+        } else if method.reads_only && !method.one_way && !method.upload {
+            Schema::QUERY
+        } else {
+            *mutation.get_or_insert_with(|| {
+                definitions.push(root("Mutation", Vec::new()));
+                definitions.len() - 1
+            })
+        };
+        definitions[place].fields.push(Field { arguments, ..field(name, &method.docs, answer, source) });
+    }
+
+    fn finish(mut self) {
+        while let Some((place, ty, side)) = self.unfinished.pop() {
+            self.schema.definitions[place].fields = self.fields(&ty, side);
+        }
+    }
+
+    fn ty(&mut self, ty: &types::Type, side: Side) -> Type {
+        let scalar = match ty {
+            types::Type::Unit => Scalar::Unit,
+            types::Type::Bool => Scalar::Boolean,
+            types::Type::Integer(integer) => scalar_of(integer),
+            types::Type::Float | types::Type::Double => Scalar::Float,
+            types::Type::String(_) => Scalar::String,
+            types::Type::Bytes => Scalar::Bytes,
+            types::Type::Any => Scalar::Json,
+            types::Type::Optional(inner) => {
+                return Type::Optional(Box::new(self.ty(inner, side).non_null().clone()));
+            }
+            types::Type::List(item, _) => return Type::List(Box::new(self.ty(item, side))),
+            types::Type::Map(..) => return Type::Map(Box::new(self.named(ty, side))),
+            types::Type::Tuple(items) if items.is_empty() => Scalar::Json,
+            types::Type::Tuple(_) => return self.named(ty, side),
+            types::Type::Named(name) => match self.types.get(name).map(|definition| &definition.shape) {
+                Some(Shape::Record(record)) if record.fields.is_empty() => Scalar::Empty,
+                // Nothing in the JSON of an untagged enum says which variant is meant.
+                Some(Shape::Union(Tagging::Untagged, _)) | None => Scalar::Json,
+                Some(Shape::Enum(_)) => return self.named(ty, Side::Output),
+                Some(_) => return self.named(ty, side),
+            },
+        };
+        if scalar.docs().is_some() {
+            self.schema.scalars.insert(scalar);
+        }
+        let ty = Type::Scalar(scalar);
+        if scalar == Scalar::Json { Type::Optional(Box::new(ty)) } else { ty }
+    }
+
+    /// The definition for a named type, for a tuple, for the entries of a map, or else for an
+    /// object with one field of the type.
+    fn named(&mut self, ty: &types::Type, side: Side) -> Type {
+        let key = (format!("{ty:?}"), side);
+        if let Some(&place) = self.places.get(&key) {
+            return Type::Named(place);
+        }
+        let own = if let types::Type::Named(name) = ty { self.types.get(name) } else { None };
+        let mut docs = own.map_or("", |own| own.docs.trim()).to_owned();
+        let kind = match (own.map(|own| &own.shape), side) {
+            (Some(Shape::Enum(_)), _) => Kind::Enum,
+            (Some(Shape::Union(..)), Side::Input) => Kind::OneOf,
+            (Some(Shape::Union(..)), Side::Output) => {
+                docs = format!("{docs}\n\n{UNION_DOCS}").trim().to_owned();
+                Kind::Object
+            }
+            (_, Side::Input) => Kind::Input,
+            (_, Side::Output) => Kind::Object,
+        };
+        let label = match ty {
+            types::Type::Map(key, value) => format!("{}To{}Entry", key.ty().label(), value.label()),
+            types::Type::Named(_) | types::Type::Tuple(_) => ty.label(),
+            _ => format!("{}Value", ty.label()),
+        };
+        let name = match side {
+            Side::Output if own.is_some() => label,
+            Side::Output => self.names.take(&label),
+            Side::Input => self.names.take(&format!("{label}Input")),
+        };
+        let (name, place) = (names::of_type(self.prefix, &name), self.schema.definitions.len());
+        self.schema.definitions.push(Definition { name, docs, kind, fields: Vec::new() });
+        self.places.insert(key, place);
+        self.unfinished.push((place, ty.clone(), side));
+        Type::Named(place)
+    }
+
+    fn fields(&mut self, ty: &types::Type, side: Side) -> Vec<Field> {
+        let types = self.types;
+        let own = if let types::Type::Named(name) = ty { types.get(name) } else { None };
+        let mut plain = |name: &str, ty, source| field(name.to_owned(), "", self.ty(ty, side), source);
+        match (own.map(|own| &own.shape), ty) {
+            (Some(Shape::Record(record)), _) => self.record(record, side, &mut Scope::default()),
+            (Some(Shape::Enum(variants)), _) => self.variants(&Tagging::External, variants, None),
+            (Some(Shape::Union(tagging, variants)), _) => self.variants(tagging, variants, Some(side)),
+            (None, types::Type::Map(key, value)) => {
+                let value = plain("value", value, Source::Position(1));
+                vec![field("key".to_owned(), "", self.ty(&key.ty(), side), Source::Position(0)), value]
+            }
+            (None, types::Type::Tuple(items)) => {
+                let item = |(place, ty)| plain(&format!("_{place}"), ty, Source::Position(place));
+                items.iter().enumerate().map(item).collect()
+            }
+            (None, _) => vec![plain("value", ty, Source::Whole)],
+        }
+    }
+
+    fn record(&mut self, record: &Record, side: Side, scope: &mut Scope) -> Vec<Field> {
+        let translated = |own: &types::Field| {
+            let ty = self.ty(&own.ty, side);
+            let is_there = if side == Side::Input { own.required } else { own.always_sent };
+            let ty = if is_there { ty } else { ty.omissible() };
+            let source = Source::Key { name: own.name.clone(), required: own.required };
+            field(scope.take(&names::field(&own.name)), &own.docs, ty, source)
+        };
+        record.fields.iter().map(translated).collect()
+    }
+
+    /// The fields of an enum with data on one side, or without a side the values of a plain enum.
+    fn variants(&mut self, tagging: &Tagging, variants: &[Variant], side: Option<Side>) -> Vec<Field> {
+        let mut scope = Scope::default();
+        let translated = |Variant { name, docs, payload, .. }: &Variant| {
+            let ty = match (payload, side) {
+                // A null field is a variant that is not meant, so a payload that may be null is
+                // put into an object.
+                (Some(payload @ (types::Type::Optional(_) | types::Type::Any)), Some(side)) => {
+                    self.named(payload, side)
+                }
+                (Some(payload), Some(side)) => self.ty(payload, side).non_null().clone(),
+                _ => Type::Scalar(Scalar::Unit),
+            };
+            let wanted = if side.is_some() { names::field(name) } else { names::enum_value(name) };
+            let source =
+                Source::Variant { tagging: tagging.clone(), name: name.clone(), carries: payload.is_some() };
+            field(scope.take(&wanted), docs, ty.omissible(), source)
+        };
+        variants.iter().map(translated).collect()
+    }
+}
+
+fn scalar_of(integer: &Integer) -> Scalar {
+    match (integer.bits, integer.signed) {
+        (..32, _) | (32, true) => Scalar::Int,
+        (32, false) => Scalar::UInt32,
+        (64, true) => Scalar::Int64,
+        (64, false) => Scalar::UInt64,
+        (_, true) => Scalar::Int128,
+        (_, false) => Scalar::UInt128,
+    }
+}
