@@ -21,6 +21,7 @@
 //! - `body`, `websocket`, `counters`: bodies of HTTP, upgrades, and what is counted
 //! - `args`, `run`: the flags of a gateway, and a program that has them
 //! - `json`: HTTP with JSON
+//! - `grpc`: gRPC, gRPC-Web and Connect
 
 #![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
 
@@ -34,6 +35,7 @@ mod certificate;
 mod connection;
 mod counters;
 mod gateway;
+mod grpc;
 mod json;
 mod limits;
 mod metadata;

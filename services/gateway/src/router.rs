@@ -7,7 +7,8 @@ use hyper::body::Incoming;
 use qmesh::Code;
 
 use crate::{
-    access::Visit, body::Body, connection::Peer, json::Json, origins, shared::Shared, status::Status,
+    access::Visit, body::Body, connection::Peer, grpc::Grpc, json::Json, origins, shared::Shared,
+    status::Status,
 };
 
 /// Names under which clients put tokens into URLs.
@@ -16,12 +17,13 @@ const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
 /// All ways in.
 pub(crate) struct Router {
     pub(crate) shared: Arc<Shared>,
+    grpc: Grpc,
     json: Json,
 }
 
 impl Router {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), json: Json::new(shared) }
+        Self { shared: Arc::clone(shared), grpc: Grpc::new(shared), json: Json::new(shared) }
     }
 
     pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
@@ -29,6 +31,9 @@ impl Router {
             Ok(origin) => origin,
             Err(status) => {
                 self.shared.counters.count_refused_request();
+                if Grpc::takes(&request) {
+                    return Box::pin(Grpc::refuse(status, request)).await;
+                }
                 return status.problem();
             }
         };
@@ -46,6 +51,9 @@ impl Router {
 
     /// Each way in is boxed, so that a request does not carry the state of all of them.
     async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+        if Grpc::takes(&request) {
+            return Box::pin(self.grpc.serve(visit, request)).await;
+        }
         Box::pin(self.json.serve(visit, request)).await
     }
 

@@ -8,4 +8,5 @@ mod basket;
 pub mod contract;
 mod fixture;
 
+mod grpc;
 mod json;

@@ -1,0 +1,147 @@
+//! gRPC, gRPC-Web and Connect, for methods that are known only at run time.
+//!
+//! `connectrpc` reads and writes the three protocols. This file names the caller and finds the method before a
+//! byte of the body is read; `dispatch` makes the call.
+
+mod dispatch;
+mod error;
+mod health;
+mod reflection;
+mod routes;
+mod web_text;
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use connectrpc::{
+    ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, envelope::HEADER_SIZE,
+};
+use http::{HeaderValue, Method, Request, Response, header::CONTENT_TYPE};
+use http_body_util::{BodyExt as _, Either, Full};
+use hyper::body::Incoming;
+use qmesh::Code;
+use tower::Service as _;
+
+use self::{
+    dispatch::{Admitted, Dispatch},
+    routes::Route,
+};
+use crate::{access::Visit, body::Body, shared::Shared, status::Status};
+
+/// The way in for gRPC, gRPC-Web and Connect.
+pub(crate) struct Grpc {
+    protocols: ConnectRpcService<Dispatch>,
+}
+
+impl Grpc {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        let message_bytes_max = shared.limits.message_bytes_max;
+        let limits = Limits::default()
+            .with_max_message_size(message_bytes_max)
+            .with_max_request_body_size(message_bytes_max.saturating_add(HEADER_SIZE));
+        let protocols = ConnectRpcService::new(Dispatch::new(shared))
+            .with_limits(limits)
+            .with_deadline_policy(DeadlinePolicy::new().with_enforce_on_streams(true));
+        Self { protocols }
+    }
+
+    /// Whether a request is of one of the three protocols. Connect's JSON differs from that of HTTP with JSON
+    /// only by a header.
+    pub(crate) fn takes<B>(request: &Request<B>) -> bool {
+        let headers = request.headers();
+        let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+        let own = ["application/grpc", "application/proto", "application/connect+"];
+        let mut query = request.uri().query().unwrap_or_default().split('&');
+        own.iter().any(|start| content_type.starts_with(start.as_bytes()))
+            || headers.contains_key("connect-protocol-version")
+            || (request.method() == Method::GET && query.any(|parameter| parameter == "connect=v1"))
+    }
+
+    /// Answers one request. Dropping the future, or the body of the response, cancels the call.
+    pub(crate) async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+        let (mut head, body) = request.into_parts();
+        let is_text = web_text::unwrap_headers(&mut head.headers);
+        let read = async {
+            let admitted = self.admit(&visit, head.uri.path()).await?;
+            let body = self.read(body, &admitted.route, is_text).await?;
+            Ok::<_, Status>((admitted, body))
+        };
+        let response = match read.await {
+            Ok((admitted, body)) => {
+                head.extensions.insert(admitted);
+                let request = Request::from_parts(head, body.map_err(io::Error::other));
+                let Ok(response) = self.protocols.clone().call(request).await;
+                response
+            }
+            Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
+        };
+        finish(response, is_text).await
+    }
+
+    /// The response to a request that the router refuses, in the protocol of the request.
+    pub(crate) async fn refuse(status: Status, request: Request<Incoming>) -> Response<Body> {
+        let (mut head, _) = request.into_parts();
+        let is_text = web_text::unwrap_headers(&mut head.headers);
+        let response = ConnectError::from(status).into_http_response(&head.headers);
+        finish(response, is_text).await
+    }
+
+    /// Names the caller, finds the method, and checks the rules.
+    async fn admit(&self, visit: &Visit, path: &str) -> Result<Admitted, Status> {
+        let Dispatch { shared, routes } = self.protocols.dispatcher();
+        let path = path.strip_prefix('/').unwrap_or(path);
+        let route = routes.find(path);
+        // The probes of Kubernetes and of load balancers have no token. They learn of no service.
+        if matches!(route, Some(Route::HealthCheck)) && visit.authorization.is_none() {
+            let has_name = shared.callers.name(visit.peer.certificate.as_ref(), None).is_ok();
+            let named = has_name.then(|| shared.name(visit, None).ok()).flatten();
+            return Ok(Admitted { route: Route::HealthCheck, named });
+        }
+        let named = shared.name(visit, None)?;
+        let route = match route {
+            Some(route) => route,
+            None => Box::pin(routes.wait_for(path)).await?,
+        };
+        if let Route::Method(target) = &route {
+            let checked =
+                shared.check_rules(&named.caller, target.service.contract.name(), &target.method().name);
+            checked.inspect_err(|refusal| shared.counters.count_call(Some(refusal.code)))?;
+        }
+        Ok(Admitted { route, named: Some(named) })
+    }
+
+    /// Reads the body of a request that has one message, within the gateway's bounds of time and memory.
+    async fn read(
+        &self,
+        body: Incoming,
+        route: &Route,
+        is_text: bool,
+    ) -> Result<Either<Full<Bytes>, Incoming>, Status> {
+        let (shared, bytes_max) =
+            (&self.protocols.dispatcher().shared, self.protocols.limits().max_request_body_size());
+        let whole = match (route.takes_stream(), is_text) {
+            (false, false) => shared.read_body(body, bytes_max).await?,
+            (false, true) => web_text::decode(&shared.read_body(body, web_text::length(bytes_max)).await?)?,
+            (true, false) => return Ok(Either::Right(body)),
+            (true, true) => {
+                let text = "gRPC-Web as text takes no stream from the client; use gRPC or Connect";
+                return Err(Status::refusal(Code::Unimplemented, text));
+            }
+        };
+        Ok(Either::Left(Full::new(whole)))
+    }
+}
+
+async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Response<Body> {
+    if error::is_early(&response) {
+        return Box::pin(error::early(response)).await;
+    }
+    if matches!(response.body(), ConnectRpcBody::Streaming(_)) {
+        // nginx would keep the items until its buffer is full.
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
+    if is_text {
+        return web_text::wrap(response);
+    }
+    response.map(|body| body.map_err(|never| match never {}).boxed_unsync())
+}

@@ -1,0 +1,129 @@
+//! Protobuf files without the methods that a caller may not call, and without the types that only those use.
+
+use std::collections::BTreeSet;
+
+use prost_reflect::{DescriptorPool, Kind, MethodDescriptor};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
+
+// The numbers of fields in descriptor.proto. The path of a comment consists of these and of indexes.
+const FILE_MESSAGES: i32 = 4;
+const FILE_ENUMS: i32 = 5;
+const FILE_SERVICES: i32 = 6;
+const SERVICE_METHODS: i32 = 2;
+const NESTED_MESSAGES: i32 = 3;
+const NESTED_ENUMS: i32 = 4;
+
+/// Removes parts of one file.
+struct Pruning<'a> {
+    /// The full names of services, methods and types.
+    hidden: &'a BTreeSet<String>,
+    /// The paths that the removed parts had.
+    removed: Vec<Vec<i32>>,
+}
+
+/// The files of `pool` for a caller who may call the methods with these full names.
+pub(super) fn files(pool: &DescriptorPool, callable: &BTreeSet<String>) -> FileDescriptorSet {
+    let hidden = hidden(pool, callable);
+    let pruned =
+        |file: &FileDescriptorProto| Pruning { hidden: &hidden, removed: Vec::new() }.file(file.clone());
+    FileDescriptorSet { file: pool.file_descriptor_protos().map(pruned).collect() }
+}
+
+/// The full names of what the caller does not see.
+fn hidden(pool: &DescriptorPool, callable: &BTreeSet<String>) -> BTreeSet<String> {
+    let is_open = |method: &MethodDescriptor| callable.contains(method.full_name());
+    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    let (open, closed): (Vec<_>, Vec<_>) = methods.partition(is_open);
+    let ends = |method: &MethodDescriptor| [method.input(), method.output()].map(Kind::Message);
+    let of_closed = used_by(closed.iter().flat_map(ends));
+
+    let all = pool.all_messages().map(Kind::Message).chain(pool.all_enums().map(Kind::Enum));
+    let others = all.filter(|kind| name(kind).is_some_and(|name| !of_closed.contains(name)));
+    let extended =
+        pool.all_extensions().flat_map(|field| [field.kind(), Kind::Message(field.containing_message())]);
+    let needed = used_by(open.iter().flat_map(ends).chain(others).chain(extended));
+
+    let services = pool.services().filter(|service| !service.methods().any(|method| is_open(&method)));
+    (of_closed.difference(&needed).cloned())
+        .chain(closed.iter().map(|method| method.full_name().to_owned()))
+        .chain(services.map(|service| service.full_name().to_owned()))
+        .collect()
+}
+
+/// The full names of these types, of the types of their fields, and of the messages in which they are nested.
+fn used_by(roots: impl Iterator<Item = Kind>) -> BTreeSet<String> {
+    let (mut used, mut waiting) = (BTreeSet::new(), roots.collect::<Vec<_>>());
+    while let Some(kind) = waiting.pop() {
+        if !name(&kind).is_some_and(|name| used.insert(name.to_owned())) {
+            continue;
+        }
+        if let Some(message) = kind.as_message() {
+            waiting.extend(message.fields().map(|field| field.kind()));
+            waiting.extend(message.parent_message().map(Kind::Message));
+        }
+        waiting.extend(kind.as_enum().and_then(|values| values.parent_message()).map(Kind::Message));
+    }
+    used
+}
+
+fn name(kind: &Kind) -> Option<&str> {
+    kind.as_message().map(|message| message.full_name()).or_else(|| Some(kind.as_enum()?.full_name()))
+}
+
+fn join(scope: &str, name: &str) -> String {
+    if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") }
+}
+
+impl Pruning<'_> {
+    fn file(mut self, mut file: FileDescriptorProto) -> FileDescriptorProto {
+        let package = file.package().to_owned();
+        for (service, index) in file.service.iter_mut().zip(0..) {
+            let scope = join(&package, service.name());
+            self.remove(&mut service.method, &scope, &[FILE_SERVICES, index, SERVICE_METHODS], |it| {
+                it.name()
+            });
+        }
+        self.remove(&mut file.service, &package, &[FILE_SERVICES], |it| it.name());
+        self.remove(&mut file.enum_type, &package, &[FILE_ENUMS], EnumDescriptorProto::name);
+        self.messages(&mut file.message_type, &package, &[FILE_MESSAGES]);
+        if let Some(comments) = &mut file.source_code_info {
+            comments.location.retain_mut(|location| self.follow(&mut location.path));
+        }
+        file
+    }
+
+    fn messages(&mut self, messages: &mut Vec<DescriptorProto>, scope: &str, path: &[i32]) {
+        for (message, index) in messages.iter_mut().zip(0..) {
+            let (scope, below) = (join(scope, message.name()), |field| [path, &[index, field]].concat());
+            self.remove(&mut message.enum_type, &scope, &below(NESTED_ENUMS), EnumDescriptorProto::name);
+            self.messages(&mut message.nested_type, &scope, &below(NESTED_MESSAGES));
+        }
+        self.remove(messages, scope, path, DescriptorProto::name);
+    }
+
+    /// Removes the hidden parts of the list at `path`.
+    fn remove<T>(&mut self, parts: &mut Vec<T>, scope: &str, path: &[i32], name: impl Fn(&T) -> &str) {
+        let mut index = -1;
+        parts.retain(|part| {
+            index += 1;
+            let is_hidden = self.hidden.contains(&join(scope, name(part)));
+            if is_hidden {
+                self.removed.push([path, &[index]].concat());
+            }
+            !is_hidden
+        });
+    }
+
+    /// Changes the path of a comment to where its part is now. Returns false if the part was removed.
+    fn follow(&self, path: &mut [i32]) -> bool {
+        let before = path.to_vec();
+        for (index, list) in self.removed.iter().filter_map(|removed| removed.split_last()) {
+            match before.strip_prefix(list).and_then(<[i32]>::first) {
+                Some(own) if own == index => return false,
+                Some(own) if own > index => path[list.len()] -= 1,
+                _ => {}
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,8 @@
+//! gRPC, gRPC-Web and Connect on the wire. The scripts in `tests/gateway` have clients that others wrote.
+
+mod client;
+mod codes;
+mod own_services;
+mod probe;
+mod protocols;
+mod streams;

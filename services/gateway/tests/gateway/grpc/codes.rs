@@ -1,0 +1,134 @@
+//! The status of a call says whether the call may be repeated.
+
+use qmesh::{Code, Rules};
+use qmesh_gateway::{Callers, Gateway, Limits};
+use serde_json::{Value, json};
+
+use super::{
+    client::{Call, Error},
+    probe::Notes,
+};
+use crate::fixture::{Fixture, eventually, open_gateway};
+
+async fn error(fixture: &Fixture, path: &str, message: Value) -> Error {
+    Call::with(fixture, path, &[], message).await.error().await
+}
+
+#[tokio::test]
+async fn an_own_error_is_aborted_with_its_text_or_has_the_code_of_its_type() {
+    let fixture = Fixture::cart().await;
+    let nameless = error(&fixture, "/shop.Cart/AddItem", json!({"item": {"id": "1"}})).await;
+    assert_eq!(nameless.verdict(), (Code::Aborted, "SERVICE_ERROR"));
+    assert_eq!((&*nameless.text, &*nameless.info.domain), ("an item needs a name", "qmesh"));
+    assert_eq!(nameless.info.metadata["error"], r#""Nameless""#);
+
+    let missing = error(&fixture, "/shop.Cart/RemoveItem", json!({"id": "7"})).await;
+    assert_eq!(missing.verdict(), (Code::NotFound, "SERVICE_ERROR"));
+    assert_eq!(missing.text, "the cart has no item 7");
+}
+
+#[tokio::test]
+async fn a_broken_session_with_the_call_under_way_is_unknown_and_later_calls_are_unavailable() {
+    let (fixture, notes) = Notes::start().await;
+    let crash = async {
+        notes.wait_for("began").await;
+        fixture.network.crash("back");
+    };
+    let (under_way, ()) = tokio::join!(error(&fixture, "/test.Probe/Hang", json!({})), crash);
+    assert_eq!(under_way.verdict(), (Code::Unknown, "UNKNOWN"), "{under_way:?}");
+
+    let is_gone = async || fixture.front.directory().snapshot().endpoints("test.Probe").is_empty();
+    eventually("the endpoint is gone", is_gone).await;
+    let later = error(&fixture, "/test.Probe/Echo", json!({})).await;
+    assert_eq!(later.verdict(), (Code::Unavailable, "NOT_SENT"));
+    assert!(!notes.all().contains(&"echo"), "a call that is unavailable has not run");
+}
+
+#[tokio::test]
+async fn a_stream_that_breaks_is_never_unavailable() {
+    let (fixture, _) = Notes::start().await;
+    for (has_code, verdict) in
+        [(true, (Code::NotFound, "SERVICE_ERROR")), (false, (Code::Unknown, "UNKNOWN"))]
+    {
+        let mut call = Call::with(&fixture, "/test.Probe/Snap", &[], json!({"hasCode": has_code})).await;
+        assert_eq!(call.next().await, Some(json!({"value": 1})));
+        assert_eq!(call.error().await.verdict(), verdict);
+    }
+    let mut call = Call::with(&fixture, "/test.Probe/Drip", &[], json!({})).await;
+    call.next().await.unwrap();
+    fixture.network.crash("back");
+    assert_eq!(call.error().await.verdict(), (Code::Unknown, "UNKNOWN"));
+}
+
+#[tokio::test]
+async fn a_panic_is_unknown_and_keeps_its_text_to_itself() {
+    let (fixture, _) = Notes::start().await;
+    let panicked = error(&fixture, "/test.Probe/Panic", json!({})).await;
+    assert_eq!(panicked.verdict(), (Code::Unknown, "UNKNOWN"));
+    assert_eq!(panicked.info.metadata["reason"], "panicked");
+    assert!(!panicked.text.contains("secret"), "{panicked:?}");
+}
+
+#[tokio::test]
+async fn a_call_beyond_a_bound_is_unavailable_in_the_form_that_clients_repeat() {
+    let mut limits = Limits::default();
+    limits.calls = 1;
+    let (fixture, notes) = Notes::behind(open_gateway().limits(limits)).await;
+    let second = async {
+        notes.wait_for("began").await;
+        let mut call = Call::with(&fixture, "/test.Probe/Echo", &[], json!({})).await;
+        assert_eq!(call.error().await.verdict(), (Code::Unavailable, "NOT_SENT"));
+        assert!(call.trailers.is_empty(), "clients repeat no call that got headers before its status");
+        assert!(call.headers.contains_key("grpc-retry-pushback-ms"));
+    };
+    tokio::select! {
+        _ = Call::with(&fixture, "/test.Probe/Hang", &[], json!({})) => panic!("the first call has ended"),
+        () = second => assert!(!notes.all().contains(&"echo")),
+    }
+}
+
+#[tokio::test]
+async fn what_the_gateway_refuses_is_not_sent() {
+    let callers = Callers::new().tokens("ada 0123456789abcdef").unwrap();
+    let rules = Rules::new().allow(["client/ada"], ["shop.Cart/*"]).unwrap();
+    let (fixture, notes) = Notes::behind(Gateway::new(callers).authorize_by(rules)).await;
+    let ada = ("authorization", "Bearer 0123456789abcdef");
+    let refusals = [
+        ("/shop.Cart/Total", vec![], json!({}), Code::Unauthenticated),
+        ("/shop.Nothing/Total", vec![("authorization", "Bearer wrong")], json!({}), Code::Unauthenticated),
+        ("/test.Probe/Echo", vec![ada], json!({}), Code::PermissionDenied),
+        (
+            "/shop.Cart/Total",
+            vec![ada, ("origin", "https://other.example")],
+            json!({}),
+            Code::PermissionDenied,
+        ),
+        ("/shop.Cart/Nothing", vec![ada], json!({}), Code::Unimplemented),
+        ("/shop.Cart/Audit", vec![ada], json!({}), Code::Unimplemented),
+        ("/grpc.health.v1.Health/List", vec![ada], json!({}), Code::Unimplemented),
+        ("/shop.Cart/Item", vec![ada], json!({"id": "minus one"}), Code::InvalidArgument),
+    ];
+    for (path, headers, message, code) in refusals {
+        let refused = Call::with(&fixture, path, &headers, message).await.error().await;
+        assert_eq!(refused.verdict(), (code, "NOT_SENT"), "{path}: {refused:?}");
+    }
+    assert!(notes.all().is_empty());
+    let named = Call::with(&fixture, "/shop.Cart/Whoami", &[ada], json!({})).await.rest().await;
+    assert_eq!(named, [json!({"value": "client/ada"})]);
+}
+
+#[tokio::test]
+async fn an_error_keeps_headers_and_trailers_apart_and_its_text_fits_into_trailers() {
+    let (fixture, _) = Notes::start().await;
+    let wish = json!({"code": 9, "text": format!(" {}", "ü".repeat(3000)), "hasHeader": true});
+    let mut call = Call::with(&fixture, "/test.Probe/Fail", &[], wish).await;
+    let failed = call.error().await;
+    assert_eq!((failed.code, failed.text), (Code::FailedPrecondition, "ü".repeat(511)));
+    assert!(
+        call.headers["shelf"] == "high" && !call.headers.contains_key("grpc-status"),
+        "{:?}",
+        call.headers
+    );
+    assert_eq!(call.trailers["hint"], "later");
+    assert!(call.trailers.values().map(|value| value.len()).sum::<usize>() < 8 << 10);
+}

@@ -1,0 +1,163 @@
+//! Reflection and health.
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use prost::Message as _;
+use prost_reflect::DescriptorPool;
+use prost_types::FileDescriptorProto;
+use qmesh::{Code, Rules, Sender};
+use qmesh_gateway::{Callers, Gateway};
+use serde_json::{Value, json};
+
+use super::{
+    client::{Call, frame},
+    probe::Notes,
+};
+use crate::fixture::{Fixture, eventually};
+
+const CHECK: &str = "/grpc.health.v1.Health/Check";
+const WATCH: &str = "/grpc.health.v1.Health/Watch";
+const ADA: (&str, &str) = ("authorization", "Bearer 0123456789abcdef");
+
+/// One stream of reflection.
+struct Reflection {
+    questions: Sender<Bytes>,
+    answers: Call,
+}
+
+impl Reflection {
+    async fn open(fixture: &Fixture, version: &str, headers: &[(&str, &str)]) -> Self {
+        let (questions, body) = qmesh::stream(1);
+        let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+        Self { questions, answers: Call::open(fixture, &path, headers, body).await }
+    }
+
+    async fn ask(&mut self, question: Value) -> Value {
+        self.questions.send(frame(&question)).await.unwrap();
+        self.answers.next().await.unwrap()
+    }
+
+    /// The services, without those of the gateway.
+    async fn services(&mut self) -> Vec<String> {
+        let answer = self.ask(json!({"listServices": "*"})).await;
+        let services = answer["listServicesResponse"]["service"].as_array().unwrap().iter();
+        let names = services.map(|service| service["name"].as_str().unwrap().to_owned());
+        names.filter(|name| !name.starts_with("grpc.")).collect()
+    }
+
+    async fn pool(&mut self, symbol: &str) -> Option<DescriptorPool> {
+        let answer = self.ask(json!({"fileContainingSymbol": symbol})).await;
+        let files = answer["fileDescriptorResponse"]["fileDescriptorProto"].as_array()?.iter();
+        let bytes = files.map(|file| BASE64.decode(file.as_str().unwrap().as_bytes()).unwrap());
+        let mut pool = DescriptorPool::new();
+        pool.add_file_descriptor_protos(bytes.map(|file| FileDescriptorProto::decode(&file[..]).unwrap()))
+            .unwrap();
+        Some(pool)
+    }
+}
+
+/// Ada may call two methods of the cart.
+async fn guarded() -> Fixture {
+    let callers = Callers::new().tokens("ada 0123456789abcdef").unwrap();
+    let rules = Rules::new().allow(["client/ada"], ["shop.Cart/total", "shop.Cart/count"]).unwrap();
+    Notes::behind(Gateway::new(callers).authorize_by(rules)).await.0
+}
+
+async fn health(fixture: &Fixture, headers: &[(&str, &str)], service: &str) -> Call {
+    Call::with(fixture, CHECK, headers, json!({"service": service})).await
+}
+
+fn status(status: &str) -> Value {
+    json!({"status": status})
+}
+
+#[tokio::test]
+async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
+    let fixture = guarded().await;
+    for version in ["v1", "v1alpha"] {
+        let mut reflection = Reflection::open(&fixture, version, &[ADA]).await;
+        assert_eq!(reflection.services().await, ["shop.Cart"]);
+        for hidden in
+            ["test.Probe", "shop.Cart.AddItem", "shop.CartTypes.Item", "shop.CartTypes.AddItemRequest"]
+        {
+            assert!(reflection.pool(hidden).await.is_none(), "{hidden}");
+        }
+        let cart = reflection.pool("shop.Cart").await.unwrap().get_service_by_name("shop.Cart").unwrap();
+        let file = cart.parent_file();
+        let places = &file.file_descriptor_proto().source_code_info.as_ref().unwrap().location;
+        let comment =
+            |path: &[i32]| places.iter().find(|place| place.path == path).unwrap().leading_comments();
+        let methods: Vec<_> = cart
+            .methods()
+            .map(|method| format!("{}: {}", method.name(), comment(method.path()).trim()))
+            .collect();
+        assert_eq!(
+            methods,
+            [
+                "Total: The price of all items, in cents.",
+                "Count: Counts from 1, with a pause before each number."
+            ]
+        );
+        assert!(
+            !String::from_utf8_lossy(&file.encode_to_vec()).contains("catalogue"),
+            "a hidden type has left a comment"
+        );
+    }
+    let refused = Reflection::open(&fixture, "v1", &[]).await.answers.error().await;
+    assert_eq!(refused.code, Code::Unauthenticated);
+}
+
+#[tokio::test]
+async fn reflection_and_health_follow_the_directory_within_one_stream() {
+    let fixture = Fixture::cart().await;
+    let mut reflection = Reflection::open(&fixture, "v1", &[]).await;
+    let mut watch = Call::with(&fixture, WATCH, &[], json!({"service": "test.Probe"})).await;
+    assert_eq!(reflection.services().await, ["shop.Cart"]);
+    assert!(reflection.pool("shop.CartTypes.Item").await.is_some());
+    assert_eq!(watch.next().await, Some(status("SERVICE_UNKNOWN")));
+
+    let node = Notes::default().join(&fixture).await;
+    assert_eq!(watch.next().await, Some(status("SERVING")));
+    assert_eq!(reflection.services().await, ["shop.Cart", "test.Probe"]);
+    assert_eq!(health(&fixture, &[], "test.Probe").await.rest().await, [status("SERVING")]);
+
+    node.shutdown().await;
+    assert_eq!(watch.next().await, Some(status("NOT_SERVING")));
+    assert_eq!(health(&fixture, &[], "test.Probe").await.rest().await, [status("NOT_SERVING")]);
+}
+
+#[tokio::test]
+async fn a_probe_without_a_token_learns_of_the_gateway_and_of_no_service() {
+    let fixture = guarded().await;
+    assert_eq!(health(&fixture, &[], "").await.rest().await, [status("SERVING")]);
+    assert_eq!(health(&fixture, &[ADA], "shop.Cart").await.rest().await, [status("SERVING")]);
+    for service in ["test.Probe", "test.Nothing"] {
+        assert_eq!(health(&fixture, &[], service).await.error().await.code, Code::Unauthenticated);
+        assert_eq!(health(&fixture, &[ADA], service).await.error().await.code, Code::NotFound);
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_that_stops_tells_its_watchers_and_ends_their_streams() {
+    let fixture = Fixture::cart().await;
+    let mut reflection = Reflection::open(&fixture, "v1", &[]).await;
+    let mut watch = Call::with(&fixture, WATCH, &[], json!({})).await;
+    assert_eq!(watch.next().await, Some(status("SERVING")));
+    let ends = async {
+        assert_eq!(watch.rest().await, [status("NOT_SERVING")]);
+        assert_eq!(reflection.answers.error().await.code, Code::Unavailable);
+    };
+    tokio::join!(fixture.front.shutdown(), ends);
+}
+
+#[tokio::test]
+async fn the_streams_of_the_gateways_own_services_count_against_its_bound() {
+    let mut limits = qmesh_gateway::Limits::default();
+    limits.streams = 1;
+    let (fixture, _) = Notes::behind(crate::fixture::open_gateway().limits(limits)).await;
+    let watch = async || Call::with(&fixture, WATCH, &[], json!({})).await;
+    let first = watch().await;
+    assert_eq!(watch().await.error().await.verdict(), (Code::Unavailable, "NOT_SENT"));
+    drop(first);
+    eventually("the place is free", async || watch().await.next().await.is_some()).await;
+}

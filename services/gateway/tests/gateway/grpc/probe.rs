@@ -1,0 +1,148 @@
+//! A service that tells the test what its handlers do.
+
+use std::{collections::BTreeMap, future::pending};
+
+use qmesh::{Code, Context, Failure, Node, NodeBuilder, Outcome, Reason, Receiver, Status};
+use qmesh_gateway::Gateway;
+use tokio::{sync::watch, time::timeout};
+
+use crate::fixture::{Fixture, PATIENCE, open_gateway, with_cart};
+
+#[qmesh::service(name = "test.Probe")]
+pub(crate) trait Probe {
+    /// Never returns.
+    async fn hang(&self);
+    /// Panics.
+    async fn panic(&self);
+    /// Returns the metadata and the trace of its call, and sets a header and a trailer.
+    async fn look(&self, cx: &Context) -> BTreeMap<String, String>;
+    /// Fails with this code and text, with a header if `has_header` is set, and with a trailer.
+    async fn fail(&self, cx: &Context, code: u32, text: String, has_header: bool) -> Result<(), Status>;
+    /// Returns the text.
+    #[idempotent]
+    async fn echo(&self, text: String) -> String;
+    /// Sends one item, and never ends.
+    async fn drip(&self) -> Receiver<u32>;
+    /// Sends one item, and ends with NOT_FOUND or with the failure of a call that was not sent.
+    async fn snap(&self, has_code: bool) -> Receiver<u32>;
+    /// Counts the texts, also if they break off.
+    async fn tally(&self, texts: Receiver<String>) -> u32;
+}
+
+/// What the handlers have done.
+#[derive(Clone, Default)]
+pub(super) struct Notes(watch::Sender<Vec<&'static str>>);
+
+/// Notes that it was dropped.
+struct Held(Notes);
+
+impl Notes {
+    /// The probe and the cart behind a gateway that allows everything.
+    pub(super) async fn start() -> (Fixture, Self) {
+        Self::behind(open_gateway()).await
+    }
+
+    pub(super) async fn behind(gateway: Gateway) -> (Fixture, Self) {
+        let notes = Self::default();
+        (Box::pin(Fixture::start(gateway, |node| with_cart(notes.serve(node)))).await, notes)
+    }
+
+    /// Starts a further node with the probe.
+    pub(super) async fn join(&self, fixture: &Fixture) -> Node {
+        fixture.join("more", |node| self.serve(node)).await
+    }
+
+    pub(super) async fn wait_for(&self, note: &str) {
+        let mut notes = self.0.subscribe();
+        let is_noted = timeout(PATIENCE, notes.wait_for(|notes| notes.contains(&note))).await.is_ok();
+        assert!(is_noted, "no note {note:?} in {:?}", self.all());
+    }
+
+    pub(super) fn all(&self) -> Vec<&'static str> {
+        self.0.borrow().clone()
+    }
+
+    fn serve(&self, node: NodeBuilder) -> NodeBuilder {
+        let notes = self.clone();
+        node.serve(ProbeServer::new(move || notes.clone()))
+    }
+
+    fn note(&self, note: &'static str) {
+        self.0.send_modify(|notes| notes.push(note));
+    }
+
+    fn hold(&self) -> Held {
+        self.note("began");
+        Held(self.clone())
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.0.note("dropped");
+    }
+}
+
+impl Probe for Notes {
+    async fn hang(&self) {
+        let _held = self.hold();
+        pending().await
+    }
+
+    async fn panic(&self) {
+        panic!("a secret");
+    }
+
+    async fn look(&self, cx: &Context) -> BTreeMap<String, String> {
+        cx.add_header("shelf", "high").unwrap();
+        cx.add_trailer("sum-bin", "q6ur").unwrap();
+        // No handler can write the gateway's own headers.
+        cx.add_header("content-type", "text/html").unwrap();
+        cx.add_trailer("grpc-status", "14").unwrap();
+        let entries = cx.metadata().iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+        entries.chain(cx.trace_id().map(|id| ("trace".to_owned(), id))).collect()
+    }
+
+    async fn fail(&self, cx: &Context, code: u32, text: String, has_header: bool) -> Result<(), Status> {
+        if has_header {
+            cx.add_header("shelf", "high").unwrap();
+        }
+        cx.add_trailer("hint", "later").unwrap();
+        Err(Status::new(Code::from_number(code).unwrap(), text))
+    }
+
+    async fn echo(&self, text: String) -> String {
+        self.note("echo");
+        text
+    }
+
+    async fn drip(&self) -> Receiver<u32> {
+        let items = futures_util::stream::unfold((self.hold(), true), |(held, is_first)| async move {
+            if is_first { Some((Ok(1), (held, false))) } else { pending().await }
+        });
+        Receiver::from_stream(items)
+    }
+
+    async fn snap(&self, has_code: bool) -> Receiver<u32> {
+        let end = if has_code {
+            Status::new(Code::NotFound, "no second item").into()
+        } else {
+            Failure::new(Outcome::NotSent, Reason::NoEndpoint, "the stock is away")
+        };
+        Receiver::from_stream(futures_util::stream::iter([Ok(1), Err(end)]))
+    }
+
+    async fn tally(&self, mut texts: Receiver<String>) -> u32 {
+        let mut count = 0;
+        let end = loop {
+            match texts.recv().await {
+                Ok(Some(_)) => self.note("text"),
+                Ok(None) => break "complete",
+                Err(_) => break "cut",
+            }
+            count += 1;
+        };
+        self.note(end);
+        count
+    }
+}

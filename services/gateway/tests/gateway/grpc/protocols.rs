@@ -1,0 +1,132 @@
+//! Metadata, compression, and what gRPC-Web and Connect do in their own ways.
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use http_body_util::Full;
+use qmesh::{Code, Receiver};
+use qmesh_gateway::Limits;
+use serde_json::json;
+
+use super::{
+    client::{Call, frame, framed, gzipped},
+    probe::Notes,
+};
+use crate::fixture::{Fixture, open_gateway, post};
+
+const ECHO: &str = "/test.Probe/Echo";
+const CONNECT: (&str, &str) = ("connect-protocol-version", "1");
+
+#[tokio::test]
+async fn metadata_travels_in_both_directions_and_the_trace_goes_on() {
+    let (fixture, _) = Notes::start().await;
+    let headers = [
+        ("tenant", "blue"),
+        ("key-bin", "AAEC"),
+        ("cookie", "secret"),
+        ("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"),
+    ];
+    let mut call = Call::with(&fixture, "/test.Probe/Look", &headers, json!({})).await;
+    let seen = json!({"tenant": "blue", "key-bin": "AAEC", "trace": "4bf92f3577b34da6a3ce929d0e0e4736"});
+    assert_eq!(call.rest().await, [json!({"value": seen})]);
+    assert!(call.headers["shelf"] == "high" && call.trailers["sum-bin"] == "q6ur");
+    assert_eq!(call.headers.get_all("content-type").iter().collect::<Vec<_>>(), ["application/grpc+json"]);
+}
+
+#[tokio::test]
+async fn an_answer_of_grpc_is_compressed_if_its_request_was() {
+    let (fixture, _) = Notes::start().await;
+    let (text, takes) = ("a".repeat(5000), ("grpc-accept-encoding", "gzip"));
+    let request = json!({"text": text});
+    let calls = [
+        (vec![takes], frame(&request), false),
+        (vec![takes, ("grpc-encoding", "gzip")], gzipped(&request), true),
+    ];
+    for (headers, body, is_compressed) in calls {
+        let mut call = Call::open(&fixture, ECHO, &headers, Receiver::of([body])).await;
+        assert_eq!(call.rest().await, [json!({"value": text})]);
+        assert_eq!(call.compressed, [is_compressed]);
+    }
+}
+
+#[tokio::test]
+async fn the_limit_of_a_message_counts_after_inflating() {
+    let mut limits = Limits::default();
+    limits.message_bytes_max = 1000;
+    let (fixture, notes) = Notes::behind(open_gateway().limits(limits)).await;
+    let long = json!({"text": "a".repeat(50_000)});
+    assert!(gzipped(&long).len() < 1000);
+    for body in [gzipped(&long), frame(&long)] {
+        let mut call = Call::open(&fixture, ECHO, &[("grpc-encoding", "gzip")], Receiver::of([body])).await;
+        assert_eq!(call.error().await.code, Code::ResourceExhausted);
+    }
+    assert!(notes.all().is_empty());
+}
+
+#[tokio::test]
+async fn a_malformed_request_is_refused_and_reaches_no_handler() {
+    let (fixture, notes) = Notes::start().await;
+    let good = frame(&json!({}));
+    let requests = [
+        ("identity", vec![], Code::Unimplemented),
+        ("identity", vec![good.clone(), good.clone()], Code::Unimplemented),
+        ("brotli", vec![good.clone()], Code::Unimplemented),
+        ("identity", vec![good.slice(..6)], Code::InvalidArgument),
+        ("identity", vec![framed(0, b"{")], Code::InvalidArgument),
+        ("gzip", vec![framed(1, b"{}")], Code::InvalidArgument),
+    ];
+    for (encoding, body, code) in requests {
+        let refused = Call::open(&fixture, ECHO, &[("grpc-encoding", encoding)], Receiver::of(body))
+            .await
+            .error()
+            .await;
+        assert_eq!(refused.code, code, "{refused:?}");
+    }
+    assert!(notes.all().is_empty());
+}
+
+#[tokio::test]
+async fn grpc_web_as_text_is_the_same_in_base64() {
+    let fixture = Fixture::cart().await;
+    let (path, request) = ("/shop.Cart/Whoami", framed(0, b""));
+    let binary = fixture
+        .send(post(path, &[("content-type", "application/grpc-web")], Full::new(request.clone())))
+        .await;
+    let contains = |body: &[u8], part: &str| String::from_utf8_lossy(body).contains(part);
+    assert!(
+        contains(&binary.body, "client/anonymous") && contains(&binary.body, "grpc-status: 0"),
+        "{binary:?}"
+    );
+
+    let as_text = [("content-type", "application/grpc-web-text")];
+    let text = fixture.post_with(path, &as_text, &BASE64.encode(&request)).await;
+    assert_eq!(text.header("content-type"), "application/grpc-web-text+proto");
+    assert_eq!(Bytes::from(BASE64.decode(&text.body).unwrap()), binary.body);
+
+    for (path, body, status) in
+        [(path, "AAA", "grpc-status: 3"), ("/shop.Cart/AddMany", "", "grpc-status: 12")]
+    {
+        let refused = fixture.post_with(path, &as_text, body).await;
+        assert!(contains(&BASE64.decode(&refused.body).unwrap(), status), "{refused:?}");
+    }
+}
+
+#[tokio::test]
+async fn connect_takes_get_only_for_what_reads_and_may_be_repeated() {
+    let (fixture, _) = Notes::start().await;
+    let query = "?connect=v1&encoding=json&message=%7B%22text%22%3A%22hi%22%7D";
+    assert_eq!(fixture.get(&format!("{ECHO}{query}"), &[]).await.json(), json!({"value": "hi"}));
+    for path in ["/shop.Cart/Clear", "/shop.Cart/Whoami", "/shop.Cart/List"] {
+        assert_eq!(fixture.get(&format!("{path}{query}"), &[]).await.status, 405, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn connect_tells_errors_as_json_and_calls_no_stream_as_a_unary_method() {
+    let fixture = Fixture::cart().await;
+    let missing = fixture.post_with("/shop.Cart/RemoveItem", &[CONNECT], r#"{"id":"7"}"#).await;
+    assert_eq!((missing.status.as_u16(), &missing.json()["code"]), (404, &json!("not_found")));
+    assert_eq!(missing.json()["details"][0]["type"], "google.rpc.ErrorInfo");
+    for path in ["/shop.Cart/List", "/shop.Cart/AddMany"] {
+        assert_eq!(fixture.post_with(path, &[CONNECT], "{}").await.json()["code"], "unimplemented", "{path}");
+    }
+}

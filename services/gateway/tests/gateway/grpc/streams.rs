@@ -1,0 +1,94 @@
+//! Streams, deadlines and cancellation.
+
+use qmesh::{Code, Receiver};
+use qmesh_gateway::Limits;
+use serde_json::json;
+
+use super::{
+    client::{Call, frame, framed, gzipped},
+    probe::Notes,
+};
+use crate::fixture::{Fixture, open_gateway};
+
+const TALLY: &str = "/test.Probe/Tally";
+
+#[tokio::test]
+async fn a_stream_in_both_directions_opens_with_its_arguments_and_answers_each_item_at_once() {
+    let fixture = Fixture::cart().await;
+    let (prices, body) = qmesh::stream(1);
+    prices.send(frame(&json!({"arguments": {"percent": 50}}))).await.unwrap();
+    let mut call = Call::open(&fixture, "/shop.Cart/Discount", &[], body).await;
+    for (price, less) in [("200", "100"), ("1000", "500")] {
+        prices.send(frame(&json!({"item": price}))).await.unwrap();
+        assert_eq!(call.next().await, Some(json!({"value": less})));
+    }
+    prices.finish();
+    assert!(call.rest().await.is_empty());
+
+    for messages in [vec![], vec![frame(&json!({"item": "1"}))]] {
+        let refused =
+            Call::open(&fixture, "/shop.Cart/Discount", &[], Receiver::of(messages)).await.error().await;
+        assert_eq!(refused.verdict(), (Code::InvalidArgument, "NOT_SENT"), "{refused:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_deadline_cancels_the_handler_and_tells_the_outcome() {
+    let (fixture, notes) = Notes::start().await;
+    let late =
+        Call::with(&fixture, "/test.Probe/Hang", &[("grpc-timeout", "2S")], json!({})).await.error().await;
+    assert_eq!(late.verdict(), (Code::DeadlineExceeded, "UNKNOWN"));
+    notes.wait_for("dropped").await;
+}
+
+#[tokio::test]
+async fn a_deadline_covers_a_whole_stream_in_either_direction() {
+    let (fixture, notes) = Notes::start().await;
+    let mut call = Call::with(&fixture, "/test.Probe/Drip", &[("grpc-timeout", "1S")], json!({})).await;
+    call.next().await.unwrap();
+    assert_eq!(call.error().await.code, Code::DeadlineExceeded);
+    notes.wait_for("dropped").await;
+
+    let (_texts, body) = qmesh::stream(1);
+    let late = Call::open(&fixture, TALLY, &[("grpc-timeout", "500m")], body).await.error().await;
+    assert_eq!(late.code, Code::DeadlineExceeded);
+    assert!(!notes.all().contains(&"complete"));
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_cancels_the_handler() {
+    let (fixture, notes) = Notes::start().await;
+    tokio::select! {
+        _ = Call::with(&fixture, "/test.Probe/Hang", &[("grpc-timeout", "5M")], json!({})) => panic!("it has ended"),
+        () = notes.wait_for("began") => notes.wait_for("dropped").await,
+    }
+    let (fixture, notes) = Notes::start().await;
+    Call::with(&fixture, "/test.Probe/Drip", &[], json!({})).await.next().await.unwrap();
+    notes.wait_for("dropped").await;
+}
+
+#[tokio::test]
+async fn an_upload_that_breaks_never_looks_complete() {
+    let mut limits = Limits::default();
+    limits.message_bytes_max = 1000;
+    let (fixture, notes) = Notes::behind(open_gateway().limits(limits)).await;
+    let (good, long) = (frame(&json!({"value": "a"})), json!({"value": "a".repeat(2000)}));
+    let breaks = [
+        (frame(&long), Code::ResourceExhausted),
+        (gzipped(&long), Code::ResourceExhausted),
+        (framed(1, b"no gzip"), Code::InvalidArgument),
+        (frame(&json!({"value": []})), Code::InvalidArgument),
+        (good.slice(..8), Code::InvalidArgument),
+    ];
+    for (bad, code) in breaks {
+        let body = Receiver::of([good.clone(), bad]);
+        let broken = Call::open(&fixture, TALLY, &[("grpc-encoding", "gzip")], body).await.error().await;
+        assert_eq!(broken.verdict(), (code, "UNKNOWN"), "{broken:?}");
+    }
+    notes.wait_for("cut").await;
+    assert!(!notes.all().contains(&"complete"));
+
+    let whole = Call::open(&fixture, TALLY, &[], Receiver::of([good.clone(), good])).await.rest().await;
+    assert_eq!(whole, [json!({"value": 2})]);
+    notes.wait_for("complete").await;
+}

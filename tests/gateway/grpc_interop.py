@@ -1,0 +1,263 @@
+#!/usr/bin/env python3
+"""The cases of gRPC's interop tests that need no cloud, called by grpcio through the gateway.
+
+    grpc_interop.py BUILT
+
+BUILT has the binary `qmesh-interop`, which serves `grpc.testing.TestService` on one node and has a gateway on another. The messages of the
+client are compiled by buf from the files of Debian's package grpc-proto; NODE_PATH names the packages of package.json.
+
+grpcio does not tell whether a message was compressed, so those cases go through a relay that reads the flags of the messages.
+"""
+
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import grpc
+from google.protobuf import descriptor_pb2, descriptor_pool
+from grpc_stubs import Pipe, Stub, failure, tool
+from servers import PATIENCE, agree
+
+PROTOS = "/usr/share/grpc-proto"
+LARGE_REQUEST, LARGE_RESPONSE = 271828, 314159
+REQUESTS, RESPONSES = [27182, 8, 1828, 45904], [31415, 9, 2653, 58979]
+INITIAL, TRAILING = ("x-grpc-test-echo-initial", "test_initial_metadata_value"), ("x-grpc-test-echo-trailing-bin", b"\xab\xab\xab")
+SOAK_CALLS = 30
+GZIP = grpc.Compression.Gzip
+YES, NO = {"value": True}, {"value": False}
+
+
+class Relay:
+    """Passes one connection on, and keeps its bytes."""
+
+    def __init__(self, address: str) -> None:
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self.sent, self.received = bytearray(), bytearray()
+        threading.Thread(target=self.accept, args=(int(address.rsplit(":", 1)[1]),), daemon=True).start()
+
+    def accept(self, port: int) -> None:
+        with self.listener, self.listener.accept()[0] as client, socket.create_connection(("127.0.0.1", port)) as server:
+            threading.Thread(target=self.copy, args=(server, client, self.received), daemon=True).start()
+            self.copy(client, server, self.sent)
+
+    @staticmethod
+    def copy(source: socket.socket, sink: socket.socket, kept: bytearray) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                kept += data
+                sink.sendall(data)
+
+
+def compressed(connection: bytearray) -> list[bool]:
+    """For each message in one direction of an HTTP/2 connection whose calls follow each other: whether it is compressed."""
+    frames, data = bytes(connection).removeprefix(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), b""
+    while len(frames) >= 9:
+        end = 9 + int.from_bytes(frames[:3])
+        data, frames = data + (frames[9:end] if frames[3] == 0 else b""), frames[end:]
+    flags = []
+    while data:
+        flags.append(data[0] == 1)
+        data = data[5 + int.from_bytes(data[1:5]) :]
+    return flags
+
+
+class Server:
+    """Where the service is, and its descriptors."""
+
+    def __init__(self, address: str) -> None:
+        self.address, self.pool = address, descriptor_pool.DescriptorPool()
+        build = [tool("buf"), "build", PROTOS, "--path", f"{PROTOS}/grpc/testing/test.proto", "--as-file-descriptor-set", "--output", "-"]
+        for file in descriptor_pb2.FileDescriptorSet.FromString(subprocess.check_output(build, timeout=PATIENCE)).file:
+            self.pool.Add(file)
+        self.channel = grpc.insecure_channel(address)
+        self.stub = self.on(self.channel)
+
+    def on(self, channel: grpc.Channel, service: str = "TestService") -> Stub:
+        return Stub(channel, self.pool.FindServiceByName(f"grpc.testing.{service}"))
+
+    @contextlib.contextmanager
+    def observed(self) -> Iterator[tuple[Stub, Relay]]:
+        relay = Relay(self.address)
+        with grpc.insecure_channel(relay.address) as channel:
+            yield self.on(channel), relay
+
+
+def zeros(size: int) -> dict[str, bytes]:
+    return {"body": bytes(size)}
+
+
+def large(stub: Stub, compression: grpc.Compression | None = None, **fields: object) -> None:
+    answer = stub.call("UnaryCall", {"response_size": LARGE_RESPONSE, "payload": zeros(LARGE_REQUEST), **fields}, compression=compression)
+    agree("the payload", answer.payload.body, bytes(LARGE_RESPONSE))
+
+
+def turn(request: int, response: int) -> dict[str, Any]:
+    return {"response_parameters": [{"size": response}], "payload": zeros(request)}
+
+
+def empty_unary(server: Server) -> None:
+    agree("the answer", server.stub.call("EmptyCall", {}).SerializeToString(), b"")
+
+
+def large_unary(server: Server) -> None:
+    large(server.stub)
+
+
+def client_compressed_unary(server: Server) -> None:
+    with server.observed() as (stub, relay):
+        agree("the probe", failure(lambda: large(stub, expect_compressed=YES)).code(), grpc.StatusCode.INVALID_ARGUMENT)
+        large(stub, GZIP, expect_compressed=YES)
+        large(stub, expect_compressed=NO)
+        agree("compressed requests", compressed(relay.sent), [False, True, False])
+
+
+def server_compressed_unary(server: Server) -> None:
+    with server.observed() as (stub, relay):
+        large(stub, response_compressed=YES)
+        large(stub, response_compressed=NO)
+        agree("compressed responses", compressed(relay.received), [True, False])
+
+
+def client_streaming(server: Server) -> None:
+    answer = server.stub.call("StreamingInputCall", ({"payload": zeros(size)} for size in REQUESTS))
+    agree("the sum", answer.aggregated_payload_size, 74922)
+
+
+def client_compressed_streaming(server: Server) -> None:
+    first = {"payload": zeros(27182), "expect_compressed": YES}
+    agree("the probe", failure(lambda: server.stub.call("StreamingInputCall", [first])).code(), grpc.StatusCode.INVALID_ARGUMENT)
+    # grpcio cannot be told to leave one message as it is, but it does so if compression gains nothing.
+    second = {"payload": {"body": os.urandom(45904)}, "expect_compressed": NO}
+    with server.observed() as (stub, relay):
+        agree("the sum", stub.call("StreamingInputCall", [first, second], compression=GZIP).aggregated_payload_size, 73086)
+        agree("compressed requests", compressed(relay.sent), [True, False])
+
+
+def server_streaming(server: Server) -> None:
+    answers = server.stub.call("StreamingOutputCall", {"response_parameters": [{"size": size} for size in RESPONSES]})
+    agree("the payloads", [answer.payload.body for answer in answers], [bytes(size) for size in RESPONSES])
+
+
+def server_compressed_streaming(server: Server) -> None:
+    """A handler chooses for a whole call. So the second message of the first call is compressed, though the case asks that it is not."""
+    wishes = [{"size": 31415, "compressed": YES}, {"size": 92653, "compressed": NO}]
+    with server.observed() as (stub, relay):
+        for wished, sizes in ((wishes, [31415, 92653]), (wishes[1:], [92653])):
+            answers = stub.call("StreamingOutputCall", {"response_parameters": wished})
+            agree("the payloads", [answer.payload.body for answer in answers], [bytes(size) for size in sizes])
+        agree("compressed responses", compressed(relay.received), [True, True, False])
+
+
+def ping_pong(server: Server) -> None:
+    with Pipe() as pipe:
+        answers = server.stub.call("FullDuplexCall", pipe)
+        for request, response in zip(REQUESTS, RESPONSES, strict=True):
+            pipe.requests.put(turn(request, response))
+            agree("the payload", next(answers).payload.body, bytes(response))
+    agree("the end", (list(answers), answers.code()), ([], grpc.StatusCode.OK))
+
+
+def empty_stream(server: Server) -> None:
+    answers = server.stub.call("FullDuplexCall", [])
+    agree("the end", (list(answers), answers.code()), ([], grpc.StatusCode.OK))
+
+
+def custom_metadata(server: Server) -> None:
+    unary = server.stub.begin("UnaryCall", {"response_size": LARGE_RESPONSE, "payload": zeros(LARGE_REQUEST)}, metadata=(INITIAL, TRAILING))
+    duplex = server.stub.call("FullDuplexCall", [turn(LARGE_REQUEST, LARGE_RESPONSE)], metadata=(INITIAL, TRAILING))
+    agree("the payloads", [len(answer.payload.body) for answer in (unary.result(), *duplex)], [LARGE_RESPONSE] * 2)
+    for call in (unary, duplex):
+        agree("the header", dict(call.initial_metadata()).get(INITIAL[0]), INITIAL[1])
+        agree("the trailer", dict(call.trailing_metadata()).get(TRAILING[0]), TRAILING[1])
+
+
+def status_code_and_message(server: Server) -> None:
+    request = {"response_status": {"code": 2, "message": "test status message"}}
+    for error in (failure(lambda: server.stub.call("UnaryCall", request)), failure(lambda: list(server.stub.call("FullDuplexCall", [request])))):
+        agree("the status", (error.code(), error.details()), (grpc.StatusCode.UNKNOWN, "test status message"))
+
+
+def special_status_message(server: Server) -> None:
+    message = "\t\ntest with whitespace\r\nand Unicode BMP ☺ and non-BMP 😈\t\n"
+    error = failure(lambda: server.stub.call("UnaryCall", {"response_status": {"code": 2, "message": message}}))
+    agree("the status", (error.code(), error.details()), (grpc.StatusCode.UNKNOWN, message))
+
+
+def unimplemented_method(server: Server) -> None:
+    """A trait has all methods of its file, so the handler gives this code. The gateway gives it for a method that the file lacks."""
+    agree("the code", failure(lambda: server.stub.call("UnimplementedCall", {})).code(), grpc.StatusCode.UNIMPLEMENTED)
+    missing: Any = server.channel.unary_unary("/grpc.testing.TestService/NotInTheFile")
+    agree("the code", failure(lambda: missing(b"", timeout=PATIENCE)).code(), grpc.StatusCode.UNIMPLEMENTED)
+
+
+def unimplemented_service(server: Server) -> None:
+    stub = server.on(server.channel, "UnimplementedService")
+    agree("the code", failure(lambda: stub.call("UnimplementedCall", {})).code(), grpc.StatusCode.UNIMPLEMENTED)
+
+
+def cancel_after_begin(server: Server) -> None:
+    with Pipe() as pipe:
+        call = server.stub.begin("StreamingInputCall", pipe)
+        call.cancel()
+        agree("the code", call.code(), grpc.StatusCode.CANCELLED)
+
+
+def cancel_after_first_response(server: Server) -> None:
+    with Pipe() as pipe:
+        answers = server.stub.call("FullDuplexCall", pipe)
+        pipe.requests.put(turn(27182, 31415))
+        agree("the payload", next(answers).payload.body, bytes(31415))
+        answers.cancel()
+        agree("the code", failure(lambda: next(answers)).code(), grpc.StatusCode.CANCELLED)
+
+
+def timeout_on_sleeping_server(server: Server) -> None:
+    with Pipe() as pipe:
+        answers = server.stub.call("FullDuplexCall", pipe, timeout=0.001)
+        pipe.requests.put({"payload": zeros(27182)})
+        agree("the code", failure(lambda: next(answers)).code(), grpc.StatusCode.DEADLINE_EXCEEDED)
+
+
+def rpc_soak(server: Server) -> None:
+    for _ in range(SOAK_CALLS):
+        large(server.stub)
+
+
+def channel_soak(server: Server) -> None:
+    for _ in range(SOAK_CALLS):
+        # Without this option, channels to one address share a connection.
+        with grpc.insecure_channel(server.address, options=[("grpc.use_local_subchannel_pool", 1)]) as channel:
+            large(server.on(channel))
+
+
+CASES: list[Callable[[Server], None]] = [
+    *(empty_unary, large_unary, client_compressed_unary, server_compressed_unary),
+    *(client_streaming, client_compressed_streaming, server_streaming, server_compressed_streaming, ping_pong, empty_stream),
+    *(custom_metadata, status_code_and_message, special_status_message, unimplemented_method, unimplemented_service),
+    *(cancel_after_begin, cancel_after_first_response, timeout_on_sleeping_server, rpc_soak, channel_soak),
+]
+
+
+def main() -> None:
+    # The program ends with its standard input.
+    with subprocess.Popen([f"{sys.argv[1]}/qmesh-interop"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+        assert program.stdout
+        address = program.stdout.readline().strip()
+        if not address:
+            sys.exit("qmesh-interop has not started; its reason is above")
+        server = Server(address)
+        for case in CASES:
+            case(server)
+            print(f"ok {case.__name__}")
+        server.channel.close()
+    agree("the exit code of qmesh-interop", program.returncode, 0)
+
+
+if __name__ == "__main__":
+    main()

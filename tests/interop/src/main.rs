@@ -1,0 +1,32 @@
+//! Serves `grpc.testing.TestService` on one node, with a gateway on another. Prints the address of the gateway,
+//! and ends with its standard input.
+
+#[cfg(has_protos)]
+mod service;
+
+#[cfg(not(has_protos))]
+fn main() -> anyhow::Result<()> {
+    anyhow::bail!(
+        "this program was built without its .proto files: install the package grpc-proto, and build again"
+    )
+}
+
+#[cfg(has_protos)]
+#[expect(clippy::print_stdout, reason = "the test reads the address")]
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> anyhow::Result<()> {
+    use qmesh::{Authority, Identity, MemoryNetwork, Node};
+    use qmesh_gateway::{Callers, Gateway};
+
+    let (authority, network) = (Authority::ephemeral("interop")?, MemoryNetwork::new(1));
+    let node = |name| Node::builder(name).identity(Identity::issued_by(&authority)).memory(&network);
+    let server = node("server").serve(service::TestServiceServer::new(|| service::Interop)).start().await?;
+    let edge = node("edge").seed(server.addresses()[0].clone()).start().await?;
+    edge.describe("grpc.testing.TestService").await?;
+
+    let gateway = Gateway::new(Callers::new()).trust_loopback();
+    let port = gateway.listen(&edge, ([127, 0, 0, 1], 0).into()).await?;
+    println!("{}", port.address());
+    tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! What gRPC's interop tests ask of a server.
+
+use std::time::Duration;
+
+use qmesh::{Code, Context, Failure, Receiver, Sender, Status};
+
+pub(crate) use self::protos::grpc::testing::TestServiceServer;
+use self::protos::grpc::testing::{
+    BoolValue, EchoStatus, Empty, Payload, ResponseParameters, SimpleRequest, SimpleResponse,
+    StreamingInputCallRequest, StreamingInputCallResponse, StreamingOutputCallRequest,
+    StreamingOutputCallResponse, TestService,
+};
+
+mod protos {
+    qmesh::include_protos!("interop");
+}
+
+const INITIAL: &str = "x-grpc-test-echo-initial";
+const TRAILING: &str = "x-grpc-test-echo-trailing-bin";
+const ENCODING: &str = "grpc-encoding";
+
+type Responses = Result<Receiver<StreamingOutputCallResponse>, Status>;
+
+/// The service has no state.
+pub(crate) struct Interop;
+
+impl TestService for Interop {
+    async fn empty_call(&self, _: &Context, _: Empty) -> Result<Empty, Status> {
+        Ok(Empty {})
+    }
+
+    async fn unary_call(&self, cx: &Context, request: SimpleRequest) -> Result<SimpleResponse, Status> {
+        echo_metadata(cx)?;
+        echo_status(request.response_status)?;
+        check_compression(cx, request.expect_compressed)?;
+        compress_if(cx, is_set(request.response_compressed))?;
+        Ok(SimpleResponse { payload: Some(zeros(request.response_size)?), ..SimpleResponse::default() })
+    }
+
+    async fn cacheable_unary_call(
+        &self,
+        cx: &Context,
+        request: SimpleRequest,
+    ) -> Result<SimpleResponse, Status> {
+        self.unary_call(cx, request).await
+    }
+
+    async fn streaming_output_call(&self, cx: &Context, request: StreamingOutputCallRequest) -> Responses {
+        compress_if(cx, request.response_parameters.iter().any(|wish| is_set(wish.compressed)))?;
+        self.full_duplex_call(cx, Receiver::of([request])).await
+    }
+
+    async fn streaming_input_call(
+        &self,
+        cx: &Context,
+        mut requests: Receiver<StreamingInputCallRequest>,
+    ) -> Result<StreamingInputCallResponse, Status> {
+        let mut bytes = 0;
+        while let Some(request) = requests.recv().await.map_err(internal)? {
+            check_compression(cx, request.expect_compressed)?;
+            bytes += request.payload.map_or(0, |payload| payload.body.len());
+        }
+        Ok(StreamingInputCallResponse { aggregated_payload_size: bytes.try_into().map_err(internal)? })
+    }
+
+    async fn full_duplex_call(
+        &self,
+        cx: &Context,
+        requests: Receiver<StreamingOutputCallRequest>,
+    ) -> Responses {
+        echo_metadata(cx)?;
+        let (sender, responses) = qmesh::stream(1);
+        cx.spawn(async move {
+            match respond(requests, &sender).await {
+                Ok(()) => sender.finish(),
+                Err(failure) => sender.fail(failure),
+            }
+        });
+        Ok(responses)
+    }
+
+    async fn half_duplex_call(
+        &self,
+        cx: &Context,
+        requests: Receiver<StreamingOutputCallRequest>,
+    ) -> Responses {
+        self.full_duplex_call(cx, Receiver::of(requests.collect().await.map_err(internal)?)).await
+    }
+
+    async fn unimplemented_call(&self, _: &Context, _: Empty) -> Result<Empty, Status> {
+        Err(Status::new(Code::Unimplemented, "the tests ask that this method is not implemented"))
+    }
+}
+
+async fn respond(
+    mut requests: Receiver<StreamingOutputCallRequest>,
+    responses: &Sender<StreamingOutputCallResponse>,
+) -> Result<(), Failure> {
+    while let Some(request) = requests.recv().await? {
+        echo_status(request.response_status)?;
+        for ResponseParameters { size, interval_us, .. } in request.response_parameters {
+            tokio::time::sleep(Duration::from_micros(interval_us.unsigned_abs().into())).await;
+            responses.send(StreamingOutputCallResponse { payload: Some(zeros(size)?) }).await?;
+        }
+    }
+    Ok(())
+}
+
+fn echo_metadata(cx: &Context) -> Result<(), Status> {
+    if let Some(value) = cx.metadata().get(INITIAL) {
+        cx.add_header(INITIAL, value).map_err(internal)?;
+    }
+    if let Some(value) = cx.metadata().get(TRAILING) {
+        cx.add_trailer(TRAILING, value).map_err(internal)?;
+    }
+    Ok(())
+}
+
+fn echo_status(wish: Option<EchoStatus>) -> Result<(), Status> {
+    let status =
+        wish.and_then(|wish| Some(Status::new(Code::from_number(wish.code.try_into().ok()?)?, wish.message)));
+    status.map_or(Ok(()), Err)
+}
+
+/// A handler learns whether a call is compressed, but not whether each of its messages is.
+fn check_compression(cx: &Context, expected: Option<BoolValue>) -> Result<(), Status> {
+    if is_set(expected) && cx.metadata().get(ENCODING).is_none() {
+        return Err(Status::new(Code::InvalidArgument, "the request is not compressed"));
+    }
+    Ok(())
+}
+
+fn compress_if(cx: &Context, is_wished: bool) -> Result<(), Status> {
+    cx.add_header(ENCODING, if is_wished { "gzip" } else { "identity" }).map_err(internal)
+}
+
+fn is_set(flag: Option<BoolValue>) -> bool {
+    flag.is_some_and(|flag| flag.value)
+}
+
+fn zeros(size: i32) -> Result<Payload, Status> {
+    let size =
+        size.try_into().map_err(|_negative| Status::new(Code::InvalidArgument, "a size is negative"))?;
+    Ok(Payload { body: vec![0; size].into(), ..Payload::default() })
+}
+
+fn internal(error: impl std::fmt::Display) -> Status {
+    Status::new(Code::Internal, error.to_string())
+}
