@@ -24,6 +24,8 @@ EXPECTED = {
     "quinn-spawn": CALLS,
     "tcp-pipelined": f"{CALLS} {STREAMS}",
     "tonic-mtls": SHARED,
+    "qmesh-gateway": CALLS,
+    "qmesh-graphql": "S2",
     "tarpc": CALLS,
     "ractor": "S8 S8-oneway S8-start S11-service",
     "ractor_cluster": f"{CALLS} S5 S10",

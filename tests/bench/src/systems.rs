@@ -39,6 +39,10 @@ pub(crate) static SYSTEMS: &[Entry] = &[
     #[cfg(feature = "peers")]
     Entry::of::<tonic_mtls::TonicMtls>(),
     #[cfg(feature = "peers")]
+    Entry::of::<qmesh::GrpcGateway>(),
+    #[cfg(feature = "peers")]
+    Entry::of::<qmesh::GraphQlGateway>(),
+    #[cfg(feature = "peers")]
     Entry::of::<tarpc::Tarpc>(),
     #[cfg(feature = "peers")]
     Entry::of::<nats::Nats>().needing("nats-server"),

@@ -1,4 +1,4 @@
-//! The goals for qmesh. Each one compares figures of the same run.
+//! The goals for qmesh. Most of them compare figures of the same run.
 
 use crate::{compare::Cell, sample::Figures, scenarios};
 
@@ -6,6 +6,10 @@ use crate::{compare::Cell, sample::Figures, scenarios};
 const SUBJECT: &str = "qmesh";
 /// The same system over a Unix socket.
 const UNIX: &str = "qmesh-unix";
+/// The same system for clients of gRPC, through the gateway.
+const GATEWAY: &str = "qmesh-gateway";
+/// The same for clients of GraphQL.
+const GRAPHQL: &str = "qmesh-graphql";
 /// The system that shows what is possible over this network.
 const LIMIT: &str = "quinn-pipelined";
 /// The system that most programs use today.
@@ -59,6 +63,8 @@ enum Bound {
     Above(f64, Mark),
     /// At most this value.
     Within(f64),
+    /// At least this value.
+    Reaches(f64),
 }
 
 /// A figure of another cell, to compare with.
@@ -84,7 +90,7 @@ pub(crate) fn judge(cells: &[Cell]) -> Vec<Verdict> {
 
 /// The goals, in the order of the systems and scenarios.
 fn goals() -> Vec<Goal> {
-    use Bound::{Above, Least, Most, Within};
+    use Bound::{Above, Least, Most, Reaches, Within};
     use Figure::{Cpu, IdleKb, Lost, OrderBreaks, P50, P99, Rate, ReceiverGrowthMb, SenderGrowthMb};
 
     let peer = |system, scenario, figure| Mark { system, scenario, figure };
@@ -136,9 +142,13 @@ fn goals() -> Vec<Goal> {
     let ahead =
         AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, Least(1.0, peer(GRPC, scenario, Rate))));
     goals.extend(on_one_host.into_iter().chain(ahead).map(|goal| Goal { system: UNIX, ..goal }));
-    goals.sort_by_key(|goal| {
-        (goal.system != SUBJECT, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario))
-    });
+    goals.extend(["S1", "S2", "S3", "S4"].map(|scenario| Goal {
+        system: GATEWAY,
+        ..goal(scenario, Rate, Least(0.7, peer(GRPC, scenario, Rate)))
+    }));
+    goals.push(Goal { system: GRAPHQL, ..goal("S2", Rate, Reaches(20_000.0)) });
+    goals
+        .sort_by_key(|goal| (goal.system, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario)));
     goals
 }
 
@@ -170,6 +180,9 @@ impl Goal {
             }
             Bound::Within(most) => {
                 (format!("{name} at most {most}"), value.map(|value| (value, value <= *most)))
+            }
+            Bound::Reaches(least) => {
+                (format!("{name} at least {least}"), value.map(|value| (value, value >= *least)))
             }
         };
         let goal = if self.system == SUBJECT { goal } else { format!("{}: {goal}", self.system) };
@@ -266,6 +279,15 @@ mod tests {
         let figures = Figures { p50_us: Some(10.0), p99_us: Some(31.0), ..Figures::default() };
         let tail = verdicts(&[cell(SUBJECT, "S2", figures)], "S2").remove(4);
         assert_eq!(tail, ("p99 at most 3 x its p50".to_owned(), Some((3.1, false))));
+    }
+
+    #[test]
+    fn a_rate_reaches_a_fixed_figure_or_not() {
+        for (rate, is_enough) in [(19_999.0, false), (20_000.0, true)] {
+            let figures = Figures { ops_per_s: Some(rate), ..Figures::default() };
+            let goal = (format!("{GRAPHQL}: ops/s at least 20000"), Some((rate, is_enough)));
+            assert!(verdicts(&[cell(GRAPHQL, "S2", figures)], "S2").contains(&goal));
+        }
     }
 
     #[test]

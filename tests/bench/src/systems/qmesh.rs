@@ -1,5 +1,7 @@
 //! qmesh: nodes, service actors and calls by name, with all default features.
 
+#[cfg(feature = "peers")]
+mod gateway;
 mod node;
 mod peer;
 mod placement;
@@ -19,6 +21,8 @@ use qmesh_bench_harness::{
 };
 use tokio::runtime::Handle;
 
+#[cfg(feature = "peers")]
+pub(super) use self::gateway::{GraphQlGateway, GrpcGateway};
 use self::{
     peer::{Message, PeerClient, message},
     placement::Placement,

@@ -36,13 +36,13 @@ use tonic::{
 };
 use tower_service::Service;
 
-use self::raw::Raw;
+pub(super) use self::raw::Raw;
 
 const ECHO: &str = "/bench.Bench/Echo";
 const COUNT: &str = "/bench.Bench/Count";
 const ITEMS: &str = "/bench.Bench/Items";
 /// More than any scenario has callers. With the default of hyper, some calls would wait.
-const STREAMS_MAX: u32 = 4096;
+pub(super) const STREAMS_MAX: u32 = 4096;
 
 /// tonic with mutual TLS.
 pub(super) struct TonicMtls;
@@ -62,7 +62,9 @@ impl System for TonicMtls {
 
     async fn serve(host: Host) -> Result<()> {
         let incoming = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into())?.with_nodelay(Some(true));
-        let (identity, authority) = tls(&host.certificates, Side::Server)?;
+        let own = host.certificates.identity(Side::Server)?;
+        let (identity, authority) =
+            (Identity::from_pem(own.certificate, own.key), authority(&host.certificates)?);
         let server = Server::builder()
             .tls_config(ServerTlsConfig::new().identity(identity).client_ca_root(authority))?
             .max_concurrent_streams(STREAMS_MAX);
@@ -71,30 +73,34 @@ impl System for TonicMtls {
     }
 
     async fn connect(target: Target) -> Result<Caller> {
-        let (identity, authority) = tls(&target.certificates, Side::Client)?;
-        let tls = ClientTlsConfig::new().identity(identity).ca_certificate(authority).domain_name(HOST_NAME);
-        let endpoint = |address| -> Result<Endpoint> {
-            Ok(Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls.clone())?)
-        };
-        let channel = match &target.addresses[..] {
-            [address] => endpoint(address)?.connect().await?,
-            // The load balancing of tonic.
-            addresses => {
-                Channel::balance_list(addresses.iter().map(endpoint).collect::<Result<Vec<_>>>()?.into_iter())
-            }
-        };
-        let grpc = client::Grpc::new(channel);
+        let own = target.certificates.identity(Side::Client)?;
+        let grpc = client::Grpc::new(channel(&target, Identity::from_pem(own.certificate, own.key)).await?);
         Ok(Caller { grpc: grpc.max_decoding_message_size(target.scenario.message_bytes_max()) })
     }
 }
 
-fn tls(certificates: &Certificates, side: Side) -> Result<(Identity, Certificate)> {
+/// A channel to the servers, for a client with this certificate.
+pub(super) async fn channel(target: &Target, identity: Identity) -> Result<Channel> {
+    let authority = authority(&target.certificates)?;
+    let tls = ClientTlsConfig::new().identity(identity).ca_certificate(authority).domain_name(HOST_NAME);
+    let endpoint = |address| -> Result<Endpoint> {
+        Ok(Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls.clone())?)
+    };
+    let channel = match &target.addresses[..] {
+        [address] => endpoint(address)?.connect().await?,
+        // The load balancing of tonic.
+        addresses => {
+            Channel::balance_list(addresses.iter().map(endpoint).collect::<Result<Vec<_>>>()?.into_iter())
+        }
+    };
+    Ok(channel)
+}
+
+fn authority(certificates: &Certificates) -> Result<Certificate> {
     // tonic uses the default provider of the process, and rustls sets none if the binary contains
     // two.
     let _was_installed = aws_lc_rs::default_provider().install_default();
-    let identity = certificates.identity(side)?;
-    let authority = Certificate::from_pem(certificates.authority()?);
-    Ok((Identity::from_pem(identity.certificate, identity.key), authority))
+    Ok(Certificate::from_pem(certificates.authority()?))
 }
 
 // === impl Caller ===

@@ -8,7 +8,7 @@ use tonic::{
 
 /// Passes the bytes on unchanged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Raw;
+pub(crate) struct Raw;
 
 impl Codec for Raw {
     type Encode = Bytes;
