@@ -2,6 +2,7 @@
 // connect_client.cjs GENERATED URL
 
 const assert = require("node:assert/strict");
+const process = require("node:process");
 const { Code, createClient } = require("@connectrpc/connect");
 const node = require("@connectrpc/connect-node");
 
