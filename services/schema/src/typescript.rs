@@ -76,9 +76,12 @@ impl Service<'_> {
         let (contract, name) = (self.contract, &self.name);
         let methods = contract.methods().iter().map(|method| self.method(method));
         let left_out = contract.rust_only().iter().map(|method| {
-            let line =
-                format!("{} is for Rust only: {} lacks `Describe`.", method.name, method.lacking.join(", "));
-            comment(&line)
+            let line = format!(
+                "// {} is for Rust only: {} lacks `Describe`.",
+                method.name,
+                method.lacking.join(", ")
+            );
+            line.replace(char::is_whitespace, " ") + "\n"
         });
         let members: String = methods.chain(left_out).collect();
         let docs = comment(&format!("The service `{}`.\n\n{}", contract.name(), contract.docs()));
