@@ -20,6 +20,7 @@ pub(crate) struct Counters {
     pub(crate) calls: Level,
     pub(crate) streams: Level,
     pub(crate) body_bytes: Level,
+    pub(crate) parked_bytes: Level,
     /// By the number of their code. 0 is success.
     ended_calls: [AtomicU64; 17],
     refused_requests: AtomicU64,
@@ -129,6 +130,13 @@ pub(crate) fn export(shared: &Arc<Shared>) {
         "{call}",
         "Calls that have ended, by their code.",
         |shared| shared.counters.ended_calls(),
+    );
+    observe(
+        "qmesh.gateway.sessions.parked",
+        Gauge,
+        "By",
+        "What the sessions of browsers hold while they wait after a cut.",
+        |shared| shared.counters.parked_bytes.reading(),
     );
     observe(
         "qmesh.gateway.services",

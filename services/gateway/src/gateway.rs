@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
+use bytes::Bytes;
 use qmesh::{NodeRef, Rules, outside::PortCertificate};
 use qmesh_schema::Lock;
 use qmesh_services::outside::Callers;
@@ -13,6 +14,7 @@ use crate::{
     catalog::Catalog,
     certificate::{Certificate, Source},
     counters::{self, Counters},
+    files::Files,
     limits::Limits,
     origins::Origins,
     port::Port,
@@ -32,6 +34,7 @@ pub struct Gateway {
     lock: Lock,
     origins: Vec<String>,
     hosts: Vec<String>,
+    files: Files,
     limits: Limits,
 }
 
@@ -45,6 +48,7 @@ impl Gateway {
             lock: Lock::default(),
             origins: Vec::new(),
             hosts: Vec::new(),
+            files: Files::default(),
             limits: Limits::default(),
         }
     }
@@ -93,6 +97,18 @@ impl Gateway {
         self
     }
 
+    /// Serves a file at a path such as `/index.html`, so that a page and its calls have one origin. **Anybody who
+    /// reaches the port can read the file**, without a name.
+    pub fn file(
+        mut self,
+        path: impl Into<String>,
+        media_type: &'static str,
+        content: impl Into<Bytes>,
+    ) -> Self {
+        self.files.insert(path.into(), media_type, content.into());
+        self
+    }
+
     /// Sets the bounds.
     pub const fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
@@ -108,6 +124,7 @@ impl Gateway {
         let node = node.into();
         let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
         self.limits.validate().map_err(wrong)?;
+        self.files.validate().map_err(wrong)?;
         let origins = Origins::new(&self.origins, &self.hosts).map_err(wrong)?;
         let certificate = Certificate::open(self.certificate).await?;
         let callers = match self.access.trusts_loopback {
@@ -121,6 +138,7 @@ impl Gateway {
             access: self.access,
             catalog: Catalog::new(self.lock),
             origins,
+            files: self.files,
             limits: self.limits,
             counters: Counters::default(),
             drain_begun: CancellationToken::new(),

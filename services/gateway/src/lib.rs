@@ -22,6 +22,7 @@
 //! - `args`, `run`: the flags of a gateway, and a program that has them
 //! - `json`: HTTP with JSON
 //! - `grpc`: gRPC, gRPC-Web and Connect
+//! - `socket`, `files`: WebSocket with binary frames for browsers, and the files of their pages
 
 #![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
 
@@ -34,6 +35,10 @@ mod catalog;
 mod certificate;
 mod connection;
 mod counters;
+mod files;
+#[cfg(any(test, feature = "__fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod gateway;
 mod grpc;
 mod json;
@@ -45,6 +50,7 @@ mod router;
 #[cfg(feature = "run")]
 mod run;
 mod shared;
+mod socket;
 mod status;
 mod websocket;
 

@@ -7,7 +7,14 @@ use hyper::body::Incoming;
 use qmesh::Code;
 
 use crate::{
-    access::Visit, body::Body, connection::Peer, grpc::Grpc, json::Json, origins, shared::Shared,
+    access::Visit,
+    body::Body,
+    connection::Peer,
+    grpc::Grpc,
+    json::Json,
+    origins,
+    shared::Shared,
+    socket::{self, Socket},
     status::Status,
 };
 
@@ -19,14 +26,24 @@ pub(crate) struct Router {
     pub(crate) shared: Arc<Shared>,
     grpc: Grpc,
     json: Json,
+    socket: Socket,
 }
 
 impl Router {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), grpc: Grpc::new(shared), json: Json::new(shared) }
+        Self {
+            shared: Arc::clone(shared),
+            grpc: Grpc::new(shared),
+            json: Json::new(shared),
+            socket: Socket::new(shared),
+        }
     }
 
     pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+        // Files are public, and other sites may link to them.
+        if let Some(file) = self.shared.files.serve(&request) {
+            return file;
+        }
         let origin = match self.check(peer, &request) {
             Ok(origin) => origin,
             Err(status) => {
@@ -51,6 +68,9 @@ impl Router {
 
     /// Each way in is boxed, so that a request does not carry the state of all of them.
     async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == socket::PATH {
+            return self.socket.serve(visit, request);
+        }
         if Grpc::takes(&request) {
             return Box::pin(self.grpc.serve(visit, request)).await;
         }

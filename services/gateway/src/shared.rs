@@ -4,7 +4,9 @@ use qmesh::NodeRef;
 use qmesh_services::outside::Callers;
 use tokio_util::sync::CancellationToken;
 
-use crate::{access::Access, catalog::Catalog, counters::Counters, limits::Limits, origins::Origins};
+use crate::{
+    access::Access, catalog::Catalog, counters::Counters, files::Files, limits::Limits, origins::Origins,
+};
 
 /// The state of one gateway.
 pub(crate) struct Shared {
@@ -13,6 +15,7 @@ pub(crate) struct Shared {
     pub(crate) access: Access,
     pub(crate) catalog: Catalog,
     pub(crate) origins: Origins,
+    pub(crate) files: Files,
     pub(crate) limits: Limits,
     pub(crate) counters: Counters,
     /// Cancelled when the node begins to drain.

@@ -1,0 +1,17 @@
+//! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
+//! feature `__fuzzing`, which is for `fuzz/` alone.
+
+pub use crate::socket::fuzzing::gateway_socket;
+
+#[cfg(test)]
+mod tests {
+    use qmesh_trial::fuzz::{Target, try_all};
+
+    use super::*;
+
+    #[test]
+    fn no_bytes_break_a_decoder() {
+        let target = |name, run, held_max| Target { name, run, held_max };
+        try_all("gateway_", &[target("gateway_socket", gateway_socket, 16 << 10)]);
+    }
+}

@@ -1,0 +1,383 @@
+//! The gateway's side of a session with a client, as a pure state machine: frames and the time go in, frames
+//! and orders come out.
+//!
+//! Each side counts the frames of calls that it has received, and keeps those that it has sent until the
+//! other side acknowledges them. After a cut, each side says its count and gets the rest. So every frame
+//! arrives once and in order, and the calls need not know of cuts.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::frame::{Call, Incoming, Outgoing};
+
+/// How many calls a session may have. A call counts until the client has acknowledged its last frame.
+pub(super) const CALLS_MAX: usize = 100;
+/// How long a session waits for its client after a cut.
+pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
+/// How often the gateway pings. Proxies cut silent connections, and hidden tabs have slow timers.
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a client may be silent before its connection counts as cut.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// How many bytes may wait for an acknowledgement before the streams of a session pause.
+const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
+/// The credit of each stream that a client sends.
+const UPLOAD_BYTES_MAX: u64 = 256 * 1024;
+/// What an item or a frame costs beside its bytes, so that empty items are bounded, too.
+const OVERHEAD_BYTES: usize = 64;
+/// How long after its deadline a call is ended here. The mesh ends it before, and knows the outcome better.
+const DEADLINE_GRACE: Duration = Duration::from_millis(200);
+
+/// The state of a session.
+#[derive(Debug)]
+pub(super) struct Session {
+    link: Link,
+    /// The attempt of the newest connection.
+    attempt: u64,
+    calls: BTreeMap<u64, Open>,
+    last_id: u64,
+    /// How many counted frames have come.
+    received: u64,
+    is_ack_due: bool,
+    is_ping_due: bool,
+    backlog: Backlog,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Link {
+    Connected { heard: Instant, pinged: Instant },
+    Parked { since: Instant },
+}
+
+/// A call that has not ended.
+#[derive(Debug)]
+struct Open {
+    deadline: Option<Instant>,
+    /// What the service's stream may still send. The last item may overdraw it.
+    credit: i64,
+    upload: Option<Upload>,
+}
+
+#[derive(Debug)]
+struct Upload {
+    items: VecDeque<Bytes>,
+    /// What the client may still send. The last item may overdraw it.
+    credit: i64,
+    /// The cost of the items that the service has taken since the last grant.
+    owed: u64,
+    has_ended: bool,
+}
+
+/// The counted frames that the client has not acknowledged.
+#[derive(Debug, Default)]
+struct Backlog {
+    frames: VecDeque<Kept>,
+    /// How many frames came before `frames`.
+    acknowledged: u64,
+    /// How many of `frames` were written to the present connection.
+    written: usize,
+    bytes: usize,
+    /// How many of `frames` are the last of their call.
+    ends: usize,
+}
+
+#[derive(Debug)]
+struct Kept {
+    frame: Bytes,
+    is_last: bool,
+}
+
+/// What a frame asks of the driver.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    Begin(Box<Call>),
+    /// The driver has to drop the call, and to [`end`](Session::end) it.
+    Cancel(u64),
+}
+
+/// What the time asks of the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Due {
+    /// The deadline of a call has passed. The driver has to drop the call, and to [`end`](Session::end) it.
+    Deadline(u64),
+    /// The client is silent. The driver has to drop the connection, and to [`park`](Session::park).
+    Silence,
+    /// The client has not come back. The session is over.
+    Expiry,
+}
+
+/// The next piece of a client's stream.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Piece {
+    Item(Bytes),
+    End,
+}
+
+/// How a call ends.
+#[derive(Debug)]
+pub(super) enum Ending {
+    Answer(Bytes),
+    /// The service's stream is complete.
+    Complete,
+    Failed(Bytes),
+}
+
+/// A rule of the protocol that a client has broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Violation {
+    #[error("the id of a call has to be greater than all ids before")]
+    OldId,
+    #[error("a frame names a call that has not begun")]
+    UnknownId,
+    #[error("a session has {CALLS_MAX} calls at most")]
+    TooManyCalls,
+    #[error("a frame belongs to a stream that the call does not have, or that has ended")]
+    NoStream,
+    #[error("an item came without credit")]
+    NoCredit,
+    #[error("the count of received frames is less than before, or more than were sent")]
+    WrongCount,
+    #[error("a newer connection of the client has the session")]
+    OldAttempt,
+}
+
+fn cost(bytes: &Bytes) -> usize {
+    bytes.len() + OVERHEAD_BYTES
+}
+
+// === impl Session ===
+
+impl Session {
+    /// A new session on its first connection.
+    pub(super) fn new(attempt: u64, now: Instant) -> Self {
+        Self {
+            link: Link::Connected { heard: now, pinged: now },
+            attempt,
+            calls: BTreeMap::new(),
+            last_id: 0,
+            received: 0,
+            is_ack_due: false,
+            is_ping_due: false,
+            backlog: Backlog::default(),
+        }
+    }
+
+    /// Moves the session to a new connection of a client that has `received` frames. The driver must read
+    /// nothing more from the old connection. After an error, the session is as it was.
+    pub(super) fn resume(&mut self, attempt: u64, received: u64, now: Instant) -> Result<(), Violation> {
+        if attempt <= self.attempt {
+            return Err(Violation::OldAttempt);
+        }
+        self.backlog.acknowledge(received, self.backlog.frames.len())?;
+        self.backlog.written = 0;
+        self.attempt = attempt;
+        self.link = Link::Connected { heard: now, pinged: now };
+        (self.is_ack_due, self.is_ping_due) = (false, false);
+        Ok(())
+    }
+
+    /// Notes that the connection is lost. The calls go on.
+    pub(super) fn park(&mut self, now: Instant) {
+        self.link = Link::Parked { since: now };
+    }
+
+    /// How many counted frames have come.
+    pub(super) fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// The bytes of the frames and items that the session holds.
+    pub(super) fn held_bytes(&self) -> usize {
+        let uploads = self.calls.values().filter_map(|call| call.upload.as_ref());
+        // What was granted, and is neither left nor taken, waits.
+        let waiting = |upload: &Upload| {
+            let waiting = UPLOAD_BYTES_MAX.saturating_sub_signed(upload.credit).saturating_sub(upload.owed);
+            usize::try_from(waiting).unwrap_or(usize::MAX)
+        };
+        self.backlog.bytes + uploads.map(waiting).sum::<usize>()
+    }
+
+    /// Takes a frame of the client. After an error, the session is over.
+    pub(super) fn receive(&mut self, frame: Incoming, now: Instant) -> Result<Option<Order>, Violation> {
+        if let Link::Connected { heard, .. } = &mut self.link {
+            *heard = now;
+        }
+        self.is_ack_due |= !matches!(frame, Incoming::Ack { .. });
+        self.received += u64::from(!matches!(frame, Incoming::Ack { .. } | Incoming::Ping));
+        match frame {
+            Incoming::Ping => {}
+            Incoming::Ack { received } => self.backlog.acknowledge(received, self.backlog.written)?,
+            Incoming::Call(call) => {
+                self.begin(&call, now)?;
+                return Ok(Some(Order::Begin(call)));
+            }
+            Incoming::Cancel { id } => return Ok(self.call(id)?.map(|_| Order::Cancel(id))),
+            Incoming::Credit { id, bytes } => {
+                if let Some(call) = self.call(id)? {
+                    call.credit = call.credit.saturating_add_unsigned(bytes);
+                }
+            }
+            Incoming::Item { id, value } => {
+                if let Some(upload) = self.upload(id)? {
+                    if upload.credit <= 0 {
+                        return Err(Violation::NoCredit);
+                    }
+                    upload.credit = upload.credit.saturating_sub_unsigned(cost(&value) as u64);
+                    upload.items.push_back(value);
+                }
+            }
+            Incoming::End { id } => {
+                if let Some(upload) = self.upload(id)? {
+                    upload.has_ended = true;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes the next piece of the client's stream for the service, and grants the client credit for it.
+    pub(super) fn take_upload(&mut self, id: u64) -> Option<Piece> {
+        let upload = self.calls.get_mut(&id)?.upload.as_mut()?;
+        let item = upload.items.pop_front();
+        upload.owed += item.as_ref().map_or(0, cost) as u64;
+        if !upload.has_ended && upload.owed >= UPLOAD_BYTES_MAX / 2 && self.backlog.has_room() {
+            let bytes = std::mem::take(&mut upload.owed);
+            upload.credit = upload.credit.saturating_add_unsigned(bytes);
+            self.backlog.push(&Outgoing::Credit { id, bytes }, false);
+        }
+        item.map(Piece::Item).or_else(|| upload.has_ended.then_some(Piece::End))
+    }
+
+    /// Tells the client that the service has answered with a stream.
+    pub(super) fn open(&mut self, id: u64) {
+        if self.calls.contains_key(&id) {
+            self.backlog.push(&Outgoing::Open { id }, false);
+        }
+    }
+
+    /// Whether the driver may wait for one more item of the service's stream.
+    pub(super) fn wants_item(&self, id: u64) -> bool {
+        self.backlog.has_room() && self.calls.get(&id).is_some_and(|call| call.credit > 0)
+    }
+
+    /// Sends an item of the service's stream.
+    pub(super) fn item(&mut self, id: u64, value: Bytes) {
+        if let Some(call) = self.calls.get_mut(&id) {
+            call.credit = call.credit.saturating_sub_unsigned(cost(&value) as u64);
+            self.backlog.push(&Outgoing::Item { id, value }, false);
+        }
+    }
+
+    /// Ends a call. Only the first ending of a call counts.
+    pub(super) fn end(&mut self, id: u64, ending: Ending) {
+        if self.calls.remove(&id).is_some() {
+            let frame = match ending {
+                Ending::Answer(value) => Outgoing::Answer { id, value },
+                Ending::Complete => Outgoing::End { id },
+                Ending::Failed(error) => Outgoing::Failed { id, error },
+            };
+            self.backlog.push(&frame, true);
+        }
+    }
+
+    /// The next frame to write to the connection.
+    pub(super) fn next_frame(&mut self) -> Option<Bytes> {
+        if std::mem::take(&mut self.is_ack_due) {
+            return Some(Outgoing::Ack { received: self.received }.encode());
+        }
+        if std::mem::take(&mut self.is_ping_due) {
+            return Some(Outgoing::Ping.encode());
+        }
+        let frame = self.backlog.frames.get(self.backlog.written)?.frame.clone();
+        self.backlog.written += 1;
+        Some(frame)
+    }
+
+    /// When [`tick`](Self::tick) has something to do.
+    pub(super) fn wake_at(&self) -> Instant {
+        let link = match self.link {
+            Link::Connected { heard, pinged } => (heard + SILENCE_MAX).min(pinged + PING_INTERVAL),
+            Link::Parked { since } => since + PARKED_TIME_MAX,
+        };
+        self.calls.values().filter_map(|call| call.deadline).fold(link, Instant::min)
+    }
+
+    /// Returns one thing that is due.
+    pub(super) fn tick(&mut self, now: Instant) -> Option<Due> {
+        match &mut self.link {
+            Link::Parked { since } if now >= *since + PARKED_TIME_MAX => return Some(Due::Expiry),
+            Link::Connected { heard, .. } if now >= *heard + SILENCE_MAX => return Some(Due::Silence),
+            Link::Connected { pinged, .. } if now >= *pinged + PING_INTERVAL => {
+                *pinged = now;
+                self.is_ping_due = true;
+            }
+            Link::Parked { .. } | Link::Connected { .. } => {}
+        }
+        let late = self.calls.iter().find(|(_, call)| call.deadline.is_some_and(|deadline| now >= deadline));
+        late.map(|(id, _)| Due::Deadline(*id))
+    }
+
+    fn begin(&mut self, call: &Call, now: Instant) -> Result<(), Violation> {
+        if call.id <= self.last_id {
+            return Err(Violation::OldId);
+        }
+        if self.calls.len() + self.backlog.ends >= CALLS_MAX {
+            return Err(Violation::TooManyCalls);
+        }
+        self.last_id = call.id;
+        let upload =
+            || Upload { items: VecDeque::new(), credit: 0, owed: UPLOAD_BYTES_MAX, has_ended: false };
+        let open = Open {
+            deadline: call.timeout.and_then(|time| now.checked_add(time.saturating_add(DEADLINE_GRACE))),
+            credit: 0_i64.saturating_add_unsigned(call.credit),
+            upload: call.upload.then(upload),
+        };
+        self.calls.insert(call.id, open);
+        Ok(())
+    }
+
+    /// The call, unless it has ended: the client's frames may cross the last frame of the gateway.
+    fn call(&mut self, id: u64) -> Result<Option<&mut Open>, Violation> {
+        if id > self.last_id { Err(Violation::UnknownId) } else { Ok(self.calls.get_mut(&id)) }
+    }
+
+    fn upload(&mut self, id: u64) -> Result<Option<&mut Upload>, Violation> {
+        let Some(call) = self.call(id)? else { return Ok(None) };
+        call.upload.as_mut().filter(|upload| !upload.has_ended).map(Some).ok_or(Violation::NoStream)
+    }
+}
+
+// === impl Backlog ===
+
+impl Backlog {
+    fn has_room(&self) -> bool {
+        self.bytes < BACKLOG_BYTES_MAX
+    }
+
+    fn push(&mut self, frame: &Outgoing, is_last: bool) {
+        let frame = frame.encode();
+        self.bytes += cost(&frame);
+        self.ends += usize::from(is_last);
+        self.frames.push_back(Kept { frame, is_last });
+    }
+
+    /// Forgets the frames that the client has. The client can have only the first `sent` of `frames`.
+    fn acknowledge(&mut self, received: u64, sent: usize) -> Result<(), Violation> {
+        let count = received.checked_sub(self.acknowledged).and_then(|count| usize::try_from(count).ok());
+        let count = count.filter(|count| *count <= sent).ok_or(Violation::WrongCount)?;
+        for kept in self.frames.drain(..count) {
+            self.bytes -= cost(&kept.frame);
+            self.ends -= usize::from(kept.is_last);
+        }
+        self.acknowledged = received;
+        self.written = self.written.saturating_sub(count);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,268 @@
+//! The WebSocket for browsers, by a client that writes its frames by hand. `tests/gateway/js` has the real client.
+
+use std::{sync::Arc, time::Duration};
+
+use http::StatusCode;
+use qmesh::{Rules, prelude::*};
+use qmesh_gateway::{Callers, Gateway, Limits};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    sync::Semaphore,
+    time::timeout,
+};
+
+use crate::fixture::{Fixture, PATIENCE, eventually, open_gateway};
+
+const ADA: &str = "the-token-of-ada";
+const BOB: &str = "the-token-of-bob";
+const BINARY: u8 = 2;
+const CLOSE: u8 = 8;
+
+#[qmesh::service(name = "test.Gate")]
+pub trait Gate {
+    /// Answers when the test opens the gate.
+    async fn pass(&self) -> bool;
+    /// A stream without items and without an end.
+    async fn watch(&self) -> Receiver<u8>;
+}
+
+/// Each call that is under way holds a clone of the inner `Arc`.
+#[derive(Clone, Debug)]
+struct Keeper(Arc<Arc<Semaphore>>);
+
+impl Gate for Keeper {
+    async fn pass(&self) -> bool {
+        Arc::clone(&*self.0).acquire().await.is_ok()
+    }
+
+    async fn watch(&self) -> Receiver<u8> {
+        Receiver::from_stream(futures_util::stream::pending())
+    }
+}
+
+impl Keeper {
+    async fn has_calls(&self, calls: usize) {
+        eventually("the handlers begin or end", async || Arc::strong_count(&*self.0) == calls + 1).await;
+    }
+}
+
+async fn start() -> (Fixture, Keeper) {
+    let keeper = Keeper(Arc::new(Arc::new(Semaphore::new(0))));
+    let server = GateServer::new({
+        let keeper = keeper.clone();
+        move || keeper.clone()
+    });
+    let mut limits = Limits::default();
+    limits.message_bytes_max = 100;
+    let callers = Callers::new().tokens(&format!("ada {ADA}\nbob {BOB}")).unwrap();
+    let gateway = Gateway::new(callers).authorize_by(Rules::new().allow(["client/ada"], ["*"]).unwrap());
+    (Fixture::start_with(gateway.limits(limits), |front| front.serve(server), |back| back).await, keeper)
+}
+
+fn text(text: &str) -> Vec<u8> {
+    [&[0x60 + u8::try_from(text.len()).unwrap()], text.as_bytes()].concat()
+}
+
+fn hello(token: &str, session: Option<&[u8]>, attempt: u8) -> Vec<u8> {
+    let session = session.map_or_else(|| vec![0xf6], |session| [&[0x50], session].concat());
+    [&[0, 1, 1][..], &text(token), &session, &[attempt, 0]].concat()
+}
+
+/// A call without arguments, with a timeout of 1000 s.
+fn call(id: u8, method: &str) -> Vec<u8> {
+    [&[5, id][..], &text("test.Gate"), &text(method), b"\xf4\x17\x1a\x00\x0f\x42\x40\xf6\xf6\xa0\xa0"]
+        .concat()
+}
+
+fn has(frame: &[u8], words: &str) -> bool {
+    String::from_utf8_lossy(frame).contains(words)
+}
+
+struct Client(TcpStream);
+
+impl Client {
+    async fn connect(fixture: &Fixture) -> Self {
+        let mut stream = TcpStream::connect(fixture.address()).await.unwrap();
+        let request = "GET /qmesh/socket HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+                       sec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
+                       sec-websocket-protocol: qmesh.v1\r\n\r\n";
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        assert!(head.starts_with(b"HTTP/1.1 101"));
+        Self(stream)
+    }
+
+    /// Returns the session that the welcome names, too.
+    async fn greet(fixture: &Fixture, hello: &[u8]) -> (Self, Vec<u8>) {
+        let mut client = Self::connect(fixture).await;
+        client.send(BINARY, hello).await;
+        let welcome = client.read(BINARY).await;
+        assert_eq!(welcome[..3], [1, 1, 0x50]);
+        (client, welcome[3..19].to_vec())
+    }
+
+    async fn send(&mut self, opcode: u8, bytes: &[u8]) {
+        // The mask is zero.
+        let head = [0x80 | opcode, 0x80 | u8::try_from(bytes.len()).unwrap(), 0, 0, 0, 0];
+        self.0.write_all(&[&head, bytes].concat()).await.unwrap();
+    }
+
+    /// The next message but pings and acknowledgements, which has to have this opcode.
+    async fn read(&mut self, opcode: u8) -> Vec<u8> {
+        loop {
+            let [first, length] = timeout(PATIENCE, self.0.read_u16()).await.unwrap().unwrap().to_be_bytes();
+            let length = if length == 126 { self.0.read_u16().await.unwrap() } else { length.into() };
+            let mut bytes = vec![0; length.into()];
+            self.0.read_exact(&mut bytes).await.unwrap();
+            if first & 0x0f != BINARY || !matches!(bytes[0], 3 | 4) {
+                assert_eq!(first & 0x0f, opcode, "{}", String::from_utf8_lossy(&bytes));
+                return bytes;
+            }
+        }
+    }
+
+    async fn close_code(&mut self) -> u16 {
+        u16::from_be_bytes(*self.read(CLOSE).await.first_chunk().unwrap())
+    }
+}
+
+#[tokio::test]
+async fn only_the_same_caller_resumes_a_session() {
+    let (fixture, keeper) = start().await;
+    let (mut ada, session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    ada.send(BINARY, &call(1, "pass")).await;
+    keeper.has_calls(1).await;
+    drop(ada);
+
+    let (mut bob, of_bob) = Client::greet(&fixture, &hello(BOB, Some(&session), 9)).await;
+    assert_ne!(of_bob, session);
+    bob.send(BINARY, &call(1, "pass")).await;
+    assert!(has(&bob.read(BINARY).await, "PERMISSION_DENIED"));
+
+    keeper.0.add_permits(1);
+    let (mut ada, resumed) = Client::greet(&fixture, &hello(ADA, Some(&session), 3)).await;
+    assert_eq!((resumed, ada.read(BINARY).await), (session.clone(), vec![11, 1, 0xf5]));
+
+    let mut late = Client::connect(&fixture).await;
+    late.send(BINARY, &hello(ADA, Some(&session), 2)).await;
+    assert_eq!(late.close_code().await, 1002);
+    ada.send(BINARY, &call(2, "pass")).await;
+    assert_eq!(ada.read(BINARY).await, [11, 2, 0xf5]);
+}
+
+#[tokio::test]
+async fn a_cancel_and_a_goodbye_end_the_handler() {
+    let (fixture, keeper) = start().await;
+    let (mut ada, session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    ada.send(BINARY, &call(1, "pass")).await;
+    ada.send(BINARY, &call(2, "pass")).await;
+    keeper.has_calls(2).await;
+    ada.send(BINARY, &[6, 1]).await;
+    assert!(ada.read(BINARY).await.starts_with(&[12, 1]));
+    keeper.has_calls(1).await;
+    ada.send(CLOSE, &1000_u16.to_be_bytes()).await;
+    keeper.has_calls(0).await;
+    assert_ne!(Client::greet(&fixture, &hello(ADA, Some(&session), 2)).await.1, session);
+}
+
+#[tokio::test]
+async fn a_session_waits_a_minute_and_then_its_calls_are_cancelled() {
+    let (fixture, keeper) = start().await;
+    let (mut ada, session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    ada.send(BINARY, &call(1, "pass")).await;
+    keeper.has_calls(1).await;
+    for (seconds, is_kept, attempt) in [(55, true, 2), (61, false, 3)] {
+        // The gateway has seen the cut when it drops its side.
+        ada.0.shutdown().await.unwrap();
+        drop(ada.0.read_to_end(&mut Vec::new()).await);
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        tokio::time::resume();
+        keeper.has_calls(is_kept.into()).await;
+        let welcomed;
+        (ada, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&session), attempt)).await;
+        assert_eq!(welcomed == session, is_kept);
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_hello_is_refused_with_its_reason() {
+    let (fixture, _keeper) = start().await;
+    for (opcode, first, words) in [
+        (BINARY, hello("nobody-has-this", None, 1), "UNAUTHENTICATED"),
+        (BINARY, vec![0, 2, 3], "the gateway speaks version 1"),
+        (BINARY, call(1, "pass"), "has no place here"),
+        (1, b"hello".to_vec(), "a binary hello"),
+    ] {
+        let mut client = Client::connect(&fixture).await;
+        client.send(opcode, &first).await;
+        let refusal = client.read(BINARY).await;
+        assert!(refusal[0] == 2 && has(&refusal, words) && !has(&refusal, "nobody-has"), "{words}");
+        assert_eq!(client.close_code().await, 1008);
+    }
+    let answer = fixture.get("/qmesh/socket", &[("upgrade", "websocket")]).await;
+    assert!(answer.status == StatusCode::BAD_REQUEST && answer.text().contains("qmesh.v1"));
+    let foreign =
+        fixture.get("/qmesh/socket", &[("upgrade", "websocket"), ("origin", "https://a.test")]).await;
+    assert_eq!(foreign.status, StatusCode::FORBIDDEN);
+}
+
+#[tokio::test]
+async fn a_broken_rule_ends_the_session_and_its_calls() {
+    let (fixture, keeper) = start().await;
+    for (opcode, frame, code) in [
+        (BINARY, vec![0xff], 1002),
+        (BINARY, call(1, "pass"), 1002),
+        (1, vec![], 1002),
+        (BINARY, vec![0; 101], 1009),
+    ] {
+        let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+        ada.send(BINARY, &call(1, "pass")).await;
+        keeper.has_calls(1).await;
+        ada.send(opcode, &frame).await;
+        assert_eq!(ada.close_code().await, code);
+        keeper.has_calls(0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_draining_gateway_ends_streams_refuses_new_calls_and_answers_those_under_way() {
+    let (fixture, keeper) = start().await;
+    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    ada.send(BINARY, &call(1, "pass")).await;
+    ada.send(BINARY, &call(2, "watch")).await;
+    assert_eq!(ada.read(BINARY).await, [10, 2]);
+    keeper.has_calls(1).await;
+    let client = async {
+        let ended = ada.read(BINARY).await;
+        assert!(ended.starts_with(&[12, 2]) && has(&ended, "unknown"));
+        ada.send(BINARY, &call(3, "pass")).await;
+        let refused = ada.read(BINARY).await;
+        assert!(refused.starts_with(&[12, 3]) && has(&refused, "UNAVAILABLE") && has(&refused, "notSent"));
+        keeper.0.add_permits(1);
+        assert_eq!(ada.read(BINARY).await, [11, 1, 0xf5]);
+        assert_eq!(ada.close_code().await, 1001);
+        drop(ada);
+    };
+    tokio::join!(Box::pin(fixture.front.shutdown()), client);
+}
+
+#[tokio::test]
+async fn the_port_serves_the_files_that_it_was_given() {
+    let fixture = Fixture::start(open_gateway().file("/", "text/html", "<p>"), |back| back).await;
+    let page =
+        fixture.get("/?from=mail", &[("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")]).await;
+    assert_eq!((page.status, page.header("content-type"), page.text()), (StatusCode::OK, "text/html", "<p>"));
+    assert!(fixture.get("/other", &[]).await.status.is_client_error());
+    for (path, media_type) in
+        [("a.js", "text/html"), ("/a?b", "text/html"), ("/qmesh/socket", "a/b"), ("/", "a/b\n")]
+    {
+        let listening =
+            open_gateway().file(path, media_type, "").listen(&fixture.front, ([127, 0, 0, 1], 0).into());
+        assert_eq!(Box::pin(listening).await.unwrap_err().kind(), std::io::ErrorKind::InvalidInput, "{path}");
+    }
+}
