@@ -1,0 +1,14 @@
+import type { Connection } from "./connection.js";
+/** @import { Connection } from "./connection.js" */
+/**
+ * The client of a service. `qmesh contract show SERVICE --as ts` writes the type `T`.
+ *
+ * A method takes its arguments as one object, then the stream to the service if it has one, and then options.
+ * Await the result, or iterate over it if the method answers with a stream.
+ *
+ * @template {object} [T=Record<string, (...parameters: any[]) => Promise<any> & AsyncIterable<any>>]
+ * @param {string} service A name such as `shop.Cart`.
+ * @param {Connection} [connection] The default is the connection to the page's own origin.
+ * @returns {T}
+ */
+export declare function client<T extends object = Record<string, (...parameters: any[]) => Promise<any> & AsyncIterable<any>>>(service: string, connection?: Connection): T;
