@@ -11,5 +11,6 @@
 //! - `notifications`: messages wait in a mailbox for a receiver that is offline at first
 //! - `topic_chat`: a chat over topics, and a mailbox that subscribes and keeps its history
 //! - `protobuf`: a contract from a `.proto` file, called in Protobuf and in JSON
+//! - `web`: a list that browsers share through a gateway, and that survives `kill -9` of its nodes
 //! - `incident`: a slow service, two services that wait for each other, and a pulled cable, and how
 //!   a guest finds each of them. To try it by hand, use `-- --stay`

@@ -1,0 +1,88 @@
+//! A list that several browsers edit and see live, and that survives the death of any of its nodes.
+//!
+//! ```sh
+//! cargo run -p qmesh-examples --example web [ADDRESS [DIRECTORY]]
+//! ```
+//!
+//! The command starts three processes, and starts each again when it dies: a gateway, and two nodes for the
+//! list. One of the two serves the list from a file. The other waits for the lock of that file.
+
+#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+
+mod gateway;
+pub mod list;
+mod store;
+
+use std::{
+    env, future,
+    io::{self, Read},
+    path::Path,
+    process::{self, Stdio},
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use qmesh::prelude::*;
+
+const USAGE: &str = "usage: web [ADDRESS [DIRECTORY]], by default 127.0.0.1:8080 and .qmesh/web";
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let arguments: Vec<_> = env::args().skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["--node", name, address, directory] => run_node(name, address, Path::new(directory)).await,
+        [] => supervise("127.0.0.1:8080", ".qmesh/web").await,
+        [address] => supervise(address, ".qmesh/web").await,
+        [address, directory] => supervise(address, directory).await,
+        _ => bail!(USAGE),
+    }
+}
+
+async fn supervise(address: &str, directory: &str) -> Result<()> {
+    // A taken port is reported at once, and port 0 becomes one that a restarted gateway keeps.
+    let address = std::net::TcpListener::bind(address).and_then(|listener| listener.local_addr());
+    let address = address.with_context(|| format!("cannot listen at this address\n{USAGE}"))?;
+    ensure!(address.ip().is_loopback(), "this example has no TLS and no tokens: use an address of loopback");
+    Identity::dev(Path::new(directory))?;
+    let keep = |name| keep_running(name, address.to_string(), directory.to_owned());
+    tokio::try_join!(keep("gateway"), keep("list-a"), keep("list-b"))?;
+    Ok(())
+}
+
+/// Starts a node in a process of its own, and again whenever it is killed. An error of the node ends all.
+async fn keep_running(name: &'static str, address: String, directory: String) -> Result<()> {
+    let (failed, failure) = tokio::sync::oneshot::channel();
+    let run = move || loop {
+        let mut command = process::Command::new(env::current_exe()?);
+        let mut child = command.args(["--node", name, &address, &directory]).stdin(Stdio::piped()).spawn()?;
+        // `wait` would close the pipe.
+        let _lifeline = child.stdin.take();
+        let status = child.wait()?;
+        ensure!(status.code() != Some(1), "{name} has failed");
+        println!("{name} has died ({status}), and starts again in a second");
+        thread::sleep(Duration::from_secs(1));
+    };
+    thread::spawn(move || failed.send(run()));
+    failure.await?
+}
+
+async fn run_node(name: &str, address: &str, directory: &Path) -> Result<()> {
+    // The pipe closes when the first process ends, however it ends.
+    thread::spawn(|| {
+        drop(io::stdin().read_to_end(&mut Vec::new()));
+        process::exit(0)
+    });
+    let builder = Node::builder(name).identity(Identity::dev(directory)?).config(Config::local());
+    if name == "gateway" {
+        let node = builder.start().await?;
+        let _port = gateway::listen(&node, address.parse()?).await?;
+        println!("gateway is process {}. Open http://{address} in two windows", process::id());
+        future::pending().await
+    } else {
+        let store = tokio::task::block_in_place(|| store::Store::take_over(directory))?;
+        let _node = builder.serve(list::ListServer::new(move || list::Stored(store.clone()))).start().await?;
+        println!("{name} serves the list. Try: kill -9 {}", process::id());
+        future::pending().await
+    }
+}

@@ -1,0 +1,81 @@
+//! The file of the list. One process at a time holds its lock, and a change is on disk before anybody sees it.
+//!
+//! The system releases the lock when the process dies. That works on one host; nodes on several hosts would
+//! keep the list in a database.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::list::{Item, ListError};
+
+/// What the file holds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Content {
+    pub items: Vec<Item>,
+    /// The ids of the items that were removed last, so that a repeated `add` brings none back.
+    pub removed: Vec<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Store {
+    directory: PathBuf,
+    /// The file's lock keeps other processes out, and the mutex other threads.
+    lock: Mutex<File>,
+    content: watch::Sender<Content>,
+}
+
+impl Store {
+    /// Blocks until no other process has the list, and reads the list then.
+    pub(crate) fn take_over(directory: &Path) -> Result<Arc<Self>> {
+        let lock = File::create(directory.join("list.lock"))?;
+        lock.lock()?;
+        let path = directory.join("list.json");
+        let content = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Content::default(),
+            read => {
+                serde_json::from_slice(&read?).with_context(|| format!("{} is no list", path.display()))?
+            }
+        };
+        let (lock, content) = (Mutex::new(lock), watch::Sender::new(content));
+        Ok(Arc::new(Self { directory: directory.to_owned(), lock, content }))
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Content> {
+        self.content.subscribe()
+    }
+
+    /// Changes the list. A change that has begun is completed even if its caller is cancelled.
+    pub(crate) async fn change(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Content) -> Result<(), ListError> + Send + 'static,
+    ) -> Result<(), ListError> {
+        let store = Arc::clone(self);
+        let work = tokio::task::spawn_blocking(move || {
+            let _alone = store.lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut content = store.content.borrow().clone();
+            change(&mut content)?;
+            store.save(&content).map_err(|error| ListError::Disk(error.to_string()))?;
+            store.content.send_replace(content);
+            Ok(())
+        });
+        work.await.map_err(|error| ListError::Disk(error.to_string()))?
+    }
+
+    /// Replaces the file in one step, so that a kill leaves the old list or the new one.
+    fn save(&self, content: &Content) -> io::Result<()> {
+        let next = self.directory.join("list.next");
+        let mut file = File::create(&next)?;
+        file.write_all(&serde_json::to_vec(content)?)?;
+        file.sync_all()?;
+        fs::rename(next, self.directory.join("list.json"))?;
+        if cfg!(unix) { File::open(&self.directory)?.sync_all() } else { Ok(()) }
+    }
+}
