@@ -112,7 +112,10 @@ fn packages_depend_in_one_direction() {
         ("qmesh-gateway", &["qmesh", "qmesh-services", "qmesh-schema"]),
         ("qmesh-cli", &["qmesh", "qmesh-services", "qmesh-schema", "qmesh-gateway"]),
         ("qmesh-examples", &["qmesh", "qmesh-services", "qmesh-schema", "qmesh-gateway", "qmesh-build"]),
-        ("qmesh-tests", &["qmesh", "qmesh-services", "qmesh-transport", "qmesh-discovery", "qmesh-trial"]),
+        (
+            "qmesh-tests",
+            &["qmesh", "qmesh-services", "qmesh-transport", "qmesh-discovery", "qmesh-build", "qmesh-trial"],
+        ),
         ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
         ("qmesh-trial", &[]),
         ("qmesh-rustc-command", &[]),
