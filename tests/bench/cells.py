@@ -25,6 +25,7 @@ EXPECTED = {
     "tcp-pipelined": f"{CALLS} {STREAMS}",
     "tonic-mtls": SHARED,
     "qmesh-gateway": CALLS,
+    "qmesh-gateway-proto": CALLS,
     "qmesh-graphql": "S2",
     "tarpc": CALLS,
     "ractor": "S8 S8-oneway S8-start S11-service",

@@ -41,6 +41,8 @@ pub(crate) static SYSTEMS: &[Entry] = &[
     #[cfg(feature = "peers")]
     Entry::of::<qmesh::GrpcGateway>(),
     #[cfg(feature = "peers")]
+    Entry::of::<qmesh::ProtoGateway>(),
+    #[cfg(feature = "peers")]
     Entry::of::<qmesh::GraphQlGateway>(),
     #[cfg(feature = "peers")]
     Entry::of::<tarpc::Tarpc>(),

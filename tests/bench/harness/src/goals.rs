@@ -6,8 +6,8 @@ use crate::{compare::Cell, sample::Figures, scenarios};
 const SUBJECT: &str = "qmesh";
 /// The same system over a Unix socket.
 const UNIX: &str = "qmesh-unix";
-/// The same system for clients of gRPC, through the gateway.
-const GATEWAY: &str = "qmesh-gateway";
+/// The same system for clients of gRPC, through the gateway: with a contract in Rust, and in a `.proto` file.
+const GATEWAYS: [&str; 2] = ["qmesh-gateway", "qmesh-gateway-proto"];
 /// The same for clients of GraphQL.
 const GRAPHQL: &str = "qmesh-graphql";
 /// The system that shows what is possible over this network.
@@ -142,10 +142,11 @@ fn goals() -> Vec<Goal> {
     let ahead =
         AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, Least(1.0, peer(GRPC, scenario, Rate))));
     goals.extend(on_one_host.into_iter().chain(ahead).map(|goal| Goal { system: UNIX, ..goal }));
-    goals.extend(["S1", "S2", "S3", "S4"].map(|scenario| Goal {
-        system: GATEWAY,
-        ..goal(scenario, Rate, Least(0.7, peer(GRPC, scenario, Rate)))
-    }));
+    for system in GATEWAYS {
+        let share =
+            |scenario| Goal { system, ..goal(scenario, Rate, Least(0.7, peer(GRPC, scenario, Rate))) };
+        goals.extend(["S1", "S2", "S3", "S4"].map(share));
+    }
     goals.push(Goal { system: GRAPHQL, ..goal("S2", Rate, Reaches(20_000.0)) });
     goals
         .sort_by_key(|goal| (goal.system, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario)));

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "peers")]
 mod gateway;
+#[cfg(feature = "peers")]
+mod mirror;
 mod node;
 mod peer;
 mod placement;
@@ -22,7 +24,7 @@ use qmesh_bench_harness::{
 use tokio::runtime::Handle;
 
 #[cfg(feature = "peers")]
-pub(super) use self::gateway::{GraphQlGateway, GrpcGateway};
+pub(super) use self::gateway::{GraphQlGateway, GrpcGateway, ProtoGateway};
 use self::{
     peer::{Message, PeerClient, message},
     placement::Placement,

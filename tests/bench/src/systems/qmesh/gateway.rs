@@ -1,7 +1,6 @@
 //! The gateway on the node that serves, called by gRPC or GraphQL.
 //!
-//! The channel is that of `tonic-mtls`, with a client certificate of the mesh. The service is that of the other
-//! cells of qmesh: its contract is a Rust trait, so the gateway converts each message.
+//! The channel is that of `tonic-mtls`, with a client certificate of the mesh.
 
 use std::{future::pending, net::Ipv4Addr, str::from_utf8};
 
@@ -28,18 +27,22 @@ use tonic::{
 use tower_service::Service as _;
 
 use super::{
+    mirror::{self, MirrorContract},
     node,
     peer::{self, PeerContract},
     placement::OneThread,
 };
 use crate::systems::tonic_mtls::{self, Raw};
 
-const ECHO: &str = "/bench.Peer/Echo";
-/// The same method as a field of GraphQL's queries.
+/// The method `echo` of `bench.Peer` as a field of GraphQL's queries.
 const ECHO_FIELD: &str = "benchPeer_echo";
 
-/// gRPC through the gateway.
+/// gRPC to the service of the other cells of qmesh. Its contract is a Rust trait, so the gateway converts each
+/// message.
 pub(crate) struct GrpcGateway;
+
+/// gRPC to a service whose contract is a `.proto` file.
+pub(crate) struct ProtoGateway;
 
 /// GraphQL through the gateway: one query with one field for each call.
 pub(crate) struct GraphQlGateway;
@@ -48,6 +51,7 @@ pub(crate) struct GraphQlGateway;
 #[derive(Clone)]
 pub(crate) struct GrpcCaller {
     grpc: client::Grpc<Channel>,
+    path: PathAndQuery,
     /// The number of the request's only field.
     field: u32,
 }
@@ -61,12 +65,12 @@ pub(crate) struct GraphQlCaller {
 async fn serve(host: Host) -> Result<()> {
     let builder =
         node::member::<OneThread>("server", host.scenario).identity(node::identity(&host.certificates)?);
-    let node = peer::serve(builder, &host).start().await?;
+    let node = mirror::serve(peer::serve(builder, &host)).start().await?;
     let own = host.certificates.identity(Side::Server)?;
     let certificate = PortCertificate::from_pem(from_utf8(&own.certificate)?, from_utf8(&own.key)?)?;
     let mut limits = qmesh_gateway::Limits::default();
     limits.requests_per_connection = tonic_mtls::STREAMS_MAX;
-    let rules = Rules::new().allow(["client/bench"], ["bench.Peer/*"])?;
+    let rules = Rules::new().allow(["client/bench"], ["bench.Peer/*", "bench.v1.Mirror/*"])?;
     let gateway = Gateway::new(Callers::new()).authorize_by(rules).tls(certificate).limits(limits);
     let port = gateway.listen(&node, (Ipv4Addr::LOCALHOST, 0).into()).await?;
     host.ready(port.address().port())?;
@@ -92,16 +96,39 @@ impl System for GrpcGateway {
     }
 
     async fn connect(target: Target) -> Result<GrpcCaller> {
-        let field = payload_field()?;
-        Ok(GrpcCaller { grpc: client::Grpc::new(channel(&target).await?), field })
+        GrpcCaller::connect(Description::of::<PeerContract>(), target).await
     }
 }
 
-fn payload_field() -> Result<u32> {
-    let contract = Contract::new(Description::of::<PeerContract>(), &Lock::default())?;
-    let echo =
-        contract.protobuf().methods().find(|method| method.name() == "Echo").context("no method Echo")?;
-    Ok(echo.input().get_field_by_name("payload").context("no field payload")?.number())
+// === impl ProtoGateway ===
+
+impl System for ProtoGateway {
+    const NAME: &'static str = "qmesh-gateway-proto";
+    const THREADS: Threads = GrpcGateway::THREADS;
+    const SCENARIOS: &'static [&'static str] = GrpcGateway::SCENARIOS;
+    type Client = GrpcCaller;
+
+    async fn serve(host: Host) -> Result<()> {
+        serve(host).await
+    }
+
+    async fn connect(target: Target) -> Result<GrpcCaller> {
+        GrpcCaller::connect(Description::of::<MirrorContract>(), target).await
+    }
+}
+
+// === impl GrpcCaller ===
+
+impl GrpcCaller {
+    /// A caller of the method `Echo` of this service.
+    async fn connect(description: Description, target: Target) -> Result<Self> {
+        let contract = Contract::new(description, &Lock::default())?;
+        let echo =
+            contract.protobuf().methods().find(|method| method.name() == "Echo").context("no method Echo")?;
+        let field = echo.input().get_field_by_name("payload").context("no field payload")?.number();
+        let path: PathAndQuery = format!("/{}/Echo", contract.name()).parse()?;
+        Ok(Self { grpc: client::Grpc::new(channel(&target).await?), path, field })
+    }
 }
 
 impl Client for GrpcCaller {
@@ -112,7 +139,7 @@ impl Client for GrpcCaller {
         message.extend_from_slice(&payload);
         self.grpc.ready().await?;
         let request = tonic::Request::new(message.freeze());
-        let answer = self.grpc.unary(request, PathAndQuery::from_static(ECHO), Raw).await?.into_inner();
+        let answer = self.grpc.unary(request, self.path.clone(), Raw).await?.into_inner();
         // The answer has one field, too.
         ensure!(answer.ends_with(&payload), "the answer is not the payload");
         Ok(payload)

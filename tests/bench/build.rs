@@ -1,0 +1,12 @@
+//! Makes the contract of the cell `qmesh-gateway-proto`.
+
+#[cfg(feature = "peers")]
+fn main() -> Result<(), qmesh_build::BuildError> {
+    qmesh_build::Protos::new("proto").file("bench/v1/mirror.proto").write("mirror")
+}
+
+#[cfg(not(feature = "peers"))]
+#[expect(clippy::print_stdout, reason = "cargo reads the output of a build script")]
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+}
