@@ -54,7 +54,7 @@ impl Shared {
         let named = self.callers.name(certificate, token).and_then(|named| {
             // The name has all rights then.
             let is_kept =
-                self.access.trusts_loopback && is_anonymous(&named.caller) && !visit.peer.is_on_loopback();
+                self.access.trusts_loopback && is_anonymous(&named.caller) && !visit.peer.is_on_loopback;
             if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
         });
         let named = named.map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()));

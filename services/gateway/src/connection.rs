@@ -59,7 +59,8 @@ const NO_PLAINTEXT: &[u8] =
 /// The other end of a connection.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    pub(crate) remote: SocketAddr,
+    /// Whether both ends have an address of loopback.
+    pub(crate) is_on_loopback: bool,
     /// Its verified certificate of the mesh.
     pub(crate) certificate: Option<PeerIdentity>,
     pub(crate) is_plaintext: bool,
@@ -72,12 +73,6 @@ struct Served {
     /// Whether a request has come since the last look.
     was_used: AtomicBool,
     is_http1: AtomicBool,
-}
-
-impl Peer {
-    pub(crate) fn is_on_loopback(&self) -> bool {
-        self.remote.ip().to_canonical().is_loopback()
-    }
 }
 
 /// Serves a connection until it ends.
@@ -112,7 +107,8 @@ async fn greet(
         // A probe that only looks whether the port is open.
         return Ok(());
     }
-    let mut peer = Peer { remote, certificate: None, is_plaintext: first != [TLS_HANDSHAKE] };
+    let is_on_loopback = is_loopback(remote) && is_loopback(stream.local_addr()?);
+    let mut peer = Peer { is_on_loopback, certificate: None, is_plaintext: first != [TLS_HANDSHAKE] };
     if !peer.is_plaintext {
         let certificate = certificate.current();
         let handshake =
@@ -122,11 +118,16 @@ async fn greet(
         peer.certificate = secured.peer;
         return Box::pin(speak(router, secured.stream, peer)).await;
     }
-    if peer.is_on_loopback() && stream.local_addr()?.ip().to_canonical().is_loopback() {
+    if is_on_loopback {
         return Box::pin(speak(router, stream, peer)).await;
     }
     timeout_at(end, refuse_plaintext(&mut stream)).await??;
     Err(io::Error::other("another host speaks plaintext").into())
+}
+
+/// A port on `[::]` sees the addresses of IPv4 as mapped ones.
+const fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
 }
 
 async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {
@@ -163,7 +164,7 @@ async fn speak(
         });
         let closes = tokio::select! {
             biased;
-            ended = driven => return if is_closing { Ok(()) } else { ended },
+            ended = driven => return ended.or_else(|error| if is_closing || is_pause(&error) { Ok(()) } else { Err(error) }),
             () = &mut draining, if !is_closing => true,
             () = &mut look => {
                 // hyper itself limits the pauses of HTTP/1.
@@ -182,6 +183,11 @@ async fn speak(
         served.was_used.fetch_or(!requests.are_done(), Relaxed);
         look.as_mut().reset(Instant::now() + if is_closing { GOODBYE_MAX } else { shared.limits.idle_time });
     }
+}
+
+/// Whether hyper has ended a connection because its peer was silent.
+fn is_pause(error: &BoxError) -> bool {
+    error.downcast_ref().is_some_and(hyper::Error::is_timeout)
 }
 
 fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
@@ -207,3 +213,6 @@ impl Served {
         Ok(self.router.route(&self.peer, request).await)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -121,33 +121,35 @@ impl Gateway {
     /// # Errors
     /// A setting is wrong, the files of the certificate cannot be read, or the system refuses the address.
     pub async fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
-        let node = node.into();
-        let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
-        self.limits.validate().map_err(wrong)?;
-        self.files.validate().map_err(wrong)?;
-        let origins = Origins::new(&self.origins, &self.hosts).map_err(wrong)?;
-        let certificate = Certificate::open(self.certificate).await?;
-        let callers = match self.access.trusts_loopback {
-            true => self.callers.without_proof(ANONYMOUS).map_err(|why| wrong(why.to_string()))?,
-            false => self.callers,
-        };
-        let listener = TcpListener::bind(address).await?;
-        let shared = Arc::new(Shared {
+        let certificate = Certificate::open(self.certificate.clone()).await?;
+        let shared =
+            self.into_shared(node.into()).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        let port = Port::open(TcpListener::bind(address).await?, &shared, certificate)?;
+        counters::export(&shared);
+        shared.catalog.settled().await;
+        Ok(port)
+    }
+
+    /// # Errors
+    /// A setting is wrong.
+    pub(crate) fn into_shared(mut self, node: NodeRef) -> Result<Arc<Shared>, String> {
+        self.limits.validate()?;
+        self.files.validate()?;
+        if self.access.trusts_loopback {
+            self.callers = self.callers.without_proof(ANONYMOUS).map_err(|why| why.to_string())?;
+        }
+        Ok(Arc::new(Shared {
             node,
-            callers,
+            callers: self.callers,
             access: self.access,
             catalog: Catalog::new(self.lock),
-            origins,
+            origins: Origins::new(&self.origins, &self.hosts)?,
             files: self.files,
             limits: self.limits,
             counters: Counters::default(),
             drain_begun: CancellationToken::new(),
             streams_cut: CancellationToken::new(),
             closed: CancellationToken::new(),
-        });
-        counters::export(&shared);
-        let port = Port::open(listener, &shared, certificate)?;
-        shared.catalog.settled().await;
-        Ok(port)
+        }))
     }
 }

@@ -3,7 +3,7 @@
 mod download;
 mod upload;
 
-use std::{sync::Arc, time::Duration};
+use std::{num::NonZero, sync::Arc, time::Duration};
 
 use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode,
@@ -168,7 +168,13 @@ fn check_media_type(headers: &HeaderMap, body: &Incoming, method: &Method) -> Re
 
 fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("qmesh-timeout-ms") else { return Ok(None) };
-    let wrong =
-        |_| Status::refusal(Code::InvalidArgument, "`qmesh-timeout-ms` takes a whole number of milliseconds");
-    Ok(Some(Duration::from_millis(value.to_str().unwrap_or_default().parse().map_err(wrong)?)))
+    let wrong = |_| {
+        Status::refusal(
+            Code::InvalidArgument,
+            "`qmesh-timeout-ms` takes a whole number of milliseconds, from 1",
+        )
+    };
+    Ok(Some(Duration::from_millis(
+        value.to_str().unwrap_or_default().parse::<NonZero<u64>>().map_err(wrong)?.get(),
+    )))
 }

@@ -67,3 +67,8 @@ pub use run::run;
 pub mod __cli {
     pub use crate::args::{CallerArgs, GatewayArgs, parse_address, url};
 }
+
+/// The programs on the page for users compile.
+#[cfg(all(doctest, feature = "run"))]
+#[doc = include_str!("../../../docs/gateway.md")]
+struct Page;

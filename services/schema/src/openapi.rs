@@ -52,7 +52,9 @@ fn document(
         "info": {
             "title": title,
             "version": version,
-            "description": "Integers of 64 bits and more are strings in answers. A request may also give them as numbers.",
+            "description": "Integers of 64 bits and more are strings in answers. A request may also give them as numbers. \
+                            The header `qmesh-timeout-ms` limits the time of a call, `qmesh-key` names its key, and \
+                            other headers are its metadata.",
         },
         "tags": tags,
         "paths": paths,
@@ -60,7 +62,6 @@ fn document(
         "security": [{ "bearer": [] }, {}],
         "components": {
             "schemas": schemas,
-            "parameters": headers(),
             "securitySchemes": { "bearer": { "type": "http", "scheme": "bearer" } },
         },
     })
@@ -76,7 +77,6 @@ fn operation(schemas: &Schemas<'_>, method: &Method) -> Value {
     let operation = json!({
         "operationId": format!("{service}.{}", method.pascal_name),
         "tags": [service],
-        "parameters": [{ "$ref": "#/components/parameters/timeout" }, { "$ref": "#/components/parameters/key" }],
         "requestBody": request(schemas, method),
         "responses": {
             status: success,
@@ -135,23 +135,6 @@ fn success(schemas: &Schemas<'_>, method: &Method, problem: &Value) -> (&'static
         },
     });
     ("200", response)
-}
-
-fn headers() -> Value {
-    json!({
-        "timeout": {
-            "name": "qmesh-timeout-ms",
-            "in": "header",
-            "description": "How long the call may take, in milliseconds.",
-            "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
-        },
-        "key": {
-            "name": "qmesh-key",
-            "in": "header",
-            "description": "The key of the call. Calls with one key go to one endpoint.",
-            "schema": { "type": "string" },
-        },
-    })
 }
 
 fn problem() -> Value {

@@ -11,6 +11,7 @@ mod diagnostics;
 mod durability;
 mod endings;
 mod errors;
+mod gateway;
 mod host;
 mod identities;
 mod input;

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use qmesh::{Failure, NodeId, NodeRecord, NodeRef, description::Description};
+use qmesh::{Failure, NodeId, NodeRef, NodeState, description::Description};
 use qmesh_schema::Contract;
 use tokio::time::{Instant, sleep_until};
 
@@ -21,7 +21,7 @@ const QUESTIONS_MAX: usize = 8;
 const GONE_MAX: Duration = Duration::from_mins(5);
 /// The pause after a question that has failed. It doubles with each failure.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause.
+/// The longest pause. A service with several endpoints is asked again after this time.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After this many failures in a row, the log hears of them.
 const WARN_AFTER: u32 = 4;
@@ -41,7 +41,7 @@ pub(super) struct Follower<'a> {
 struct Entry {
     service: Option<Arc<Service>>,
     endpoints: Vec<Endpoint>,
-    /// Whether no question has been asked since the endpoints have changed, or the last one has failed.
+    /// Whether to ask for the contract, when that is due.
     is_outdated: bool,
     is_asked: bool,
     failures: u32,
@@ -55,6 +55,8 @@ struct Entry {
 struct Endpoint {
     incarnation: u64,
     node: NodeId,
+    /// A node that drains may still give its contract, so its end is a change, too.
+    state: NodeState,
     fingerprint: u64,
 }
 
@@ -91,14 +93,21 @@ impl<'a> Follower<'a> {
 
     fn read_directory(&mut self) {
         let snapshot = self.node.directory().snapshot();
-        for name in snapshot.service_names() {
-            if self.entries.len() < SERVICES_MAX && !self.entries.contains_key(name) {
-                self.entries.insert(name.to_owned(), Entry::default());
+        let mut listed = BTreeMap::<&str, Vec<Endpoint>>::new();
+        for record in snapshot.nodes() {
+            for service in &record.services {
+                let (incarnation, node, state) = (record.incarnation, record.id, record.state);
+                let endpoint = Endpoint { incarnation, node, state, fingerprint: service.fingerprint };
+                listed.entry(&service.name).or_default().push(endpoint);
+            }
+        }
+        for name in listed.keys() {
+            if self.entries.len() < SERVICES_MAX && !self.entries.contains_key(*name) {
+                self.entries.insert((*name).to_owned(), Entry::default());
             }
         }
         for (name, entry) in &mut self.entries {
-            let endpoints: Vec<_> =
-                snapshot.endpoints(name).iter().map(|record| Endpoint::of(record, name)).collect();
+            let endpoints = listed.remove(name.as_str()).unwrap_or_default();
             if endpoints != entry.endpoints {
                 (entry.is_outdated, entry.failures, entry.failure) = (!endpoints.is_empty(), 0, None);
                 entry.due = endpoints.is_empty().then(|| Instant::now() + GONE_MAX);
@@ -145,7 +154,13 @@ impl<'a> Follower<'a> {
             Ok(())
         });
         match taken {
-            Ok(()) => entry.failure = None,
+            Ok(()) => {
+                (entry.failure, entry.failures) = (None, 0);
+                // An older endpoint may have answered for the newest one, which was out of reach.
+                if entry.endpoints.len() > 1 && !entry.is_outdated {
+                    (entry.is_outdated, entry.due) = (true, Some(Instant::now() + PAUSE_MAX));
+                }
+            }
             // The endpoints have changed meanwhile.
             Err(_) if entry.is_outdated || entry.endpoints.is_empty() => {}
             Err(why) => {
@@ -170,13 +185,5 @@ impl<'a> Follower<'a> {
             self.entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.failure.clone()?)));
         let (is_settled, knows_mesh) = (self.questions.is_empty(), self.knows_mesh);
         self.catalog.progress.send_replace(Progress { is_settled, knows_mesh, failures: failures.collect() });
-    }
-}
-
-impl Endpoint {
-    fn of(record: &NodeRecord, name: &str) -> Self {
-        let service = record.services.iter().find(|service| service.name == name);
-        let fingerprint = service.map_or(0, |service| service.fingerprint);
-        Self { incarnation: record.incarnation, node: record.id, fingerprint }
     }
 }

@@ -7,7 +7,12 @@ mod basket;
 #[path = "../../../../examples/examples/gateway/contract.rs"]
 pub mod contract;
 mod fixture;
+mod probe;
 
+mod access;
+mod catalog;
 mod grpc;
 mod json;
+mod outcomes;
+mod port;
 mod socket;

@@ -1,0 +1,105 @@
+//! `qmesh gateway`, and `--gateway` of the other commands that run a node.
+
+use std::{fs, time::Duration};
+
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use crate::host::{Host, Running};
+
+const TOKEN: &str = "5f1c0e7a9b3d4e2f8a6c";
+
+/// The status and the body of the answer to a call by HTTP.
+async fn post(node: &Running, path: &str, token: Option<&str>, json: &str) -> (u16, String) {
+    let address = node.about["gateway"].as_str().unwrap().strip_prefix("http://").unwrap();
+    let bearer = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
+    let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json\r\n{bearer}");
+    let request = format!("POST {path} HTTP/1.1\r\n{head}content-length: {}\r\n\r\n{json}", json.len());
+    let (mut stream, mut answer) = (TcpStream::connect(address).await.unwrap(), String::new());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.read_to_string(&mut answer).await.unwrap();
+    (answer[9..12].parse().unwrap(), answer.split_once("\r\n\r\n").unwrap().1.to_owned())
+}
+
+async fn say(node: &Running, token: Option<&str>) -> (u16, String) {
+    post(node, "/echo.Echo/Say", token, r#"{"text":"hello"}"#).await
+}
+
+fn hello() -> (u16, String) {
+    (200, "\"hello\"".to_owned())
+}
+
+#[tokio::test]
+async fn at_a_node_for_development_everybody_on_this_host_may_call() {
+    let host = Host::new();
+    let dev = host.start(&["dev", "--no-mdns", "--gateway", "0"]).await;
+    assert_eq!(say(&dev, None).await, hello());
+    dev.signal("INT").await;
+    assert_eq!(dev.ended().await, 0);
+}
+
+#[tokio::test]
+async fn a_gateway_serves_other_nodes_by_tokens_and_rules_and_counts() {
+    let host = Host::new();
+    fs::write(host.path().join("tokens"), format!("billing {TOKEN}\n")).unwrap();
+    let allow = "client/billing=echo.Echo/say";
+    let gateway =
+        host.start(&["gateway", "0", "--tokens", "tokens", "--gateway-allow", allow, "--metrics", "0"]).await;
+    let _echo = host.start(&["serve", "echo.Echo"]).await;
+    let served = async {
+        while say(&gateway, Some(TOKEN)).await != hello() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), served).await.unwrap();
+    assert_eq!(say(&gateway, None).await.0, 401);
+    assert_eq!(post(&gateway, "/echo.Echo/Fail", Some(TOKEN), "{}").await.0, 403);
+
+    let metrics = gateway.metrics().await;
+    for (name, label) in [
+        ("qmesh_gateway_calls_ended_total", "\"OK\""),
+        ("qmesh_gateway_calls_ended_total", "\"PERMISSION_DENIED\""),
+        ("qmesh_gateway_requests_refused_total", ""),
+        ("qmesh_gateway_services", ""),
+    ] {
+        let is_one = |line: &str| line.starts_with(name) && line.contains(label) && line.ends_with(" 1");
+        assert!(metrics.lines().any(is_one), "{name} {label}: {metrics}");
+    }
+}
+
+#[tokio::test]
+async fn other_nodes_have_a_gateway_and_their_rules_are_its_rules() {
+    let host = Host::new();
+    fs::write(host.path().join("rules.toml"), "[[allow]]\ncallers = [\"*\"]\ncalls = [\"echo.Echo/say\"]\n")
+        .unwrap();
+    let open = ["--gateway", "0", "--without-proof", "anonymous", "--authorize", "rules.toml"];
+    let echo = host.start(&[&["serve", "echo.Echo"], &open[..]].concat()).await;
+    assert_eq!(say(&echo, None).await, hello());
+    assert_eq!(post(&echo, "/echo.Echo/Fail", None, "{}").await.0, 403);
+    for command in ["mailbox", "topic"] {
+        let node = host.start(&[&[command, "serve"], &open[..]].concat()).await;
+        assert_eq!(post(&node, "/openapi.json", None, "").await.0, 405, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_that_cannot_work_does_not_start_and_says_what_to_do() {
+    let host = Host::new();
+    fs::write(host.path().join("text"), "no certificate").unwrap();
+    for (words, hint) in [
+        ("gateway 0", "--gateway-allow 'shop.Cart/*'"),
+        ("gateway 0 --gateway-allow shop.Cart/AddItem", "without capitals"),
+        ("gateway 0 --gateway-allow * --gateway-origin shop.example", "is no origin"),
+        ("gateway 0 --gateway-allow * --gateway-cert text", "text: the key is no private key"),
+        ("gateway 0 --gateway-allow * --gateway-contracts text", "text: "),
+        ("gateway shop.example", "write a port, or IP:PORT"),
+        ("serve echo.Echo --gateway-allow *", "add --gateway ADDRESS"),
+        ("dev --no-mdns --gateway 0 --without-proof guest", "leave out --without-proof"),
+    ] {
+        let ran = host.run(&words.split(' ').collect::<Vec<_>>()).await;
+        assert!(ran.code == 2 && ran.stderr.contains(hint), "{words}: {ran:?}");
+    }
+}

@@ -1,0 +1,157 @@
+//! Who gets in, and what the rules let a caller see and call.
+
+use http::StatusCode;
+use http_body_util::Full;
+use qmesh::{Decision, Rules};
+use qmesh_gateway::{Callers, Gateway};
+use serde_json::Value;
+
+use crate::{
+    basket::Basket,
+    contract::CartServer,
+    fixture::{Answer, Fixture, open_gateway, post, with_cart},
+};
+
+const BILLING: [(&str, &str); 1] = [("authorization", "Bearer 5f1c0e7a9b3d4e2f8a6c")];
+
+fn callers() -> Callers {
+    Callers::new().tokens("billing 5f1c0e7a9b3d4e2f8a6c").unwrap()
+}
+
+fn allow(caller: &str, calls: &[&str]) -> Rules {
+    Rules::new().allow([caller], calls.iter().copied()).unwrap()
+}
+
+async fn paths(mesh: &Fixture, headers: &[(&str, &str)]) -> Vec<String> {
+    let document = mesh.get("/openapi.json", headers).await.json();
+    let mut paths: Vec<_> = document["paths"].as_object().unwrap().keys().cloned().collect();
+    paths.sort();
+    paths
+}
+
+#[tokio::test]
+async fn a_token_names_its_caller_and_a_wrong_one_does_not_fall_back() {
+    let gateway =
+        Gateway::new(callers().without_proof("anonymous").unwrap()).authorize_by(allow("*", &["*"]));
+    let mesh = Fixture::start(gateway, with_cart).await;
+    assert_eq!(mesh.post_with("/shop.Cart/Whoami", &BILLING, "{}").await.json(), "client/billing");
+    assert_eq!(mesh.post("/shop.Cart/Whoami", "{}").await.json(), "client/anonymous");
+    for wrong in ["Bearer 5f1c0e7a9b3d4e2f8a6d", "Bearer"] {
+        let refused = mesh.post_with("/shop.Cart/Whoami", &[("authorization", wrong)], "{}").await;
+        assert_eq!(
+            (refused.status, refused.header("www-authenticate")),
+            (StatusCode::UNAUTHORIZED, "Bearer")
+        );
+    }
+    let in_url = mesh.get("/openapi.json?access_token=5f1c0e7a9b3d4e2f8a6c", &[]).await;
+    assert_eq!(in_url.status, StatusCode::BAD_REQUEST);
+    assert!(!in_url.text().contains("5f1c"), "{in_url:?}");
+}
+
+#[tokio::test]
+async fn without_a_rule_nothing_can_be_called_or_seen() {
+    // A policy that is a function may be meant to keep single members out.
+    let front = |node: qmesh::NodeBuilder| node.authorize(|_, _, _| Decision::Allow);
+    let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;
+    assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::UNAUTHORIZED);
+    assert_eq!(mesh.get("/openapi.json", &[]).await.status, StatusCode::UNAUTHORIZED);
+    assert_eq!(mesh.post_with("/shop.Cart/Total", &BILLING, "{}").await.status, StatusCode::FORBIDDEN);
+    assert!(!mesh.get("/openapi.json", &BILLING).await.text().contains("Cart"));
+    assert!(!mesh.post_with("/shop.Cart/Nothing", &BILLING, "{}").await.text().contains("Total"));
+}
+
+#[tokio::test]
+async fn a_caller_sees_and_calls_what_the_rules_of_gateway_node_and_service_all_allow() {
+    let gateway =
+        Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/item", "*/whoami"]));
+    let of_node = allow("*", &["*"]).deny(["client/*"], ["*/item"]).unwrap();
+    let of_service = allow("*", &["*"]).deny(["client/billing"], ["*/whoami"]).unwrap();
+    let cart = CartServer::new(Basket::default).authorize_by(of_service);
+    let mesh = Fixture::start_with(gateway, |node| node.authorize_by(of_node), |node| node.serve(cart)).await;
+    assert_eq!(paths(&mesh, &BILLING).await, ["/shop.Cart/Total", "/shop.Cart/Whoami"]);
+    assert_eq!(mesh.post_with("/shop.Cart/Total", &BILLING, "{}").await.status, StatusCode::OK);
+    for method in ["Items", "Item", "Whoami"] {
+        let refused = mesh.post_with(&format!("/shop.Cart/{method}"), &BILLING, "{}").await;
+        assert_eq!(refused.json()["code"], "PERMISSION_DENIED", "{method}");
+    }
+}
+
+#[tokio::test]
+async fn the_rules_of_the_node_apply_at_once_and_end_streams() {
+    let front = |node: qmesh::NodeBuilder| node.authorize_by(allow("*", &["*/count"]));
+    let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;
+    let stream =
+        mesh.http1(post("/shop.Cart/Count", &BILLING, Full::from(r#"{"to":9,"every_ms":60000}"#))).await;
+    assert_eq!(stream.status(), StatusCode::OK);
+    mesh.front.authorize_by(allow("*", &["*/total"]));
+    assert_eq!(paths(&mesh, &BILLING).await, ["/shop.Cart/Total"]);
+    let last: Value = Answer::read(stream).await.json();
+    assert_eq!([&last["error"]["code"], &last["error"]["outcome"]], ["PERMISSION_DENIED", "unknown"]);
+}
+
+#[tokio::test]
+async fn trust_in_loopback_gives_no_rights_to_other_names() {
+    let mesh = Fixture::start(Gateway::new(callers()).trust_loopback(), with_cart).await;
+    assert_eq!(mesh.post("/shop.Cart/Whoami", "{}").await.json(), "client/anonymous");
+    assert_eq!(mesh.post_with("/shop.Cart/Whoami", &BILLING, "{}").await.status, StatusCode::FORBIDDEN);
+}
+
+#[tokio::test]
+async fn pages_of_other_sites_are_kept_out() {
+    let mesh = Fixture::start(open_gateway().allow_host("api.shop.example"), with_cart).await;
+    let own = format!("http://{}", mesh.address());
+    let cases: [(&[(&str, &str)], u16); 13] = [
+        (&[("origin", &own), ("sec-fetch-site", "same-origin")], 200),
+        (&[("host", "localhost:1"), ("origin", "http://localhost:1")], 200),
+        (&[("host", "[::1]:1")], 200),
+        (&[("host", "api.shop.example"), ("origin", "https://api.shop.example")], 200),
+        (&[("origin", "https://other.example")], 403),
+        (&[("origin", "null")], 403),
+        (&[("origin", "http://127.0.0.1:1")], 403),
+        // The site has pointed its name at 127.0.0.1.
+        (&[("host", "other.example"), ("origin", "http://other.example")], 403),
+        (&[("host", "localhost.other.example")], 403),
+        (&[("host", "127.0.0.1.other.example")], 403),
+        (&[("host", "")], 403),
+        (&[("sec-fetch-site", "cross-site")], 403),
+        (&[("sec-fetch-site", "same-site"), ("sec-fetch-dest", "document")], 403),
+    ];
+    for (headers, status) in cases {
+        let answer = mesh.post_with("/shop.Cart/Total", headers, "{}").await;
+        assert_eq!(
+            (answer.status.as_u16(), answer.header("access-control-allow-origin")),
+            (status, ""),
+            "{headers:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn cors_is_for_allowed_origins_alone() {
+    let mesh = Fixture::start(open_gateway().allow_origin("HTTPS://Shop.example:443/"), with_cart).await;
+    let wanted = "content-type,authorization,x-grpc-web,grpc-timeout,connect-timeout-ms";
+    let ask = async |origin| {
+        let request = http::Request::options("/shop.Cart/Total").header("origin", origin);
+        let request = request.header("access-control-request-method", "POST");
+        mesh.send(request.header("access-control-request-headers", wanted).body(Full::default()).unwrap())
+            .await
+    };
+    let allowed = ask("https://shop.example").await;
+    assert_eq!(
+        (allowed.status, allowed.header("access-control-allow-headers")),
+        (StatusCode::NO_CONTENT, wanted)
+    );
+    assert_eq!(allowed.header("access-control-allow-origin"), "https://shop.example");
+    for other in ["http://shop.example", "https://shop.example.other.example"] {
+        assert_eq!(ask(other).await.status, StatusCode::FORBIDDEN);
+    }
+    let failed =
+        mesh.post_with("/shop.Cart/RemoveItem", &[("origin", "https://shop.example")], r#"{"id":1}"#).await;
+    assert_eq!(failed.header("access-control-allow-origin"), "https://shop.example");
+    assert!(failed.header("access-control-expose-headers").contains("grpc-status"));
+
+    for wrong in ["*", "shop.example", "https://*.shop.example", "https://shop.example/cart"] {
+        let opened = open_gateway().allow_origin(wrong).listen(&mesh.front, ([127, 0, 0, 1], 0).into()).await;
+        assert!(opened.unwrap_err().to_string().contains("is no origin"), "{wrong}");
+    }
+}

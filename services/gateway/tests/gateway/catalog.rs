@@ -1,0 +1,90 @@
+//! Services that come, change and go.
+
+use http::StatusCode;
+use serde_json::json;
+
+use crate::fixture::{Fixture, eventually, open_gateway, with_cart};
+
+/// Two versions of one contract. Their signatures are the same.
+macro_rules! version {
+    ($module:ident, $($field:ident),*) => {
+        mod $module {
+            use qmesh::prelude::*;
+
+            #[qmesh::service(name = "tests.Profiles")]
+            pub(crate) trait Profiles {
+                async fn profile(&self) -> Profile;
+            }
+
+            #[derive(Debug, Default, Serialize, Deserialize, Describe)]
+            pub(crate) struct Profile {
+                $(#[serde(default)] $field: u32),*
+            }
+
+            struct Empty;
+
+            impl Profiles for Empty {
+                async fn profile(&self) -> Profile {
+                    Profile::default()
+                }
+            }
+
+            pub(super) fn serve(node: qmesh::NodeBuilder) -> qmesh::NodeBuilder {
+                node.serve(ProfilesServer::new(|| Empty))
+            }
+        }
+    };
+}
+
+version!(old, age);
+version!(new, age, visits);
+
+async fn describes(mesh: &Fixture, text: &str) -> bool {
+    mesh.get("/openapi.json", &[]).await.text().contains(text)
+}
+
+#[tokio::test]
+async fn a_service_is_unknown_then_served_then_unavailable_then_served_again() {
+    let mesh = Fixture::start(open_gateway(), |node| node).await;
+    let total = async || mesh.post("/shop.Cart/Total", "{}").await;
+    eventually("it is unknown", async || total().await.json()["reason"] == "unknown_service").await;
+    assert_eq!(total().await.status, StatusCode::NOT_FOUND);
+
+    let shop = mesh.join("shop", with_cart).await;
+    // From the moment at which the directory has the service.
+    eventually("it is announced", async || {
+        !mesh.front.directory().snapshot().endpoints("shop.Cart").is_empty()
+    })
+    .await;
+    assert_eq!(total().await.status, StatusCode::OK);
+
+    shop.shutdown().await;
+    eventually("it has gone", async || !describes(&mesh, "shop.Cart").await).await;
+    let gone = total().await;
+    assert_eq!((gone.status, gone.header("retry-after")), (StatusCode::SERVICE_UNAVAILABLE, "1"));
+    assert_eq!([&gone.json()["code"], &gone.json()["outcome"]], ["UNAVAILABLE", "not_sent"]);
+
+    let _shop = mesh.join("shop-2", with_cart).await;
+    eventually("it is back", async || total().await.status == StatusCode::OK).await;
+}
+
+#[tokio::test]
+async fn the_contract_follows_an_upgrade_and_its_rollback_and_no_call_fails() {
+    let mesh = Fixture::start(open_gateway(), old::serve).await;
+    let profile = async || {
+        let answer = mesh.post("/tests.Profiles/Profile", "{}").await;
+        assert_eq!(answer.status, StatusCode::OK, "{answer:?}");
+        answer.json()
+    };
+    assert_eq!(profile().await, json!({ "age": 0 }));
+    let upgraded = mesh.join("upgraded", new::serve).await;
+    eventually("the new field comes", async || profile().await.get("visits").is_some()).await;
+    eventually("the new field is described", async || describes(&mesh, "visits").await).await;
+    // Both versions answer now.
+    for _ in 0..20 {
+        assert_eq!(profile().await["age"], 0);
+    }
+    upgraded.shutdown().await;
+    eventually("the new field goes", async || !describes(&mesh, "visits").await).await;
+    assert_eq!(profile().await, json!({ "age": 0 }));
+}

@@ -1,0 +1,71 @@
+//! What a caller learns of a call that has no answer, and what travels beside the arguments.
+
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use crate::{
+    fixture::{Answer, Fixture, open_gateway},
+    probe::Signals,
+};
+
+fn facts(answer: &Answer) -> Value {
+    let problem = answer.json();
+    json!([answer.status.as_u16(), problem["code"], problem["outcome"]])
+}
+
+#[tokio::test]
+async fn a_session_that_breaks_under_a_call_is_unknown_and_never_unavailable() {
+    let signals = Signals::new();
+    let mesh = Fixture::start(open_gateway(), signals.serve()).await;
+    let crash = async {
+        signals.begun().await;
+        mesh.network.crash("back");
+    };
+    let (answer, ()) = tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), crash);
+    assert_eq!(facts(&answer), json!([500, "UNKNOWN", "unknown"]));
+    assert_eq!(answer.header("retry-after"), "");
+}
+
+#[tokio::test]
+async fn a_timeout_is_a_deadline_and_cancels_the_handler() {
+    let signals = Signals::new();
+    let mesh = Fixture::start(open_gateway(), signals.serve()).await;
+    let late = mesh.post_with("/tests.Probe/Wait", &[("qmesh-timeout-ms", "500")], "{}").await;
+    assert_eq!(facts(&late), json!([504, "DEADLINE_EXCEEDED", "unknown"]));
+    signals.dropped().await;
+}
+
+#[tokio::test]
+async fn a_panic_is_unknown_and_keeps_its_text_to_itself() {
+    let mesh = Fixture::start(open_gateway(), Signals::new().serve()).await;
+    let answer = mesh.post("/tests.Probe/Panic", "{}").await;
+    assert_eq!(facts(&answer), json!([500, "UNKNOWN", "unknown"]));
+    assert!(!answer.text().contains("hunter2"), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_stream_that_has_begun_never_ends_as_unavailable() {
+    let signals = Signals::new();
+    // On the gateway's own node, the failure comes as the handler has made it.
+    let mesh = Fixture::start_with(open_gateway(), signals.serve(), |node| node).await;
+    let answer = mesh.post("/tests.Probe/Relay", "{}").await;
+    let last: Value = serde_json::from_str(answer.text().lines().nth(1).unwrap()).unwrap();
+    assert_eq!([&last["error"]["code"], &last["error"]["outcome"]], ["UNKNOWN", "unknown"]);
+}
+
+#[tokio::test]
+async fn metadata_and_the_trace_pass_and_secrets_do_not() {
+    let mesh = Fixture::start(open_gateway(), Signals::new().serve()).await;
+    let headers = [
+        ("tenant", "blue"),
+        ("tenant", "green"),
+        ("cookie", "session=1"),
+        ("authorization", "Basic YTpi"),
+        ("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"),
+    ];
+    let answer = mesh.post_with("/tests.Probe/Seen", &headers, "{}").await;
+    assert_eq!(answer.status, StatusCode::OK);
+    assert_eq!(answer.json(), json!(["tenant=blue,green", "0af7651916cd43dd8448eb211c80319c"]));
+    let told = ["served-by", "trailer-cost", "set-cookie"].map(|name| answer.header(name));
+    assert_eq!((told, answer.headers.get_all("content-type").iter().count()), (["probe", "3", ""], 1));
+}

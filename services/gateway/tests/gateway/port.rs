@@ -1,0 +1,191 @@
+//! The bounds of a port, and its end.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use qmesh_gateway::Limits;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use crate::{
+    fixture::{Answer, Fixture, PATIENCE, eventually, open_gateway, post, with_cart},
+    probe::Signals,
+};
+
+const SHORT: Duration = Duration::from_millis(300);
+/// The first bytes of HTTP/2, with empty settings.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+async fn limited(change: impl FnOnce(&mut Limits)) -> (Fixture, Signals) {
+    let (mut limits, signals) = (Limits::default(), Signals::new());
+    change(&mut limits);
+    (Fixture::start(open_gateway().limits(limits), |node| with_cart(signals.serve()(node))).await, signals)
+}
+
+fn endless(arguments: &'static str) -> http::Request<Full<Bytes>> {
+    post("/tests.Probe/Endless", &[], Full::from(arguments))
+}
+
+#[tokio::test]
+async fn a_connection_that_falls_silent_at_any_point_is_closed() {
+    let (mesh, _) = limited(|limits| (limits.handshake_time, limits.idle_time) = (SHORT, SHORT)).await;
+    let whole = b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let closed = [&b""[..], b"\x16\x03\x01", b"PRI * HT", &whole[..30], whole, PREFACE].map(async |bytes| {
+        let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+        assert!(timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.is_ok(), "{bytes:?}");
+    });
+    futures_util::future::join_all(closed).await;
+}
+
+#[tokio::test]
+async fn a_call_may_take_longer_than_a_connection_may_be_idle() {
+    let (mesh, _) = limited(|limits| limits.idle_time = SHORT).await;
+    let slow = || post("/shop.Cart/Count", &[], Full::from(r#"{"to":1,"every_ms":5500}"#));
+    let (first, second) = tokio::join!(mesh.http1(slow()), mesh.http2(slow()));
+    for response in [first, second] {
+        assert_eq!(Answer::read(response).await.text(), "{\"item\":1}\n{\"end\":true}\n");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_beyond_the_limit_waits_for_its_turn() {
+    let (mesh, _) = limited(|limits| limits.connections = 1).await;
+    let first = mesh.http1(endless("{}")).await;
+    let mut second = Box::pin(mesh.post("/shop.Cart/Total", "{}"));
+    assert!(timeout(SHORT, &mut second).await.is_err());
+    drop(first);
+    assert_eq!(second.await.status, StatusCode::OK);
+}
+
+#[tokio::test]
+async fn a_caller_that_leaves_or_does_not_read_loses_its_stream() {
+    let (mesh, signals) = limited(|limits| limits.idle_time = SHORT).await;
+    drop(mesh.http1(endless("{}")).await);
+    signals.dropped().await;
+    drop(mesh.http2(endless("{}")).await);
+    signals.dropped().await;
+    let _unread = mesh.http1(endless(r#"{"length":100000}"#)).await;
+    signals.dropped().await;
+}
+
+#[tokio::test]
+async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
+    let (mesh, signals) = limited(|limits| (limits.calls, limits.streams) = (1, 1)).await;
+    let is_overloaded = |answer: Answer| {
+        let problem = answer.json();
+        assert_eq!(
+            [&problem["code"], &problem["reason"], &problem["outcome"]],
+            ["UNAVAILABLE", "overloaded", "not_sent"]
+        );
+    };
+    let stream = mesh.http1(endless("{}")).await;
+    is_overloaded(mesh.post("/shop.Cart/List", "{}").await);
+    let second = async {
+        signals.begun().await;
+        is_overloaded(mesh.post("/shop.Cart/Total", "{}").await);
+        signals.allow();
+    };
+    assert_eq!(tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), second).0.text(), "true");
+    assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::OK);
+    drop(stream);
+    eventually("there is room", async || mesh.post("/shop.Cart/List", "{}").await.status == StatusCode::OK)
+        .await;
+}
+
+#[tokio::test]
+async fn bodies_are_bounded_in_size_in_sum_and_in_time() {
+    let (mesh, _) = limited(|limits| {
+        (limits.message_bytes_max, limits.bodies_bytes_max, limits.body_time) = (100, 50, SHORT);
+    })
+    .await;
+    let long = format!("{{{}}}", " ".repeat(99));
+    assert_eq!(mesh.post("/shop.Cart/Total", &long).await.status, StatusCode::PAYLOAD_TOO_LARGE);
+    let line = mesh.post_with("/shop.Cart/AddMany", &[("content-type", "application/jsonl")], &long).await;
+    assert_eq!(line.json()["reason"], "too_large");
+    // These bodies name no length, and have no end.
+    for (bytes, reason) in [(101, "too_large"), (51, "overloaded"), (1, "deadline_exceeded")] {
+        let (sender, frames) = qmesh::stream(1);
+        sender.send(Frame::data(Bytes::from(" ".repeat(bytes)))).await.unwrap();
+        let answer =
+            Answer::read(mesh.http2(post("/shop.Cart/Total", &[], StreamBody::new(frames))).await).await;
+        assert_eq!([&answer.json()["reason"], &answer.json()["outcome"]], [reason, "not_sent"]);
+    }
+}
+
+#[tokio::test]
+async fn a_timeout_is_cut_to_the_limit() {
+    let (mesh, _) = limited(|limits| limits.call_time = SHORT).await;
+    let answer =
+        mesh.post_with("/tests.Probe/Wait", &[("qmesh-timeout-ms", &u64::MAX.to_string())], "{}").await;
+    assert_eq!(answer.status, StatusCode::GATEWAY_TIMEOUT);
+}
+
+#[tokio::test]
+async fn a_drain_closes_the_port_finishes_calls_and_tells_streams() {
+    let (mesh, signals) = limited(|_| {}).await;
+    let _silent = TcpStream::connect(mesh.address()).await.unwrap();
+    let streams = [mesh.http1(endless("{}")).await, mesh.http2(endless("{}")).await];
+    let drain = async {
+        signals.begun().await;
+        let allow = async {
+            eventually("the port closes", async || TcpStream::connect(mesh.address()).await.is_err()).await;
+            signals.allow();
+        };
+        tokio::join!(mesh.front.shutdown(), allow);
+    };
+    assert_eq!(tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), Box::pin(drain)).0.text(), "true");
+    for stream in streams {
+        let problem = Answer::read(stream).await.json()["error"].take();
+        assert_eq!([&problem["code"], &problem["reason"]], ["UNKNOWN", "unavailable"], "{problem}");
+    }
+}
+
+#[tokio::test]
+async fn a_drain_does_not_wait_for_idle_connections() {
+    let patient = |node: qmesh::NodeBuilder| node.configure(|config| config.drain_timeout = 2 * PATIENCE);
+    let mesh = Fixture::start_with(open_gateway(), patient, with_cart).await;
+    let mut idle = Vec::new();
+    for bytes in [&b""[..], b"\x16", b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n", PREFACE] {
+        let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+        idle.push(stream);
+    }
+    assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::OK);
+    timeout(PATIENCE, mesh.front.shutdown()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_dropped_port_ends_its_connections_and_their_calls() {
+    let (mesh, signals) = limited(|_| {}).await;
+    let stream = mesh.http2(endless("{}")).await;
+    drop(mesh.port);
+    assert!(timeout(PATIENCE, stream.into_body().collect()).await.unwrap().is_err());
+    signals.dropped().await;
+}
+
+#[test]
+fn the_page_of_limits_has_each_field_with_its_default() {
+    let (page, fields) = (include_str!("../../../../docs/limits.md"), format!("{:#?}", Limits::default()));
+    for (name, value) in fields.lines().filter_map(|line| line.trim().trim_end_matches(',').split_once(": "))
+    {
+        let row = page.lines().find(|row| row.contains(&format!("gateway: `Limits::{name}`")));
+        let written = row.unwrap_or_else(|| panic!("no row has `{name}`")).split(" | ").nth(1).unwrap();
+        let (number, unit) = written.split_once(' ').unwrap_or((written, ""));
+        let number: u64 = number.replace(',', "").parse().unwrap();
+        let read = match unit {
+            "s" => format!("{number}s"),
+            "min" => format!("{}s", number * 60),
+            "KiB" => (number << 10).to_string(),
+            "MiB" => (number << 20).to_string(),
+            _ => number.to_string(),
+        };
+        assert_eq!(read, value, "{name}");
+    }
+}

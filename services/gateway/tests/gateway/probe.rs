@@ -1,0 +1,100 @@
+//! A service whose calls end as a test wants.
+
+use std::{future::pending, sync::Arc};
+
+use qmesh::{NodeBuilder, Reason, prelude::*};
+use tokio::sync::Semaphore;
+
+use crate::fixture::PATIENCE;
+
+#[qmesh::service(name = "tests.Probe")]
+pub(crate) trait Probe {
+    /// Answers when the test lets it.
+    async fn wait(&self) -> bool;
+    async fn panic(&self);
+    /// The metadata as `key=value`, and the id of the trace.
+    async fn seen(&self, cx: &Context) -> Vec<String>;
+    /// A stream that fails as one does whose source is a call that was not sent.
+    async fn relay(&self) -> Receiver<u32>;
+    /// A stream without an end. Its items have this length, or never come.
+    async fn endless(&self, length: Option<u32>) -> Receiver<String>;
+}
+
+/// What a test shares with the service.
+#[derive(Clone)]
+pub(crate) struct Signals {
+    begun: Arc<Semaphore>,
+    allowed: Arc<Semaphore>,
+    dropped: Arc<Semaphore>,
+}
+
+struct OnDrop(Arc<Semaphore>);
+
+impl Signals {
+    pub(crate) fn new() -> Self {
+        let signal = || Arc::new(Semaphore::new(0));
+        Self { begun: signal(), allowed: signal(), dropped: signal() }
+    }
+
+    pub(crate) fn serve(&self) -> impl FnOnce(NodeBuilder) -> NodeBuilder + use<> {
+        let signals = self.clone();
+        |node| node.serve(ProbeServer::new(move || signals.clone()))
+    }
+
+    /// Resolves when a call of `wait` has begun.
+    pub(crate) async fn begun(&self) {
+        tokio::time::timeout(PATIENCE, self.begun.acquire()).await.unwrap().unwrap().forget();
+    }
+
+    /// Lets a call of `wait` answer.
+    pub(crate) fn allow(&self) {
+        self.allowed.add_permits(1);
+    }
+
+    /// Resolves when a call of `wait` or a stream of `endless` is gone.
+    pub(crate) async fn dropped(&self) {
+        tokio::time::timeout(PATIENCE, self.dropped.acquire()).await.unwrap().unwrap().forget();
+    }
+}
+
+impl Probe for Signals {
+    async fn wait(&self) -> bool {
+        let _signal = OnDrop(Arc::clone(&self.dropped));
+        self.begun.add_permits(1);
+        self.allowed.acquire().await.unwrap().forget();
+        true
+    }
+
+    async fn panic(&self) {
+        panic!("the password is hunter2");
+    }
+
+    async fn seen(&self, cx: &Context) -> Vec<String> {
+        for (key, value) in [("served-by", "probe"), ("content-type", "text/html"), ("set-cookie", "a=b")] {
+            cx.add_header(key, value).unwrap();
+        }
+        cx.add_trailer("cost", "3").unwrap();
+        cx.metadata().iter().map(|(key, value)| format!("{key}={value}")).chain(cx.trace_id()).collect()
+    }
+
+    async fn relay(&self) -> Receiver<u32> {
+        let failure = Failure::new(Outcome::NotSent, Reason::NoEndpoint, "no node serves the source");
+        Receiver::from_stream(futures_util::stream::iter([Ok(1), Err(failure)]))
+    }
+
+    async fn endless(&self, length: Option<u32>) -> Receiver<String> {
+        Receiver::from_stream(futures_util::stream::unfold(
+            OnDrop(Arc::clone(&self.dropped)),
+            move |signal| async move {
+                let Some(length) = length else { return pending().await };
+                Some((Ok("x".repeat(length as usize)), signal))
+            },
+        ))
+    }
+}
+
+impl Drop for OnDrop {
+    fn drop(&mut self) {
+        self.0.add_permits(1);
+    }
+}
