@@ -95,6 +95,12 @@ def public_certificate(here: Servers) -> None:
         origin = ("-H", f"Origin: {scheme}://api.shop.example:{server.port}")
         agree(f"a page by {scheme}", run(*curl(server, "api.shop.example", "Total", *trust, *origin, "-o", os.devnull, "-w", "%{http_code}")), status)
 
+    # Its body is still on the way when the gateway has decided.
+    with open(f"{here.folder}/large.json", "w") as large:
+        large.write(" " * 200_000)
+    refused = run(*curl(server, "api.shop.example", "Nothing", *trust, body=f"@{large.name}"))
+    agree("an early refusal", json.loads(refused)["status"], 404)
+
     make_certificate(renewed)
     agree("before the renewal", protocol(server, f"{renewed}.pem", "h2"), None)
     for ending in ("key", "pem"):

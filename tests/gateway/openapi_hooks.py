@@ -17,5 +17,5 @@ def before_call(_context: Any, case: Any, _arguments: Any) -> None:
     if case.path == "/shop.Cart/Count" and isinstance(case.body, dict):
         for name, end in (("to", 2**32), ("every_ms", 2**16)):
             value = case.body.get(name)
-            if type(value) in (int, float) and 3 < value < end and value == int(value):
+            if isinstance(value, int | float) and 3 < value < end and value == int(value):
                 case.body[name] = 3

@@ -1,16 +1,21 @@
 //! The bodies of requests and responses.
 
-use std::{error::Error, pin::pin};
+use std::{error::Error, pin::pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use http_body::Body as _;
-use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use qmesh::{Code, HumanDuration};
 use tokio::time::timeout;
 
 use crate::{shared::Shared, status::Status};
+
+/// How much of the body of a refused request is read.
+const DISCARDED_BYTES_MAX: usize = 1 << 20;
+/// How long a refusal waits for that.
+const DISCARD_TIME_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of any response.
@@ -34,6 +39,13 @@ pub(crate) fn empty(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::default());
     *response.status_mut() = status;
     response
+}
+
+/// Reads the body of a request that is refused. Otherwise the stream or the connection is reset while the client
+/// still sends, and clients such as curl report the reset instead of the refusal.
+pub(crate) async fn discard(body: Incoming) {
+    let mut body = Limited::new(body, DISCARDED_BYTES_MAX);
+    let _late = timeout(DISCARD_TIME_MAX, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 
 impl Shared {

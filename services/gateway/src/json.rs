@@ -8,6 +8,7 @@ use std::{num::NonZero, sync::Arc, time::Duration};
 use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode,
     header::{ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS},
+    request::Parts,
 };
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -42,16 +43,27 @@ impl Json {
     }
 
     pub(crate) async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
-        let mut response = self.answer(&visit, request).await.unwrap_or_else(|status| status.problem());
+        let (head, body) = request.into_parts();
+        let mut unread = Some(body);
+        let mut response =
+            self.answer(&visit, &head, &mut unread).await.unwrap_or_else(|status| status.problem());
+        if let Some(body) = unread {
+            Box::pin(body::discard(body)).await;
+        }
         let headers = response.headers_mut();
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }
 
-    async fn answer(&self, visit: &Visit, request: Request<Incoming>) -> Result<Response<Body>, Status> {
+    /// Takes the body if the request is worth reading.
+    async fn answer(
+        &self,
+        visit: &Visit,
+        head: &Parts,
+        body: &mut Option<Incoming>,
+    ) -> Result<Response<Body>, Status> {
         let named = self.shared.name(visit, None)?;
-        let (head, body) = request.into_parts();
         if head.uri.path() == OPENAPI_PATH {
             let reads = head.method == http::Method::GET || head.method == http::Method::HEAD;
             return Ok(if reads { self.openapi(&named.caller) } else { wrong_http_method("GET, HEAD") });
@@ -63,7 +75,7 @@ impl Json {
         };
         let service = self.shared.service(service).await?;
         let method = self.method(&named.caller, &service, method)?;
-        // No body is read for a caller that may not call.
+        // No body is kept for a caller that may not call.
         if let Err(status) = self.shared.check_rules(&named.caller, service.contract.name(), &method.name) {
             self.shared.counters.count_call(Some(status.code));
             return Err(status);
@@ -77,11 +89,14 @@ impl Json {
                 "the arguments belong into the body, not into the URL",
             ));
         }
-        if let Err(status) = check_media_type(&head.headers, &body, method) {
+        if let Err(status) =
+            check_media_type(&head.headers, body.as_ref().is_none_or(Incoming::is_end_stream), method)
+        {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let mut call = OutsideCall::from_headers(&head.headers)?;
         (call.timeout, call.until) = (timeout(&head.headers)?, named.until);
+        let body = body.take().expect("nothing has taken the body");
         if method.upload {
             Box::pin(upload::read(&self.shared.limits, method, body, &mut call)).await?;
         } else {
@@ -148,18 +163,15 @@ fn wrong_http_method(allowed: &'static str) -> Response<Body> {
     response
 }
 
-fn check_media_type(headers: &HeaderMap, body: &Incoming, method: &Method) -> Result<(), Status> {
+fn check_media_type(headers: &HeaderMap, is_empty: bool, method: &Method) -> Result<(), Status> {
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
         return Err(Status::refusal(Code::InvalidArgument, "the body must not be compressed"));
     }
     let wanted: &[&str] = if method.upload { &[JSON_LINES, NDJSON] } else { &[JSON] };
-    let fits = headers.get(CONTENT_TYPE).map_or_else(
-        || body.is_end_stream(),
-        |given| {
-            let given = given.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
-            wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(given))
-        },
-    );
+    let fits = headers.get(CONTENT_TYPE).map_or(is_empty, |given| {
+        let given = given.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
+        wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(given))
+    });
     if fits {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use qmesh::Code;
 
 use crate::{
     access::Visit,
-    body::Body,
+    body::{self, Body},
     connection::Peer,
     grpc::Grpc,
     json::Json,
@@ -51,6 +51,7 @@ impl Router {
                 if Grpc::takes(&request) {
                     return Box::pin(Grpc::refuse(status, request)).await;
                 }
+                Box::pin(body::discard(request.into_body())).await;
                 return status.problem();
             }
         };
