@@ -73,7 +73,7 @@ async fn run_node(name: &str, address: &str, directory: &Path) -> Result<()> {
         drop(io::stdin().read_to_end(&mut Vec::new()));
         process::exit(0)
     });
-    let builder = Node::builder(name).identity(Identity::dev(directory)?).config(Config::local());
+    let builder = Node::builder(name).identity(Identity::dev(directory)?);
     if name == "gateway" {
         let node = builder.start().await?;
         let _port = gateway::listen(&node, address.parse()?).await?;

@@ -20,7 +20,7 @@ pub(crate) struct Counters {
     pub(crate) calls: Level,
     pub(crate) streams: Level,
     pub(crate) body_bytes: Level,
-    pub(crate) parked_bytes: Level,
+    pub(crate) session_bytes: Level,
     /// By the number of their code. 0 is success.
     ended_calls: [AtomicU64; 17],
     refused_requests: AtomicU64,
@@ -132,11 +132,11 @@ pub(crate) fn export(shared: &Arc<Shared>) {
         |shared| shared.counters.ended_calls(),
     );
     observe(
-        "qmesh.gateway.sessions.parked",
+        "qmesh.gateway.sessions.held",
         Gauge,
         "By",
-        "What the sessions of browsers hold while they wait after a cut.",
-        |shared| shared.counters.parked_bytes.reading(),
+        "What the sessions of browsers hold, as their bound counts it.",
+        |shared| shared.counters.session_bytes.reading(),
     );
     observe(
         "qmesh.gateway.services",

@@ -20,6 +20,9 @@ pub struct Limits {
     pub message_bytes_max: usize,
     /// The size of all bodies of JSON that are being read. Further requests are refused. Default: 256 MiB.
     pub bodies_bytes_max: usize,
+    /// The size of what the sessions of browsers hold: all of it while they wait after a cut, and otherwise what
+    /// each holds above 2 MiB. The session that does not fit ends. Default: 512 MiB.
+    pub sessions_bytes_max: usize,
     /// The longest timeout that a caller gets. Default: 10 min.
     pub call_time: Duration,
     /// How long a new connection may take for its first byte and for TLS. Default: 10 s.
@@ -41,6 +44,7 @@ impl Default for Limits {
             streams: 8192,
             message_bytes_max: 4 << 20,
             bodies_bytes_max: 256 << 20,
+            sessions_bytes_max: 512 << 20,
             call_time: Duration::from_mins(10),
             handshake_time: Duration::from_secs(10),
             body_time: Duration::from_secs(30),

@@ -154,7 +154,8 @@ test("two browsers share a list", { timeout: 300_000 }, async (t) => {
     await bothShow();
   });
 
-  assert.deepEqual(windows.flatMap(({ errors }) => errors), []);
+  // Firefox reports each lost WebSocket as an error of the page.
+  assert.deepEqual(windows.flatMap(({ errors }) => errors).filter((error) => !/^Error: .*connection to .*wss:/.test(String(error))), []);
   for (const { page, name } of process.argv[3] ? windows : []) {
     await page.screenshot({ path: `${join(process.argv[3], name)}.png`, fullPage: true });
   }

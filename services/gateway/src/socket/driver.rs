@@ -23,8 +23,9 @@ use super::{
 };
 use crate::{counters::Taken, shared::Shared, status::Status};
 
-/// What all sessions that wait for their clients may hold together.
-const PARKED_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// What a connected session may hold before it counts towards the bound of all sessions. So a few clients that
+/// do not read cannot end the sessions of those that do.
+const FREE_BYTES: usize = 2 * 1024 * 1024;
 /// What a waiting session counts as, beside its frames and items.
 const PARKED_OVERHEAD_BYTES: usize = 64 * 1024;
 
@@ -36,8 +37,8 @@ pub(super) struct Driver {
     link: Option<Link>,
     /// Resolves when the proof of the link's caller has lapsed.
     lapse: BoxFuture<'static, Status>,
-    /// The session's part of the bound, while it has no link.
-    parked: Option<Taken>,
+    /// The session's part of the bound of all sessions.
+    room: Option<Taken>,
     is_draining: bool,
 }
 
@@ -59,7 +60,7 @@ impl Driver {
             calls: Calls::new(shared),
             link: None,
             lapse: pending().boxed(),
-            parked: None,
+            room: None,
             is_draining: false,
         };
         driver.welcome(link);
@@ -70,8 +71,8 @@ impl Driver {
     pub(super) async fn run(mut self, mut links: mpsc::Receiver<Link>) {
         while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
             self.calls.advance(&mut self.session);
-            if self.link.is_none() && !self.has_room_to_wait() {
-                return;
+            if !self.take_room() {
+                return self.unlink(Some(Farewell::full()));
             }
             let wake_at = self.session.wake_at();
             let exchange = |cx: &mut Context<'_>| match &mut self.link {
@@ -169,7 +170,7 @@ impl Driver {
         link.welcome = Some(Outgoing::Welcome(welcome).encode());
         let (shared, named) = (Arc::clone(&self.shared), link.named.clone());
         self.lapse = async move { shared.lapse(&named).await }.boxed();
-        (self.link, self.parked) = (Some(link), None);
+        self.link = Some(link);
     }
 
     /// Closes the connection, or cuts it without a farewell.
@@ -181,10 +182,15 @@ impl Driver {
         self.session.park(Instant::now());
     }
 
-    fn has_room_to_wait(&mut self) -> bool {
-        drop(self.parked.take());
-        let bytes = self.session.held_bytes() + PARKED_OVERHEAD_BYTES;
-        self.parked = self.shared.counters.parked_bytes.take(bytes, PARKED_BYTES_MAX);
-        self.parked.is_some()
+    /// Whether the gateway has room for what the session holds now.
+    fn take_room(&mut self) -> bool {
+        drop(self.room.take());
+        let bytes = match (self.session.held_bytes(), &self.link) {
+            (..=FREE_BYTES, Some(_)) => return true,
+            (held, Some(_)) => held - FREE_BYTES,
+            (held, None) => held + PARKED_OVERHEAD_BYTES,
+        };
+        self.room = self.shared.counters.session_bytes.take(bytes, self.shared.limits.sessions_bytes_max);
+        self.room.is_some()
     }
 }

@@ -115,6 +115,10 @@ impl Farewell {
         Self::new(1008, "refused")
     }
 
+    pub(super) fn full() -> Self {
+        Self::new(1013, "the gateway has no room for what the session holds")
+    }
+
     pub(super) fn lapsed(why: &str) -> Self {
         Self::new(4001, why)
     }

@@ -25,6 +25,8 @@ pub trait Gate {
     async fn pass(&self) -> bool;
     /// A stream without items and without an end.
     async fn watch(&self) -> Receiver<u8>;
+    /// Answers with 3 MiB.
+    async fn large(&self) -> String;
 }
 
 /// Each call that is under way holds a clone of the inner `Arc`.
@@ -34,6 +36,10 @@ struct Keeper(Arc<Arc<Semaphore>>);
 impl Gate for Keeper {
     async fn pass(&self) -> bool {
         Arc::clone(&*self.0).acquire().await.is_ok()
+    }
+
+    async fn large(&self) -> String {
+        "a".repeat(3 << 20)
     }
 
     async fn watch(&self) -> Receiver<u8> {
@@ -55,6 +61,8 @@ async fn start() -> (Fixture, Keeper) {
     });
     let mut limits = Limits::default();
     limits.message_bytes_max = 100;
+    // One session can wait.
+    limits.sessions_bytes_max = 100_000;
     let callers = Callers::new().tokens(&format!("ada {ADA}\nbob {BOB}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(Rules::new().allow(["client/ada"], ["*"]).unwrap());
     (Fixture::start_with(gateway.limits(limits), |front| front.serve(server), |back| back).await, keeper)
@@ -125,6 +133,12 @@ impl Client {
         }
     }
 
+    /// Returns when the gateway has seen the cut.
+    async fn cut(mut self) {
+        self.0.shutdown().await.unwrap();
+        drop(self.0.read_to_end(&mut Vec::new()).await);
+    }
+
     async fn close_code(&mut self) -> u16 {
         u16::from_be_bytes(*self.read(CLOSE).await.first_chunk().unwrap())
     }
@@ -176,9 +190,7 @@ async fn a_session_waits_a_minute_and_then_its_calls_are_cancelled() {
     ada.send(BINARY, &call(1, "pass")).await;
     keeper.has_calls(1).await;
     for (seconds, is_kept, attempt) in [(55, true, 2), (61, false, 3)] {
-        // The gateway has seen the cut when it drops its side.
-        ada.0.shutdown().await.unwrap();
-        drop(ada.0.read_to_end(&mut Vec::new()).await);
+        ada.cut().await;
         tokio::time::pause();
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         tokio::time::resume();
@@ -187,6 +199,21 @@ async fn a_session_waits_a_minute_and_then_its_calls_are_cancelled() {
         (ada, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&session), attempt)).await;
         assert_eq!(welcomed == session, is_kept);
     }
+}
+
+#[tokio::test]
+async fn a_session_that_does_not_fit_into_the_bound_ends() {
+    let (fixture, _keeper) = start().await;
+    let (first, of_first) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    let (second, of_second) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    first.cut().await;
+    second.cut().await;
+    let (_second, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&of_second), 2)).await;
+    assert_ne!(welcomed, of_second);
+    let (mut first, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&of_first), 2)).await;
+    assert_eq!(welcomed, of_first);
+    first.send(BINARY, &call(1, "large")).await;
+    assert_eq!(first.close_code().await, 1013);
 }
 
 #[tokio::test]

@@ -90,3 +90,26 @@ export declare namespace ShopCart_ {
     /** Fits a child. */
     | "Small";
 }
+
+/** The service `Post`. */
+export interface Post {
+  "new"(args?: { weight?: bigint; stamps?: Post.Input.Stamp[] }, options?: CallOptions): Promise<Post.Letter>;
+}
+
+export declare namespace Post {
+  export interface Letter {
+    weight: bigint;
+    stamps: Post.Stamp[];
+  }
+
+  export interface Stamp {
+    picture: Uint8Array;
+  }
+
+  /** The types as callers write them. */
+  export namespace Input {
+    export interface Stamp {
+      picture?: Uint8Array;
+    }
+  }
+}

@@ -5,7 +5,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use qmesh::{description::Description, prelude::*};
+use prost::Message as _;
+use qmesh::{
+    description::{Description, MethodDescription, ProtobufOrigin},
+    prelude::*,
+};
 use qmesh_schema::{Contract, Lock, typescript};
 
 /// A cart. This text has */ in it.
@@ -78,11 +82,31 @@ pub struct Record {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Secret;
 
+/// In Protobuf, a caller may leave out the fields that every answer has.
+fn from_proto() -> Description {
+    let text = "syntax = 'proto3';
+        message Letter { int64 weight = 1; repeated Stamp stamps = 2; }
+        message Stamp { bytes picture = 1; }
+        service Post { rpc New(Letter) returns (Letter); }";
+    let mut file = protox::file::File::from_source("post.proto", text)
+        .expect("it parses")
+        .file_descriptor_proto()
+        .clone();
+    file.source_code_info = None;
+    let files = prost_types::FileDescriptorSet { file: vec![file] }.encode_to_vec();
+    Description {
+        service: "Post".to_owned(),
+        methods: vec![MethodDescription { name: "new".to_owned(), ..MethodDescription::default() }],
+        protobuf: Some(ProtobufOrigin { service: "Post".to_owned(), files }),
+        ..Description::default()
+    }
+}
+
 #[test]
 fn contracts_become_the_types_that_tsc_checks() {
-    let descriptions = [Description::of::<CartContract>(), Description::of::<NamesakeContract>()];
-    let [cart, namesake] =
-        descriptions.map(|description| Contract::new(description, &Lock::default()).unwrap());
-    let written = typescript(&[&cart, &namesake]);
+    let descriptions =
+        [Description::of::<CartContract>(), Description::of::<NamesakeContract>(), from_proto()];
+    let contracts = descriptions.map(|description| Contract::new(description, &Lock::default()).unwrap());
+    let written = typescript(&contracts.each_ref());
     assert!(written == include_str!("contracts.ts"), "contracts.ts has to be:\n{written}");
 }

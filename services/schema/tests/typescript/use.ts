@@ -1,7 +1,7 @@
 // Right and wrong uses of the types in contracts.ts. This file is compiled and never run.
 
 import { client, Connection, QmeshError, type CallOptions } from "@qmesh/client";
-import type { CallOptions as WrittenOptions, ShopCart, ShopCart_ } from "./contracts.js";
+import type { CallOptions as WrittenOptions, Post, ShopCart, ShopCart_ } from "./contracts.js";
 
 const cart = client<ShopCart>("shop.Cart");
 const item = { id: 1n, "item-size": 'X "L"', picture: new Uint8Array(), stock: { 7: 2n } } as const;
@@ -12,6 +12,7 @@ export const count: bigint = await cart.addItem({ item }, { signal: AbortSignal.
 export const total: bigint = await cart.total();
 export const imported: ([number, boolean] | null)[] = await cart.import({}, [item]);
 export const anything: unknown = await client<ShopCart_>("shop_cart", new Connection({ token: async () => "" })).Then({ item: "Small" });
+export const picture: Uint8Array = (await client<Post>("Post").new({ stamps: [{}] })).stamps[0].picture;
 await cart.forget({ tree: { children: [{ children: [] }] } });
 
 async function* prices() {

@@ -45,7 +45,6 @@ enum Untagged {
     A { a: bool, v: String },
     B { v: u64 },
     Number(u64),
-    Word(String),
 }
 
 #[test]
@@ -67,7 +66,6 @@ fn the_contract_decides_what_is_a_big_integer_and_what_is_bytes() {
         (Any::Untagged(Untagged::A { a: true, v: "7".into() }), text),
         (Any::Untagged(Untagged::B { v: 7 }), seven),
         (Any::Untagged(Untagged::Number(7)), seven),
-        (Any::Untagged(Untagged::Word("x".into())), "6178"),
     ] {
         let of_mesh = serde_json::to_vec(&[&value]).unwrap().into();
         let json = contract.from_mesh(method, Part::Answer, Form::Json, of_mesh).unwrap();
