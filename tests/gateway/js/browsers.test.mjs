@@ -90,6 +90,12 @@ test("two browsers share a list", { timeout: 300_000 }, async (t) => {
   await bothShow();
   for (const window of windows) window.breaks = 0;
 
+  await t.test("the types of the page are those that the running service gives", () => {
+    const show = ["contract", "show", "web.List", "--as", "ts", "--data-dir", "web"];
+    const written = execFileSync(built("qmesh"), show, { cwd: scratch, encoding: "utf8" });
+    assert.equal(written, readFileSync(join(repository, "examples/web/page/contract.ts"), "utf8"));
+  });
+
   await t.test("each sees what the other adds, ticks off and removes, and text stays text", async () => {
     for (const [window, text] of /** @type {const} */ ([[chromium, "Oat milk"], [firefox, "a typo"], [firefox, MARKUP]])) {
       await window.add(text);
