@@ -31,6 +31,7 @@ pub trait Gate {
 
 /// Each call that is under way holds a clone of the inner `Arc`.
 #[derive(Clone, Debug)]
+#[expect(clippy::redundant_allocation, reason = "the count of the inner one is that of the calls")]
 struct Keeper(Arc<Arc<Semaphore>>);
 
 impl Gate for Keeper {
