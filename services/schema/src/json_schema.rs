@@ -151,7 +151,8 @@ impl<'a> Schemas<'a> {
         match (tagging, payload) {
             (Tagging::Internal { tag }, payload) => {
                 let record = payload.as_ref().and_then(|payload| self.contract.types().record(payload));
-                let mut schema = self.record(record.unwrap_or(&Record::default()));
+                let no_fields = Record::default();
+                let mut schema = self.record(record.unwrap_or(&no_fields));
                 let fields = schema["required"].as_array().into_iter().flatten().cloned();
                 schema["required"] = [json!(tag)].into_iter().chain(fields).collect();
                 schema["properties"][tag] = constant;

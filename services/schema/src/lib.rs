@@ -4,8 +4,12 @@
 //! It converts values between the forms that callers from outside use and the codec of the mesh. A
 //! [`Lock`] is the file `contracts.lock`. This crate does no I/O.
 
+mod check;
 mod contract;
 mod convert;
+#[cfg(any(test, feature = "__fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod graphql;
 mod json_schema;
 mod lock;
@@ -15,6 +19,7 @@ mod protobuf;
 pub mod types;
 mod typescript;
 
+pub use check::{Break, Client, check};
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{Form, Part, ValueError};
 pub use graphql::graphql;

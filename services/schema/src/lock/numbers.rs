@@ -21,7 +21,7 @@ const ALLOWED: RangeInclusive<u32> = 1..=536_870_911;
 /// The numbers that Protobuf keeps for itself.
 const FORBIDDEN: RangeInclusive<u32> = 19_000..=19_999;
 /// How many numbers have a key of three bytes at most.
-const SHORT_NUMBERS: u64 = (1 << 18) - 1;
+const SHORT_NUMBERS: u32 = (1 << 18) - 1;
 
 /// The numbers by their owner: a type such as `Item`, or the parameters of `add_item()`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -82,8 +82,7 @@ impl Numbers {
         let mut taken: BTreeSet<u32> = used.values().chain(&*reserved).copied().collect();
         for (name, number) in members {
             *number = *used.entry(name.to_owned()).or_insert_with(|| {
-                let hash = u32::try_from(xxh3_64(name.as_bytes()) % SHORT_NUMBERS).expect("it has 18 bits");
-                let mut candidate = hash + 1;
+                let mut candidate = hashed(name);
                 while !is_allowed(candidate) || !taken.insert(candidate) {
                     candidate += 1;
                 }
@@ -96,6 +95,13 @@ impl Numbers {
 /// The owner of the numbers of a method's parameters.
 pub(crate) fn parameters_of(method: &Method) -> String {
     format!("{}()", method.name)
+}
+
+fn hashed(name: &str) -> u32 {
+    let hash = xxh3_64(name.as_bytes()) % u64::from(SHORT_NUMBERS);
+    let number = 1 + u32::try_from(hash).expect("it has 18 bits");
+    // The next allowed number would be the same for all of these names.
+    if FORBIDDEN.contains(&number) { number + SHORT_NUMBERS } else { number }
 }
 
 fn is_allowed(number: u32) -> bool {

@@ -99,8 +99,7 @@ impl<'a> Reader<'a> {
         let schema = parameter.ty.schema.as_ref()?;
         // `Option<serde_json::Value>` has the schema of any value.
         let is_option = is_nullable(schema) || parameter.ty.rust.starts_with("Option<");
-        let required = !is_option && schema.get("default").is_none();
-        Some(self.field(Property { name: &parameter.name, schema, required }, owner))
+        Some(self.field(Property { name: &parameter.name, schema, required: !is_option }, owner))
     }
 
     /// All named types that were met, and those inside of them.
@@ -142,8 +141,7 @@ impl<'a> Reader<'a> {
             text = docs(target);
         }
         self.classifier.spend(1 + (name.len() + text.len()) / 64);
-        let always_sent = required && schema["writeOnly"] != true;
-        Field { name: name.to_owned(), docs: text, ty, required, always_sent, number: 0 }
+        Field { name: name.to_owned(), docs: text, ty, required, always_sent: required, number: 0 }
     }
 
     fn variants(&mut self, tagging: Tagging, choices: Vec<Choice<'a>>, owner: &str) -> Shape {

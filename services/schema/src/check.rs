@@ -1,0 +1,234 @@
+//! Compares two lock files, and says which change breaks whom.
+
+mod clients;
+mod values;
+mod wire;
+
+use std::collections::BTreeMap;
+
+use qmesh::description::{MethodDescription, TypeDescription};
+use serde::Serialize;
+
+pub use self::clients::Client;
+use self::{
+    clients::Clients,
+    values::{Comparison, Flow},
+};
+use crate::{Contract, ContractError, Lock, Method};
+
+/// A change that breaks some callers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Break {
+    /// The name of the service.
+    pub service: String,
+    /// What has changed: a method `add_item`, a parameter `add_item(count)` or a field `Item.sku`. It
+    /// is empty for the whole service.
+    pub place: String,
+    /// The change, such as `is removed`.
+    pub change: String,
+    /// The callers that were made for the old contract, and break when they call the new service.
+    pub old_callers: Vec<Client>,
+    /// The callers that are made for the new contract, and break when they call the old service.
+    pub new_callers: Vec<Client>,
+}
+
+/// Who breaks, by place and change.
+#[derive(Default)]
+struct Findings(BTreeMap<(String, String), Impact>);
+
+#[derive(Clone, Copy, Default)]
+struct Impact {
+    old_callers: Clients,
+    new_callers: Clients,
+}
+
+/// The changes from `old` to `new` that break a caller, sorted by service and place.
+///
+/// Of a method that works from Rust only, the signature is compared, but not the fields of its types.
+///
+/// # Errors
+/// A description in one of the locks cannot be used.
+pub fn check(old: &Lock, new: &Lock) -> Result<Vec<Break>, ContractError> {
+    let mut services = BTreeMap::<_, Findings>::new();
+    for before in old.descriptions() {
+        let findings = services.entry(&before.service).or_default();
+        let before = Contract::new(before.clone(), old)?;
+        match new.description(before.name()) {
+            Some(after) => findings.contracts(&before, &Contract::new(after.clone(), new)?),
+            None => findings.add("", "is removed", Impact::old(Clients::ALL)),
+        }
+    }
+    for after in new.descriptions().filter(|after| old.description(&after.service).is_none()) {
+        Contract::new(after.clone(), new)?;
+        services.entry(&after.service).or_default().add("", "is new", Impact::new(Clients::ALL));
+    }
+    let breaks = services.into_iter().flat_map(|(service, findings)| {
+        findings.0.into_iter().map(|((place, change), impact)| Break {
+            service: service.clone(),
+            place,
+            change,
+            old_callers: impact.old_callers.list(),
+            new_callers: impact.new_callers.list(),
+        })
+    });
+    Ok(breaks.collect())
+}
+
+// === impl Findings ===
+
+impl Findings {
+    fn add(&mut self, place: &str, change: &str, impact: Impact) {
+        if impact.old_callers | impact.new_callers != Clients::NONE {
+            let known = self.0.entry((place.to_owned(), change.to_owned())).or_default();
+            known.old_callers = known.old_callers | impact.old_callers;
+            known.new_callers = known.new_callers | impact.new_callers;
+        }
+    }
+
+    /// Adds that something differs, if it does.
+    fn differs(&mut self, place: &str, old: &str, new: &str, clients: Clients) {
+        if old != new {
+            self.add(place, &format!("changes from {old} to {new}"), Impact::both(clients));
+        }
+    }
+
+    fn contracts(&mut self, old: &Contract, new: &Contract) {
+        let origin =
+            |contract: &Contract| if is_from_proto(contract) { "a .proto file" } else { "a Rust trait" };
+        self.differs("", origin(old), origin(new), Clients::RUST | Clients::GRPC);
+        self.differs("", old.protobuf().full_name(), new.protobuf().full_name(), Clients::GRPC);
+        for before in &old.description().methods {
+            match described(new, &before.name) {
+                Some(after) => self.signatures(before, after),
+                None => self.add(&before.name, "is removed", Impact::old(callers(old, &before.name))),
+            }
+        }
+        for after in new.description().methods.iter().filter(|after| described(old, &after.name).is_none()) {
+            self.add(&after.name, "is new", Impact::new(callers(new, &after.name)));
+        }
+        for method in new.rust_only().iter().filter(|method| served(old, &method.name).is_some()) {
+            self.add(&method.name, "works from Rust only now", Impact::old(Clients::OUTSIDE));
+        }
+        for method in old.rust_only().iter().filter(|method| served(new, &method.name).is_some()) {
+            self.add(&method.name, "worked from Rust only", Impact::new(Clients::OUTSIDE));
+        }
+        let pairs: Vec<_> =
+            old.methods().iter().filter_map(|before| Some((before, served(new, &before.name)?))).collect();
+        let mut comparison = Comparison::new(old, new, self);
+        for (before, after) in &pairs {
+            methods(&mut comparison, before, after);
+        }
+        comparison.finish();
+        if is_from_proto(old) && is_from_proto(new) {
+            wire::compare(&pairs, self);
+        }
+    }
+
+    /// A Rust caller and a service compare how the contract spells each type.
+    fn signatures(&mut self, old: &MethodDescription, new: &MethodDescription) {
+        let name = &old.name;
+        self.differs(name, shape(old), shape(new), Clients::RUST);
+        for before in &old.parameters {
+            let place = format!("{name}({})", before.name);
+            match new.parameters.iter().find(|after| after.name == before.name) {
+                Some(after) => self.differs(&place, &before.ty.rust, &after.ty.rust, Clients::RUST),
+                None => self.add(&place, "is removed", only_one_has(&before.ty)),
+            }
+        }
+        for after in new
+            .parameters
+            .iter()
+            .filter(|after| old.parameters.iter().all(|before| before.name != after.name))
+        {
+            self.add(&format!("{name}({})", after.name), "is new", only_one_has(&after.ty).reversed());
+        }
+        let spelling = |ty: Option<&TypeDescription>| ty.map_or("none", |ty| &ty.rust).to_owned();
+        if let (Some(before), Some(after)) = (&old.upload, &new.upload) {
+            self.differs(&format!("{name}, item"), &before.rust, &after.rust, Clients::RUST);
+        }
+        self.differs(&format!("{name}, answer"), &old.answer.rust, &new.answer.rust, Clients::RUST);
+        let (before, after) = (spelling(old.error.as_ref()), spelling(new.error.as_ref()));
+        self.differs(&format!("{name}, error"), &before, &after, Clients::RUST);
+    }
+}
+
+// === impl Impact ===
+
+impl Impact {
+    const fn old(clients: Clients) -> Self {
+        Self { old_callers: clients, new_callers: Clients::NONE }
+    }
+
+    const fn new(clients: Clients) -> Self {
+        Self::old(clients).reversed()
+    }
+
+    const fn both(clients: Clients) -> Self {
+        Self { old_callers: clients, new_callers: clients }
+    }
+
+    /// The impact of the opposite change.
+    const fn reversed(self) -> Self {
+        Self { old_callers: self.new_callers, new_callers: self.old_callers }
+    }
+}
+
+/// Compares two versions of a method that works from outside.
+fn methods(comparison: &mut Comparison<'_>, old: &Method, new: &Method) {
+    let name = &*old.name;
+    let shapes = [(comparison.old, old), (comparison.new, new)]
+        .map(|(contract, method)| described(contract, &method.name).map_or("", shape));
+    if shapes[0] != shapes[1] {
+        return comparison.findings.differs(name, shapes[0], shapes[1], Clients::OUTSIDE);
+    }
+    let findings = &mut *comparison.findings;
+    findings.differs(name, &old.pascal_name, &new.pascal_name, Clients::OUTSIDE);
+    if !(old.upload || old.download || old.one_way) {
+        let receiver = |method: &Method| if method.reads_only { "&self" } else { "&mut self" };
+        findings.differs(name, receiver(old), receiver(new), Clients::GRAPHQL);
+    }
+    let stream = |method: &Method| {
+        if method.opens_with_arguments { "parameters and a stream" } else { "only a stream" }
+    };
+    findings.differs(name, stream(old), stream(new), Clients::GRPC | Clients::JSON);
+    comparison.parameters(name, &old.parameters, &new.parameters);
+    if let (Some(before), Some(after)) = (&old.upload_item, &new.upload_item) {
+        comparison.whole(&format!("{name}, item"), before, after, Flow::ToService);
+    }
+    comparison.whole(&format!("{name}, answer"), &old.answer, &new.answer, Flow::ToCaller);
+    if let (Some(before), Some(after)) = (&old.error, &new.error) {
+        comparison.whole(&format!("{name}, error"), before, after, Flow::Error);
+    }
+}
+
+/// What it means for Rust callers that only the old contract has a parameter.
+fn only_one_has(ty: &TypeDescription) -> Impact {
+    // A service gives `None` to an option that its caller does not know.
+    if ty.rust.starts_with("Option<") { Impact::old(Clients::RUST) } else { Impact::both(Clients::RUST) }
+}
+
+fn shape(method: &MethodDescription) -> &'static str {
+    match (method.upload.is_some(), method.download) {
+        _ if method.one_way => "one-way",
+        (false, false) => "one answer",
+        (true, false) => "a stream in",
+        (false, true) => "a stream out",
+        (true, true) => "streams in and out",
+    }
+}
+
+fn callers(contract: &Contract, method: &str) -> Clients {
+    if served(contract, method).is_some() { Clients::ALL } else { Clients::RUST }
+}
+
+fn served<'a>(contract: &'a Contract, name: &str) -> Option<&'a Method> {
+    contract.methods().iter().find(|method| *method.name == *name)
+}
+
+fn described<'a>(contract: &'a Contract, name: &str) -> Option<&'a MethodDescription> {
+    contract.description().methods.iter().find(|method| method.name == name)
+}
+
+fn is_from_proto(contract: &Contract) -> bool {
+    contract.description().protobuf.is_some()
+}

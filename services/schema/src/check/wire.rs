@@ -1,0 +1,65 @@
+//! Compares what the model of types does not show of two contracts from `.proto` files: how
+//! integers are encoded, which well-known message a field holds, and which fields share a `oneof`.
+
+use std::collections::BTreeSet;
+
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+
+use super::{Findings, clients::Clients};
+use crate::{Method, types::from_descriptors::well_known};
+
+pub(super) fn compare(methods: &[(&Method, &Method)], findings: &mut Findings) {
+    let messages = methods.iter().filter_map(|(old, new)| old.messages.as_ref().zip(new.messages.as_ref()));
+    let mut waiting: Vec<(MessageDescriptor, MessageDescriptor)> = messages
+        .flat_map(|(old, new)| {
+            [(old.request.clone(), new.request.clone()), (old.response.clone(), new.response.clone())]
+        })
+        .collect();
+    let mut met = BTreeSet::new();
+    while let Some((old, new)) = waiting.pop() {
+        if !met.insert((old.full_name().to_owned(), new.full_name().to_owned())) {
+            continue;
+        }
+        for (before, after) in
+            old.fields().filter_map(|before| Some((before.clone(), new.get_field(before.number())?)))
+        {
+            let place = format!("{}.{}", new.name(), after.json_name());
+            let binary = Clients::RUST | Clients::GRPC;
+            if encoding(&before.kind()) != encoding(&after.kind()) {
+                findings.differs(&place, &spelling(&before.kind()), &spelling(&after.kind()), binary);
+            } else if let (Kind::Message(before), Kind::Message(after)) = (before.kind(), after.kind()) {
+                waiting.push((before, after));
+            }
+            findings.differs(&place, &rivals(&before, &new), &rivals(&after, &old), binary);
+        }
+    }
+}
+
+/// Kinds with one encoding can read each other's bytes.
+fn encoding(kind: &Kind) -> String {
+    match kind {
+        Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64 | Kind::Enum(_) => "varint".to_owned(),
+        Kind::Sint32 | Kind::Sint64 => "zigzag".to_owned(),
+        Kind::Message(message) if well_known(message).is_none() => "message".to_owned(),
+        other => spelling(other),
+    }
+}
+
+fn spelling(kind: &Kind) -> String {
+    match kind {
+        Kind::Message(message) => message.full_name().to_owned(),
+        Kind::Enum(enumeration) => enumeration.full_name().to_owned(),
+        scalar => format!("{scalar:?}"),
+    }
+}
+
+/// The fields that clear this one when they are set, as far as the other version has them, too.
+fn rivals(field: &FieldDescriptor, other: &MessageDescriptor) -> String {
+    let members = field.containing_oneof().map(|oneof| oneof.fields().map(|rival| rival.number()).collect());
+    let mut numbers: BTreeSet<u32> = members.unwrap_or_default();
+    numbers.retain(|number| *number != field.number() && other.get_field(*number).is_some());
+    if numbers.is_empty() {
+        return "a field that stands alone".to_owned();
+    }
+    format!("a oneof with the fields {}", numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(", "))
+}

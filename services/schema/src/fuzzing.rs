@@ -1,0 +1,118 @@
+//! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and
+//! with the feature `__fuzzing`, which is for `fuzz/` alone.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use qmesh::description::{Description, MethodDescription, ProtobufOrigin};
+use serde::de::IgnoredAny;
+
+use crate::{Contract, ContractError, Form, Lock, Part, check, json_schema, openapi, proto};
+
+/// A Rust contract with every kind of type, and a contract from `.proto` files.
+static CONTRACTS: LazyLock<Vec<Contract>> = LazyLock::new(|| {
+    let lock = Lock::parse(include_str!("../tests/version-1.lock")).expect("the file is valid");
+    lock.descriptions().map(|it| Contract::new(it.clone(), &lock).expect("the contract is valid")).collect()
+});
+
+/// Converts a value in both directions. Three bytes before it choose the method, the part and the form.
+///
+/// # Panics
+/// A conversion writes what is not JSON, or what the opposite conversion refuses.
+pub fn schema_values(bytes: &[u8]) {
+    let [method, part, form, value @ ..] = bytes else { return };
+    let methods =
+        CONTRACTS.iter().flat_map(|contract| contract.methods().iter().map(move |it| (contract, it)));
+    let (contract, method) = methods.cycle().nth(usize::from(*method)).expect("there are methods");
+    let part = [Part::Arguments, Part::UploadItem, Part::Answer, Part::Error][usize::from(part % 4)];
+    let form = [Form::Json, Form::Protobuf, Form::ProtoJson][usize::from(form % 3)];
+    let assert_json =
+        |bytes: &[u8]| assert!(serde_json::from_slice::<IgnoredAny>(bytes).is_ok(), "{bytes:?}");
+    let value = Bytes::copy_from_slice(value);
+    if let Ok(outside) = contract.from_mesh(method, part, form, value.clone())
+        && form != Form::Protobuf
+    {
+        assert_json(&outside);
+    }
+    if let Ok(inside) = contract.to_mesh(method, part, form, value)
+        && contract.description().protobuf.is_none()
+    {
+        assert_json(&inside);
+        // Protobuf and JSON count levels differently.
+        if let Err(error) = contract.from_mesh(method, part, Form::Json, inside) {
+            assert!(error.problem.contains("nest"), "{error}");
+        }
+    }
+}
+
+/// Reads a lock file.
+///
+/// # Panics
+/// The file is not written as it was read, or differs from itself.
+pub fn schema_lock(bytes: &[u8]) {
+    let Ok(lock) = Lock::parse(&String::from_utf8_lossy(bytes)) else { return };
+    assert_eq!(Lock::parse(&lock.to_string()).expect("a written file can be read"), lock);
+    if let Ok(breaks) = check(&lock, &lock) {
+        assert_eq!(breaks, []);
+    }
+}
+
+/// Resolves a description in JSON, as another node sends it.
+///
+/// # Panics
+/// A Rust contract gives descriptors that are not valid.
+pub fn schema_description(bytes: &[u8]) {
+    let Ok(description) = serde_json::from_slice::<Description>(bytes) else { return };
+    // Protobuf's own names are taken.
+    let has_to_be_valid = description.protobuf.is_none() && !description.service.starts_with("google");
+    match Contract::new(description, &Lock::default()) {
+        Ok(contract) => use_fully(&contract),
+        Err(error) => assert!(!(has_to_be_valid && matches!(error, ContractError::Protobuf(_))), "{error}"),
+    }
+}
+
+/// Resolves the `FileDescriptorSet` of a service `a.B` with a method `Get`.
+pub fn schema_descriptors(bytes: &[u8]) {
+    let description = Description {
+        methods: vec![MethodDescription { name: "get".to_owned(), ..MethodDescription::default() }],
+        protobuf: Some(ProtobufOrigin { service: "a.B".to_owned(), files: bytes.to_vec() }),
+        ..Description::default()
+    };
+    if let Ok(contract) = Contract::new(description, &Lock::default()) {
+        use_fully(&contract);
+    }
+}
+
+/// Writes each output, and converts empty values.
+fn use_fully(contract: &Contract) {
+    drop((proto(contract), openapi(&[contract]), json_schema(contract)));
+    for method in contract.methods() {
+        for (form, value) in [(Form::Protobuf, ""), (Form::Json, "{}"), (Form::Json, "")] {
+            drop(contract.to_mesh(method, Part::Arguments, form, Bytes::from(value)));
+            drop(contract.from_mesh(method, Part::Answer, form, Bytes::from(value)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use qmesh_trial::fuzz::{Target, try_all};
+
+    use super::*;
+
+    #[test]
+    fn no_bytes_break_a_decoder() {
+        // What lives as long as the process does not count.
+        LazyLock::force(&CONTRACTS);
+        let target = |name, run, held_max| Target { name, run, held_max };
+        try_all(
+            "schema_",
+            &[
+                target("schema_description", schema_description, 512 << 10),
+                target("schema_descriptors", schema_descriptors, 512 << 10),
+                target("schema_lock", schema_lock, 512 << 10),
+                target("schema_values", schema_values, 64 << 10),
+            ],
+        );
+    }
+}

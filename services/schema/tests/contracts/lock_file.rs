@@ -1,0 +1,134 @@
+//! `contracts.lock`, and the numbers that it keeps.
+
+use std::collections::BTreeMap;
+
+use qmesh::description::Description;
+use qmesh_schema::{Contract, Lock, LockError, proto};
+use serde_json::{Value, json};
+
+use crate::{descriptions::taking, from_proto, protobuf::assert_text_agrees, zoo};
+
+/// Every later version has to open this file. Do not write it again.
+const VERSION_1: &str = include_str!("../version-1.lock");
+
+/// A method `get` with parameters of these names.
+fn with_parameters<S: ToString>(names: impl IntoIterator<Item = S>) -> Description {
+    let mut description = taking(json!({ "type": "boolean" }), []);
+    let model = description.methods[0].parameters.remove(0);
+    for name in names {
+        description.methods[0].parameters.push(model.clone());
+        description.methods[0].parameters.last_mut().unwrap().name = name.to_string();
+    }
+    description
+}
+
+fn numbers(description: Description, lock: &Lock) -> BTreeMap<String, u32> {
+    let contract = Contract::new(description, lock).unwrap();
+    contract.methods()[0].parameters.fields.iter().map(|field| (field.name.clone(), field.number)).collect()
+}
+
+fn locked(descriptions: &[Description]) -> Lock {
+    let mut lock = Lock::default();
+    lock.update(descriptions).unwrap();
+    Lock::parse(&lock.to_string()).unwrap()
+}
+
+#[test]
+fn a_file_of_version_1_opens_and_is_written_as_it_was() {
+    let lock = Lock::parse(VERSION_1).unwrap();
+    assert_eq!(lock.to_string(), VERSION_1);
+    for description in lock.descriptions() {
+        // The hash of names may never change: gateways without a file depend on it.
+        let [with, without] =
+            [&lock, &Lock::default()].map(|lock| Contract::new(description.clone(), lock).unwrap());
+        assert_eq!(proto(&with), proto(&without));
+    }
+    assert_eq!(lock.descriptions().count(), 2);
+}
+
+#[test]
+fn a_file_keeps_descriptions_as_they_are() {
+    let descriptions = [zoo::description(), from_proto::description()];
+    assert!(locked(&descriptions).descriptions().eq(&descriptions));
+}
+
+#[test]
+fn a_byte_order_mark_and_crlf_change_nothing() {
+    let saved = format!("\u{feff}{}", VERSION_1.replace('\n', "\r\n"));
+    assert_eq!(Lock::parse(&saved).unwrap(), Lock::parse(VERSION_1).unwrap());
+}
+
+#[test]
+fn numbers_depend_on_no_order_and_on_no_lock() {
+    let first = numbers(with_parameters(["a", "b"]), &locked(&[with_parameters(["a", "b"])]));
+    let mut later = numbers(with_parameters(["c", "b", "a"]), &Lock::default());
+    later.remove("c");
+    assert_eq!(first, later);
+}
+
+#[test]
+fn names_whose_hashes_protobuf_forbids_do_not_meet() {
+    let alone = numbers(with_parameters(["node"]), &Lock::default())["node"];
+    assert_eq!(numbers(with_parameters(["caller", "node"]), &Lock::default())["node"], alone);
+}
+
+#[test]
+fn a_lock_keeps_numbers_when_hashes_meet() {
+    let names = |count| (0..count).rev().map(|index| format!("p{index}"));
+    let (few, many) = (with_parameters(names(1500)), with_parameters(names(3000)));
+    let lock = locked(std::slice::from_ref(&few));
+    let before = numbers(few, &lock);
+    let are_kept = |after: BTreeMap<_, _>| before.iter().all(|(name, number)| after[name] == *number);
+    assert!(!are_kept(numbers(many.clone(), &Lock::default())), "no hashes meet, so this test shows nothing");
+    assert!(are_kept(numbers(many, &lock)));
+}
+
+#[test]
+fn a_removed_number_is_reserved_and_never_comes_again() {
+    let mut lock = locked(&[with_parameters(["a", "b"])]);
+    let removed = numbers(with_parameters(["a", "b"]), &lock)["b"];
+    lock.update(&[with_parameters(["a"])]).unwrap();
+    lock.retain(|_| false);
+    let contract =
+        Contract::new(with_parameters(["a", "b"]), &Lock::parse(&lock.to_string()).unwrap()).unwrap();
+    assert_ne!(contract.methods()[0].parameters.fields[1].number, removed);
+    assert!(proto(&contract).contains(&format!("reserved {removed};")));
+    assert_text_agrees(&contract);
+}
+
+#[test]
+fn numbers_can_be_chosen_in_the_file_if_protobuf_allows_them() {
+    let edited = |owner: Value| {
+        let mut file: Value =
+            serde_json::from_str(&locked(&[with_parameters(["a", "b"])]).to_string()).unwrap();
+        file["numbers"]["a.B"]["get()"] = owner;
+        Lock::parse(&file.to_string())
+    };
+    let lock = edited(json!({ "used": { "a": 1, "b": 2 } })).unwrap();
+    assert!(numbers(with_parameters(["b", "a"]), &lock).into_values().eq([1, 2]));
+    for wrong in [
+        json!({ "a": 0 }),
+        json!({ "a": 19_000 }),
+        json!({ "a": 1 << 29 }),
+        json!({ "a": 1, "b": 1 }),
+        json!({ "a": 7 }),
+    ] {
+        assert!(
+            matches!(edited(json!({ "used": wrong, "reserved": [7] })), Err(LockError::Number { .. })),
+            "{wrong}"
+        );
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_read_says_why() {
+    for (text, why) in [
+        ("", "no lock file"),
+        (r#"{"version":2,"other":[]}"#, "has version 2"),
+        (r#"{"version":1,"numbers":{},"contracts":{},"notes":1}"#, "unknown field `notes`"),
+        ("{\n<<<<<<< HEAD\n", "line 2 has the marker of a merge conflict"),
+    ] {
+        let error = Lock::parse(text).unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+}

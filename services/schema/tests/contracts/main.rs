@@ -1,0 +1,14 @@
+//! Contracts as a gateway and the command line use them: types, conversions, Protobuf, the lock
+//! file, OpenAPI, and the check of changes.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by it")]
+
+mod changes;
+mod descriptions;
+mod from_proto;
+mod json;
+mod lock_file;
+mod openapi;
+mod protobuf;
+mod round_trips;
+mod zoo;

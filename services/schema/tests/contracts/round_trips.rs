@@ -1,0 +1,177 @@
+//! Random values go out in each form and come back as they were.
+
+use std::fmt::Debug;
+
+use proptest::{
+    collection::{btree_map, btree_set, vec},
+    num, option,
+    prelude::*,
+};
+use qmesh_schema::{Contract, Form, Part};
+use qmesh_trial::seeded;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use crate::zoo::*;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Count {
+    numbers: Numbers,
+    lists: Lists,
+    tree: Tree,
+    logged: Logged,
+}
+
+#[test]
+fn animals_survive_each_form() {
+    let contract = contract();
+    seeded::run(&animals(), |animal| survives(&contract, "admit", Part::Answer, &animal));
+}
+
+#[test]
+fn numbers_and_collections_survive_each_form() {
+    let contract = contract();
+    let trees = Just(Tree { children: Vec::new() })
+        .prop_recursive(4, 8, 3, |tree| vec(tree, 0..3).prop_map(|children| Tree { children }));
+    seeded::run(&(numbers(), lists(), trees, any::<u64>(), events()), |(numbers, lists, tree, at, event)| {
+        survives(
+            &contract,
+            "count",
+            Part::Arguments,
+            &Count { numbers, lists, tree, logged: Logged { at, event } },
+        );
+    });
+}
+
+#[test]
+fn values_that_are_no_messages_survive_each_form() {
+    let contract = contract();
+    let values = (option::of(vec(doubles(), 0..20)), vec(any::<u32>(), 0..40), diets(), sounds());
+    seeded::run(&values, |(weights, portion, diet, sound)| {
+        survives(&contract, "weigh", Part::Answer, &weights);
+        survives(&contract, "feed", Part::UploadItem, &portion);
+        survives(&contract, "admit", Part::Error, &diet);
+        survives(&contract, "chat", Part::UploadItem, &sound);
+    });
+}
+
+/// Through `ProtoJson`, prost-reflect reads and writes each message by the descriptors. So the
+/// conversions have to agree with these.
+fn survives<T: Debug + PartialEq + Serialize + DeserializeOwned>(
+    contract: &Contract,
+    method: &str,
+    part: Part,
+    value: &T,
+) {
+    for form in [Form::Json, Form::Protobuf, Form::ProtoJson] {
+        let outside = from_mesh(contract, method, part, form, serde_json::to_vec(value).unwrap()).unwrap();
+        let back = to_mesh(contract, method, part, form, &outside).unwrap();
+        assert_eq!(&serde_json::from_slice::<T>(&back).unwrap(), value, "{form:?}: {outside:?}");
+    }
+}
+
+fn animals() -> impl Strategy<Value = Animal> {
+    let cages = prop_oneof![
+        Just(Cage::Open),
+        doubles().prop_map(Cage::Round),
+        any::<(u8, i64)>().prop_map(|(one, other)| Cage::Box(one, other)),
+        vec(any::<u64>(), 0..20).prop_map(|sizes| Cage::Rooms { sizes }),
+        vec(any::<u64>().prop_map(Id), 0..3).prop_map(Cage::Shared),
+        any::<Option<bool>>().prop_map(Cage::Maybe),
+    ];
+    let labels = prop_oneof![
+        any::<u32>().prop_map(Label::Number),
+        texts().prop_map(Label::Text),
+        any::<i64>().prop_map(|x| Label::Place(Place { x })),
+    ];
+    let scalars = prop_oneof![
+        Just(Value::Null),
+        any::<bool>().prop_map(Value::from),
+        any::<i32>().prop_map(Value::from),
+        Just(Value::from(0.5)),
+        texts().prop_map(Value::from)
+    ];
+    let notes = scalars.prop_recursive(3, 8, 3, |inner| {
+        prop_oneof![
+            vec(inner.clone(), 0..3).prop_map(Value::from),
+            vec((texts(), inner), 0..3).prop_map(Value::from_iter),
+        ]
+    });
+    (any::<(u64, char, i64, u8)>(), texts(), diets(), cages, option::of(events()), sounds(), labels, notes)
+        .prop_map(|((id, initial, x, legs), name, diet, cage, last, sound, label, notes)| Animal {
+            id: Id(id),
+            name,
+            initial,
+            diet,
+            cage,
+            last,
+            sound,
+            label,
+            place: Place { x },
+            legs,
+            nothing: Nothing,
+            notes,
+        })
+}
+
+fn numbers() -> impl Strategy<Value = Numbers> {
+    let wide = prop_oneof![any::<(u64, i64)>(), Just((u64::MAX, i64::MIN)), Just((0, 0))];
+    let huge = prop_oneof![any::<(u128, i128)>(), Just((u128::MAX, i128::MIN)), Just((0, 0))];
+    (any::<(u8, i8, u16, i16)>(), any::<(u32, i32)>(), wide, huge, (floats(), doubles()))
+        .prop_map(|(small, medium, wide, huge, floats)| Numbers { small, medium, wide, huge, floats })
+}
+
+fn lists() -> impl Strategy<Value = Lists> {
+    (
+        vec(vec(any::<i32>(), 0..3), 0..3),
+        vec(option::of(texts()), 0..3),
+        option::of(vec(floats(), 0..3)),
+        btree_set(any::<u8>(), 0..3),
+        any::<[i16; 3]>(),
+        btree_map(texts(), vec(diets(), 0..3), 0..3),
+        btree_map(any::<i32>(), any::<Option<u64>>(), 0..3),
+        vec(any::<u8>(), 0..200),
+    )
+        .prop_map(|(grid, holes, maybe, set, corner, by_name, by_number, raw)| Lists {
+            grid,
+            holes,
+            maybe,
+            set,
+            corner,
+            by_name,
+            by_number,
+            raw,
+        })
+}
+
+fn events() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        Just(Event::Born),
+        (any::<u64>(), option::of(texts())).prop_map(|(grams, note)| Event::Fed { grams, note }),
+        any::<i64>().prop_map(|x| Event::Moved(Place { x })),
+    ]
+}
+
+fn sounds() -> impl Strategy<Value = Sound> {
+    prop_oneof![
+        Just(Sound::Silence),
+        texts().prop_map(Sound::Word),
+        vec(any::<u8>(), 0..9).prop_map(|bytes| Sound::Samples(bytes.into()))
+    ]
+}
+
+fn diets() -> impl Strategy<Value = Diet> {
+    prop_oneof![Just(Diet::Grass), Just(Diet::Meat), Just(Diet::Unspecified)]
+}
+
+fn texts() -> impl Strategy<Value = String> {
+    vec(any::<char>(), 0..5).prop_map(String::from_iter)
+}
+
+fn floats() -> impl Strategy<Value = f32> {
+    num::f32::NORMAL | num::f32::SUBNORMAL | num::f32::ZERO | num::f32::POSITIVE | num::f32::NEGATIVE
+}
+
+fn doubles() -> impl Strategy<Value = f64> {
+    num::f64::NORMAL | num::f64::SUBNORMAL | num::f64::ZERO | num::f64::POSITIVE | num::f64::NEGATIVE
+}
