@@ -73,6 +73,8 @@ pub(crate) enum Command {
     Nodes(Target),
     /// List the services of the mesh with their nodes, or the methods of one service.
     Services(commands::services::Args),
+    /// Show contracts in other languages, write them to a lock file, and check whom a change breaks.
+    Contract(commands::contract::Args),
     /// Show what a node runs, as a tree with states, restarts and queues.
     Tree(commands::tree::Args),
     /// Watch the mesh live: its services and nodes, who calls whom, and which calls are deadlocked.
@@ -178,6 +180,7 @@ impl Command {
             Self::Call(_) | Self::Demo(_) | Self::DemoWorker(_) => Some(None),
             Self::Nodes(_)
             | Self::Services(_)
+            | Self::Contract(_)
             | Self::Tree(_)
             | Self::Top(_)
             | Self::Tap(_)

@@ -4,6 +4,7 @@ pub(crate) mod ca;
 pub(crate) mod call;
 pub(crate) mod completions;
 pub(crate) mod config;
+pub(crate) mod contract;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod events;

@@ -117,6 +117,9 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Services(services) => {
             Box::pin(signals::run_until_interrupted(commands::services::run(services, output))).await
         }
+        Command::Contract(contract) => {
+            Box::pin(signals::run_until_interrupted(commands::contract::run(contract, output))).await
+        }
         Command::Tree(tree) => {
             Box::pin(signals::run_until_interrupted(commands::tree::run(tree, output))).await
         }

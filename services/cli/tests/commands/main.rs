@@ -6,6 +6,7 @@
 mod addresses;
 mod authorize;
 mod calls;
+mod contracts;
 mod diagnostics;
 #[cfg(target_os = "linux")]
 mod durability;

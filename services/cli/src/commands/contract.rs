@@ -1,0 +1,49 @@
+//! `qmesh contract`: shows contracts in other languages, writes them to a lock file, and checks
+//! whom a change breaks.
+
+mod check;
+mod export;
+mod listing;
+mod lock_file;
+mod running;
+mod show;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+
+use crate::output::OutputFormat;
+
+/// What to do.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  qmesh contract show echo.Echo
+  qmesh contract show echo.Echo --as proto
+  qmesh contract export echo.Echo
+  qmesh contract check")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print contracts: for people, or as Protobuf, OpenAPI, GraphQL, TypeScript or JSON Schema.
+    Show(show::Args),
+    /// Write the contracts of running services to contracts.lock, which keeps Protobuf's numbers.
+    Export(export::Args),
+    /// Compare a lock file with the running mesh or with another file, and say what breaks whom.
+    Check(check::Args),
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// No node answers, a contract is unknown, or a file cannot be read or written.
+pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    match args.action {
+        Action::Show(args) => Box::pin(show::run(args, output)).await,
+        Action::Export(args) => Box::pin(export::run(args, output)).await,
+        Action::Check(args) => Box::pin(check::run(args, output)).await,
+    }
+}

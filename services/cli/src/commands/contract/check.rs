@@ -1,0 +1,112 @@
+//! `qmesh contract check`: says which changes of contracts break which callers.
+
+use std::{path::PathBuf, process::ExitCode};
+
+use qmesh_schema::{Break, Client};
+
+use super::{
+    lock_file,
+    running::{self, Wanted},
+};
+use crate::{
+    connect::Target,
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell},
+    parse::names,
+    text,
+};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "The exit code is 1 if a change breaks old callers.")]
+pub(super) struct Args {
+    /// The lock file that callers were made from.
+    #[arg(value_name = "OLD", default_value = lock_file::USUAL_NAME)]
+    old: PathBuf,
+    /// The lock file with the changes (default: the running mesh).
+    #[arg(value_name = "NEW")]
+    new: Option<PathBuf>,
+    /// Check only this service. Can be given several times.
+    #[arg(long = "service", value_name = "SERVICE")]
+    services: Vec<String>,
+    /// Also fail if new callers break when they call the old service.
+    #[arg(long)]
+    both_ways: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let mut old = lock_file::read(&args.old)?;
+    let mut checked: Vec<_> = old.descriptions().map(|description| description.service.clone()).collect();
+    if let Some(unknown) = args.services.iter().find(|service| !checked.contains(service)) {
+        let problem = Problem::usage(format!("{} has no contract {unknown}", args.old.display()));
+        return Err(problem
+            .hint(format!("it has {}", names::join(checked.iter().map(String::as_str))))
+            .into());
+    }
+    let is_checked =
+        |name: &str| args.services.is_empty() || args.services.iter().any(|service| service == name);
+    checked.retain(|name| is_checked(name));
+    old.retain(is_checked);
+    let mut new = if let Some(path) = &args.new {
+        lock_file::read(path)?
+    } else {
+        // The services get the numbers that an export would give them.
+        let (mut new, running) =
+            (old.clone(), running::ask(&args.target, Wanted::IfRunning(&checked), output).await?);
+        new.retain(|_| false);
+        new.update(&running.descriptions)?;
+        new
+    };
+    new.retain(is_checked);
+    let mut breaks = qmesh_schema::check(&old, &new)?;
+    for removed in
+        breaks.iter_mut().filter(|found| args.new.is_none() && new.description(&found.service).is_none())
+    {
+        "is served by no node".clone_into(&mut removed.change);
+    }
+    print(&breaks, checked.len(), output)?;
+    let fails = breaks.iter().any(|found| args.both_ways || !found.old_callers.is_empty());
+    Ok(if fails { ExitCode::from(Exit::Failed as u8) } else { ExitCode::SUCCESS })
+}
+
+/// A change in one line, with the old callers that it breaks.
+pub(super) fn sentence(found: &Break) -> String {
+    format!("{} {} ({})", place(found), found.change, clients(&found.old_callers))
+}
+
+fn print(breaks: &[Break], contracts: usize, output: OutputFormat) -> std::io::Result<()> {
+    if output == OutputFormat::Json {
+        return output::json(&breaks);
+    }
+    let contracts = text::count(contracts, "contract");
+    if breaks.is_empty() {
+        return output::line(format!("no change in {contracts} breaks a caller"));
+    }
+    let mut table = Table::new(["WHERE", "CHANGE", "BREAKS OLD CALLERS", "BREAKS NEW CALLERS"]);
+    for found in breaks {
+        table.row([
+            TableCell::new(place(found), Shade::Name),
+            TableCell::new(found.change.clone(), Shade::Plain),
+            TableCell::new(clients(&found.old_callers), Shade::Bad),
+            TableCell::new(clients(&found.new_callers), Shade::Odd),
+        ]);
+    }
+    table.print()?;
+    output::prose(if breaks.iter().any(|found| !found.old_callers.is_empty()) {
+        "\nold callers break when they call the new service; new callers break when they call the old service"
+    } else {
+        "\nno old caller breaks: update the services first, and their callers afterwards"
+    })
+}
+
+fn place(found: &Break) -> String {
+    format!("{} {}", found.service, found.place).trim_end().to_owned()
+}
+
+fn clients(clients: &[Client]) -> String {
+    match clients {
+        [Client::Rust, Client::Grpc, Client::Json, Client::GraphQl, Client::TypeScript] => "all".to_owned(),
+        some => some.iter().map(Client::to_string).collect::<Vec<_>>().join(", "),
+    }
+}

@@ -1,0 +1,72 @@
+//! A contract for people: its methods and types, about as Rust would write them.
+
+use qmesh_schema::{
+    Contract,
+    types::{Definition, Field, Shape, Tagging, Type},
+};
+
+use crate::output::{Shade, bold, faint, shaded};
+
+#[derive(Default)]
+struct Lines(Vec<String>);
+
+pub(super) fn of(contract: &Contract) -> String {
+    let mut lines = Lines::default();
+    lines.add("", contract.docs(), &format!("service {}", bold(contract.name())));
+    for described in &contract.description().methods {
+        let mut notes = Vec::new();
+        notes.extend(described.exclusive.then(|| faint("&mut self")));
+        notes.extend(described.one_way.then(|| faint("one-way")));
+        notes.extend(described.idempotent.then(|| faint("idempotent")));
+        if let Some(method) = contract.rust_only().iter().find(|method| method.name == described.name) {
+            notes.push(shaded(
+                &format!("Rust only: derive `Describe` for {}", method.lacking.join(" and ")),
+                Shade::Odd,
+            ));
+        }
+        let notes = if notes.is_empty() { String::new() } else { format!("  [{}]", notes.join(", ")) };
+        lines.add("  ", &described.docs, &format!("{}{notes}", described.signature));
+    }
+    for definition in contract.types().iter() {
+        lines.0.push(String::new());
+        lines.definition(definition);
+    }
+    lines.0.join("\n")
+}
+
+impl Lines {
+    fn definition(&mut self, Definition { name, docs, shape }: &Definition) {
+        let name = bold(name);
+        let (tagging, variants) = match shape {
+            Shape::Record(record) => {
+                self.add("", docs, &format!("struct {name}"));
+                return record.fields.iter().for_each(|field| self.field(field));
+            }
+            Shape::Enum(variants) | Shape::Union(Tagging::External, variants) => (String::new(), variants),
+            Shape::Union(Tagging::Internal { tag }, variants) => {
+                (faint(&format!("  [tag {tag:?}]")), variants)
+            }
+            Shape::Union(Tagging::Untagged, variants) => (faint("  [untagged]"), variants),
+        };
+        self.add("", docs, &format!("enum {name}{tagging}"));
+        for variant in variants {
+            let payload = match &variant.payload {
+                None => String::new(),
+                Some(tuple @ Type::Tuple(_)) => tuple.to_string(),
+                Some(ty) => format!("({ty})"),
+            };
+            self.add("  ", &variant.docs, &format!("{}{payload}", variant.name));
+        }
+    }
+
+    fn field(&mut self, field: &Field) {
+        let has_default = !field.always_sent && !matches!(field.ty, Type::Optional(_));
+        let note = if has_default { faint("  [may be left out]") } else { String::new() };
+        self.add("  ", &field.docs, &format!("{}: {}{note}", field.name, field.ty));
+    }
+
+    fn add(&mut self, indent: &str, docs: &str, line: &str) {
+        let comment = docs.lines().map(|text| format!("{indent}{}", faint(format!("/// {text}").trim_end())));
+        self.0.extend(comment.chain([format!("{indent}{line}")]));
+    }
+}

@@ -1,0 +1,87 @@
+//! Reads and replaces a lock file of contracts.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Write as _},
+    path::{Path, PathBuf},
+};
+
+use qmesh_schema::Lock;
+
+use crate::exit::{Exit, Problem};
+
+/// The file that is meant if none is named.
+pub(super) const USUAL_NAME: &str = "contracts.lock";
+/// The size of a lock file.
+const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// A lock file that no other `qmesh` replaces for as long as this value lives.
+pub(super) struct Held {
+    /// Behind all links.
+    path: PathBuf,
+    _directory: Option<File>,
+}
+
+/// Reads a file that has to exist.
+pub(super) fn read(path: &Path) -> Result<Lock, Problem> {
+    read_if_present(path)?.ok_or_else(|| {
+        Problem::new(Exit::Failed, format!("{} does not exist", path.display()))
+            .hint("write it from a running mesh: `qmesh contract export`")
+    })
+}
+
+pub(super) fn read_if_present(path: &Path) -> Result<Option<Lock>, Problem> {
+    let unreadable = |why: &dyn std::fmt::Display| {
+        Problem::new(Exit::Failed, format!("cannot read {}: {why}", path.display()))
+    };
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(LOCK_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(unreadable(&error)),
+        Ok(length) if length as u64 > LOCK_FILE_BYTES_MAX => {
+            return Err(unreadable(&format_args!("it has more than {LOCK_FILE_BYTES_MAX} bytes")));
+        }
+        Ok(_) => {}
+    }
+    let text = text(bytes).ok_or_else(|| unreadable(&"it is not UTF-8").hint("save it as UTF-8"))?;
+    Lock::parse(&text).map(Some).map_err(|error| unreadable(&error))
+}
+
+/// UTF-8, or UTF-16 with a byte order mark, which is what `git show … > FILE` gives in PowerShell.
+fn text(bytes: Vec<u8>) -> Option<String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).ok(),
+    };
+    let (pairs, []) = bytes.as_chunks() else { return None };
+    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+}
+
+impl Held {
+    /// Waits while another command holds a file of the same directory.
+    pub(super) fn new(path: &Path) -> io::Result<Self> {
+        let path = match fs::canonicalize(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(path)?,
+            resolved => resolved?,
+        };
+        // The file itself is replaced, and a lock on it with the file. Only Unix opens directories.
+        let directory = path.parent().filter(|_| cfg!(unix)).map(File::open).transpose()?;
+        directory.as_ref().map(File::lock).transpose()?;
+        Ok(Self { path, _directory: directory })
+    }
+
+    /// Others see the old file or the new one, never a part. The file keeps its permissions.
+    pub(super) fn replace(&self, lock: &Lock) -> io::Result<()> {
+        let directory = self.path.parent().unwrap_or(&self.path);
+        let mut draft = tempfile::Builder::new()
+            .prefix(".contracts")
+            .make_in(directory, |path| File::create_new(path))?;
+        if let Ok(old) = fs::metadata(&self.path) {
+            draft.as_file().set_permissions(old.permissions())?;
+        }
+        draft.write_all(lock.to_string().as_bytes())?;
+        draft.as_file().sync_all()?;
+        draft.persist(&self.path).map(drop).map_err(|failed| failed.error)
+    }
+}

@@ -1,0 +1,82 @@
+//! Asks the mesh for the descriptions of its services.
+
+use std::time::Duration;
+
+use qmesh::{ControlClient, Reason, description::Description};
+
+use crate::{
+    commands::services,
+    connect::Target,
+    exit::{Exit, Problem},
+    output::{OutputFormat, notice},
+};
+
+/// How long to wait for an endpoint of a service.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// What the mesh has said.
+pub(super) struct Running {
+    pub(super) descriptions: Vec<Description>,
+    /// The names of all services that run, also of those that were not asked or gave no description.
+    pub(super) services: Vec<String>,
+}
+
+/// Which services to ask.
+#[derive(Clone, Copy)]
+pub(super) enum Wanted<'a> {
+    /// Those with these typed names, or all if there are no names.
+    Typed(&'a [String]),
+    /// Those among these that run.
+    IfRunning(&'a [String]),
+}
+
+pub(super) async fn ask(
+    target: &Target,
+    wanted: Wanted<'_>,
+    output: OutputFormat,
+) -> anyhow::Result<Running> {
+    let mut client = target.connect().await?;
+    let running = Box::pin(ask_through(&mut client, wanted, output)).await;
+    client.close().await;
+    running
+}
+
+async fn ask_through(
+    client: &mut ControlClient,
+    wanted: Wanted<'_>,
+    output: OutputFormat,
+) -> anyhow::Result<Running> {
+    let services: Vec<_> = client.services().await?.into_iter().map(|service| service.name).collect();
+    let mut names = Vec::new();
+    match wanted {
+        Wanted::Typed([]) => names.clone_from(&services),
+        Wanted::IfRunning(known) => names.extend(known.iter().cloned()),
+        Wanted::Typed(all_typed) => {
+            for typed in all_typed {
+                names.push(match services::find(client, typed).await? {
+                    Ok(name) => name,
+                    Err(missing) if missing.near.is_some() => {
+                        return Err(missing.mistyped(typed, Exit::NotSent).into());
+                    }
+                    // The node may hear of it in a moment.
+                    Err(_) => typed.clone(),
+                });
+            }
+        }
+    }
+    names.sort();
+    names.dedup();
+    let mut descriptions = Vec::new();
+    for name in names {
+        match (client.describe(&name, PATIENCE).await?, wanted) {
+            (Ok(description), _) => descriptions.push(description),
+            (Err(failure), Wanted::IfRunning(_))
+                if failure.reason() == Reason::NoEndpoint && !services.contains(&name) => {}
+            (Err(failure), Wanted::Typed([])) if failure.reason() == Reason::Incompatible => {
+                notice(&format!("{name} is left out: {}", failure.detail()), output);
+            }
+            (Err(failure), _) => return Err(Problem::from(failure).into()),
+        }
+    }
+    Ok(Running { descriptions, services })
+}

@@ -1,0 +1,188 @@
+//! `qmesh contract show`: prints contracts in one of several languages.
+
+use std::{
+    fs,
+    path::{Component, Path, PathBuf},
+    process::ExitCode,
+};
+
+use anyhow::Context as _;
+use clap::ValueEnum;
+use qmesh::description::Description;
+use qmesh_schema::{Contract, Lock, ProtoFile};
+use serde_json::{Value, json};
+
+use super::{
+    listing, lock_file,
+    running::{self, Wanted},
+};
+use crate::{
+    connect::Target,
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, notice},
+    parse::names::{self, Match},
+};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The services to show, for example shop.Cart (default: all).
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+    /// The language (default: a listing for people).
+    #[arg(long = "as", value_enum, value_name = "LANGUAGE", ignore_case = true)]
+    language: Option<Language>,
+    /// Take the contracts from this lock file, and ask no node.
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Take Protobuf's numbers for running services from this file (default: contracts.lock, if
+    /// there is one).
+    #[arg(long, value_name = "FILE", conflicts_with = "from")]
+    lock: Option<PathBuf>,
+    /// With `--as proto`: write the files into this directory, each with those that it imports.
+    #[arg(long, value_name = "DIR")]
+    out_dir: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Language {
+    /// A .proto file, for gRPC and Connect.
+    #[value(alias = "protobuf")]
+    Proto,
+    /// OpenAPI 3.1, for HTTP with JSON.
+    Openapi,
+    /// The schema of GraphQL.
+    Graphql,
+    /// TypeScript, for the browser's client.
+    #[value(alias = "typescript")]
+    Ts,
+    /// JSON Schema 2020-12 of all types, arguments and answers.
+    JsonSchema,
+}
+
+pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    if args.out_dir.is_some() && args.language != Some(Language::Proto) {
+        return Err(Problem::usage("--out-dir is for --as proto")
+            .hint("other languages are one file: redirect the output")
+            .into());
+    }
+    let contracts = Box::pin(contracts(&args, output)).await?;
+    let contracts: Vec<_> = contracts.iter().collect();
+    let Some(language) = args.language else {
+        if output == OutputFormat::Json {
+            output::json(&contracts.iter().map(|contract| contract.description()).collect::<Vec<_>>())?;
+        } else {
+            output::line(
+                contracts.iter().map(|contract| listing::of(contract)).collect::<Vec<_>>().join("\n\n"),
+            )?;
+        }
+        return Ok(ExitCode::SUCCESS);
+    };
+    for contract in &contracts {
+        contract
+            .rust_only()
+            .iter()
+            .for_each(|method| notice(&format!("{}/{method}", contract.name()), output));
+    }
+    match (language, &args.out_dir) {
+        (Language::Proto, Some(directory)) => write_protos(&contracts, directory, output)?,
+        (Language::Proto, None) => print_text(&qmesh_schema::proto(only(&contracts)?), output)?,
+        (Language::Openapi, _) => print_json(&qmesh_schema::openapi(&contracts), output)?,
+        (Language::Graphql, _) => print_text(&qmesh_schema::graphql(&contracts), output)?,
+        (Language::Ts, _) => print_text(&qmesh_schema::typescript(&contracts), output)?,
+        (Language::JsonSchema, _) => print_json(&qmesh_schema::json_schema(only(&contracts)?), output)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn contracts(args: &Args, output: OutputFormat) -> anyhow::Result<Vec<Contract>> {
+    let lock = match args.from.as_ref().or(args.lock.as_ref()) {
+        Some(path) => lock_file::read(path)?,
+        None => lock_file::read_if_present(Path::new(lock_file::USUAL_NAME))?.unwrap_or_default(),
+    };
+    let descriptions = match &args.from {
+        Some(path) => stored(&lock, path, &args.services)?,
+        None => running::ask(&args.target, Wanted::Typed(&args.services), output).await?.descriptions,
+    };
+    if descriptions.is_empty() {
+        let problem = Problem::new(Exit::Failed, "there is no contract to show");
+        return Err(problem.hint("start a service: `qmesh serve echo.Echo`").into());
+    }
+    let resolve = |description: Description| {
+        let name = description.service.clone();
+        Contract::new(description, &lock).with_context(|| format!("cannot show {name}"))
+    };
+    descriptions.into_iter().map(resolve).collect()
+}
+
+/// The descriptions with the typed names in a lock, or all of them.
+fn stored(lock: &Lock, path: &Path, all_typed: &[String]) -> Result<Vec<Description>, Problem> {
+    let known = || lock.descriptions().map(|description| description.service.as_str());
+    let mut wanted = Vec::new();
+    for typed in all_typed {
+        match names::find(typed, known()) {
+            Match::Same(name) => wanted.push(name),
+            other => {
+                let what =
+                    format!("{} has no contract {typed}{}", path.display(), names::did_you_mean(other));
+                return Err(Problem::usage(what).hint(format!("it has {}", names::join(known()))));
+            }
+        }
+    }
+    let is_wanted =
+        |description: &&Description| wanted.is_empty() || wanted.contains(&description.service.as_str());
+    Ok(lock.descriptions().filter(is_wanted).cloned().collect())
+}
+
+fn only<'a>(contracts: &[&'a Contract]) -> Result<&'a Contract, Problem> {
+    let [contract] = contracts else {
+        let all = names::join(contracts.iter().map(|contract| contract.name()));
+        return Err(Problem::usage("this language has a file for each contract")
+            .hint(format!("name one of {all}"))
+            .more("or write all .proto files: --as proto --out-dir DIR"));
+    };
+    Ok(contract)
+}
+
+fn write_protos(contracts: &[&Contract], directory: &Path, output: OutputFormat) -> anyhow::Result<()> {
+    let mut files: Vec<_> =
+        contracts.iter().flat_map(|contract| qmesh_schema::proto_files(contract)).collect();
+    files.sort_by(|one, other| one.name.cmp(&other.name));
+    files.dedup();
+    // The names come from other nodes.
+    for ProtoFile { name, .. } in &files {
+        let stays_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+        anyhow::ensure!(
+            stays_inside && name.ends_with(".proto"),
+            "a contract has a file named {name:?}, which is not written"
+        );
+    }
+    if let Some([file, _]) = files.array_windows().find(|[one, other]| one.name == other.name) {
+        anyhow::bail!(
+            "two contracts have different files named {}: write each into a directory of its own",
+            file.name
+        );
+    }
+    let mut paths = Vec::new();
+    for ProtoFile { name, text } in files {
+        let path = directory.join(name);
+        let written =
+            fs::create_dir_all(path.parent().unwrap_or(directory)).and_then(|()| fs::write(&path, text));
+        written.with_context(|| format!("cannot write {}", path.display()))?;
+        paths.push(path.display().to_string());
+    }
+    Ok(if output == OutputFormat::Json { output::json(&paths) } else { output::line(paths.join("\n")) }?)
+}
+
+fn print_text(text: &str, output: OutputFormat) -> std::io::Result<()> {
+    if output == OutputFormat::Json {
+        output::json(&json!({ "text": text }))
+    } else {
+        output::line(text.trim_end())
+    }
+}
+
+fn print_json(document: &Value, output: OutputFormat) -> std::io::Result<()> {
+    if output == OutputFormat::Json { output::json(document) } else { output::line(format!("{document:#}")) }
+}
