@@ -120,6 +120,27 @@ async fn bodies_are_bounded_in_size_in_sum_and_in_time() {
 }
 
 #[tokio::test]
+async fn a_websocket_needs_a_valid_handshake_and_room() {
+    let (mesh, _) = limited(|limits| limits.websockets = 1).await;
+    let upgrade = async |version| {
+        let request = http::Request::get("/qmesh/socket").header("connection", "keep-alive, Upgrade");
+        let request =
+            request.header("upgrade", "websocket").header("sec-websocket-protocol", "other, qmesh.v1");
+        let request = request.header("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==");
+        mesh.http1(request.header("sec-websocket-version", version).body(Full::<Bytes>::default()).unwrap())
+            .await
+    };
+    assert_eq!(upgrade("8").await.status(), StatusCode::BAD_REQUEST);
+    let first = upgrade("13").await;
+    assert_eq!(first.headers()["sec-websocket-protocol"], "qmesh.v1");
+    let socket = hyper::upgrade::on(first).await.unwrap();
+    assert_eq!(upgrade("13").await.status(), StatusCode::SERVICE_UNAVAILABLE);
+    drop(socket);
+    eventually("there is room", async || upgrade("13").await.status() == StatusCode::SWITCHING_PROTOCOLS)
+        .await;
+}
+
+#[tokio::test]
 async fn a_timeout_is_cut_to_the_limit() {
     let (mesh, _) = limited(|limits| limits.call_time = SHORT).await;
     let answer =
