@@ -1,7 +1,10 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
-pub use crate::socket::fuzzing::gateway_socket;
+pub use crate::{
+    graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
+    socket::fuzzing::gateway_socket,
+};
 
 #[cfg(test)]
 mod tests {
@@ -12,6 +15,14 @@ mod tests {
     #[test]
     fn no_bytes_break_a_decoder() {
         let target = |name, run, held_max| Target { name, run, held_max };
-        try_all("gateway_", &[target("gateway_socket", gateway_socket, 16 << 10)]);
+        try_all(
+            "gateway_",
+            &[
+                target("gateway_graphql_document", gateway_graphql_document, 1 << 20),
+                target("gateway_graphql_request", gateway_graphql_request, 16 << 10),
+                target("gateway_graphql_socket", gateway_graphql_socket, 16 << 10),
+                target("gateway_socket", gateway_socket, 16 << 10),
+            ],
+        );
     }
 }

@@ -23,6 +23,7 @@
 //! - `json`: HTTP with JSON
 //! - `grpc`: gRPC, gRPC-Web and Connect
 //! - `socket`, `files`: WebSocket with binary frames for browsers, and the files of their pages
+//! - `graphql`: GraphQL, with live queries
 
 #![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
 
@@ -40,6 +41,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
+mod graphql;
 mod grpc;
 mod json;
 mod limits;

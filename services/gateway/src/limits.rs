@@ -32,6 +32,14 @@ pub struct Limits {
     /// How long a connection may have no request, take for the head of one, or read nothing of what waits for
     /// it. Default: 60 s.
     pub idle_time: Duration,
+    /// How many calls one operation of GraphQL may make. Default: 32.
+    pub graphql_calls: usize,
+    /// How deep its fields may nest, but for those of introspection. Default: 12.
+    pub graphql_depth: usize,
+    /// How many fields, fragments and directives a document has, with its fragments expanded. Default: 1000.
+    pub graphql_selections: usize,
+    /// The length of a document of GraphQL. Default: 64 KiB.
+    pub graphql_document_bytes_max: usize,
 }
 
 impl Default for Limits {
@@ -49,6 +57,10 @@ impl Default for Limits {
             handshake_time: Duration::from_secs(10),
             body_time: Duration::from_secs(30),
             idle_time: Duration::from_secs(60),
+            graphql_calls: 32,
+            graphql_depth: 12,
+            graphql_selections: 1000,
+            graphql_document_bytes_max: 64 << 10,
         }
     }
 }
@@ -60,6 +72,10 @@ impl Limits {
             ("connections", self.connections),
             ("requests_per_connection", self.requests_per_connection as usize),
             ("calls", self.calls),
+            ("graphql_calls", self.graphql_calls),
+            ("graphql_depth", self.graphql_depth),
+            ("graphql_selections", self.graphql_selections),
+            ("graphql_document_bytes_max", self.graphql_document_bytes_max),
             ("message_bytes_max", self.message_bytes_max),
             ("bodies_bytes_max", self.bodies_bytes_max),
         ];

@@ -10,6 +10,7 @@ use crate::{
     access::Visit,
     body::{self, Body},
     connection::Peer,
+    graphql::{self, GraphQl},
     grpc::Grpc,
     json::Json,
     origins,
@@ -26,6 +27,7 @@ pub(crate) struct Router {
     pub(crate) shared: Arc<Shared>,
     grpc: Grpc,
     json: Json,
+    graphql: GraphQl,
     socket: Socket,
 }
 
@@ -35,6 +37,7 @@ impl Router {
             shared: Arc::clone(shared),
             grpc: Grpc::new(shared),
             json: Json::new(shared),
+            graphql: GraphQl::new(shared),
             socket: Socket::new(shared),
         }
     }
@@ -69,6 +72,9 @@ impl Router {
 
     /// Each way in is boxed, so that a request does not carry the state of all of them.
     async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == graphql::PATH {
+            return Box::pin(self.graphql.serve(visit, request)).await;
+        }
         if request.uri().path() == socket::PATH {
             return self.socket.serve(visit, request);
         }

@@ -105,11 +105,7 @@ impl Status {
             detail: &self.text,
             code: self.code.name(),
             reason: self.reason,
-            outcome: self.outcome.map(|outcome| match outcome {
-                Outcome::NotSent => "not_sent",
-                Outcome::NotExecuted => "not_executed",
-                Outcome::Unknown => "unknown",
-            }),
+            outcome: self.outcome.map(outcome_name),
             error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
         };
         serde_json::to_vec(&problem).expect("texts and numbers can be written")
@@ -148,6 +144,14 @@ const fn code_of(reason: Reason, outcome: Outcome) -> Code {
         (Reason::BadReply, _) => Code::Internal,
         (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,
         (_, Outcome::Unknown) => Code::Unknown,
+    }
+}
+
+pub(crate) const fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::NotSent => "not_sent",
+        Outcome::NotExecuted => "not_executed",
+        Outcome::Unknown => "unknown",
     }
 }
 

@@ -1,0 +1,156 @@
+//! A schema as async-graphql has it, for validation and introspection.
+//!
+//! async-graphql runs no calls. Its executor for dynamic schemas runs a field twice that a
+//! mutation names twice, leaves out a field that failed, orders the answer by time of arrival, and
+//! validates each request anew.
+
+use std::sync::Arc;
+
+use async_graphql::{
+    Request, Response, Value, Variables,
+    dynamic::{
+        self, Enum, EnumItem, FieldFuture, InputObject, InputValue, Object, SchemaError, Subscription,
+        SubscriptionField, SubscriptionFieldFuture, TypeRef,
+    },
+    extensions::{Extension, ExtensionContext, ExtensionFactory, NextExecute},
+    parser::types::ExecutableDocument,
+};
+use futures_util::stream;
+use qmesh_schema::graphql::{Definition, Field, Kind, Schema, Type};
+
+use super::{cost::NESTING_MAX, error::Refusal};
+
+pub(super) struct Checker(dynamic::Schema);
+
+/// Ends each request after its validation, unless the request asks for introspection.
+struct Stop;
+
+/// Marks a request that asks for introspection.
+struct Introspect;
+
+// === impl Checker ===
+
+impl Checker {
+    pub(super) fn new(schema: &Schema) -> Result<Self, SchemaError> {
+        let name = |place: usize| schema.definitions[place].name.as_str();
+        let (mutation, subscription) = (schema.mutation.map(name), name(schema.subscription));
+        let mut builder = dynamic::Schema::build(name(Schema::QUERY), mutation, Some(subscription))
+            .limit_recursive_depth(NESTING_MAX)
+            .extension(Stop);
+        for (place, definition) in schema.definitions.iter().enumerate() {
+            builder = builder.register(match definition.kind {
+                Kind::Object if place == schema.subscription => subscriptions(schema, definition),
+                Kind::Object => object(schema, definition),
+                Kind::Input | Kind::OneOf => input(schema, definition),
+                Kind::Enum => enumeration(definition),
+            });
+        }
+        for scalar in &schema.scalars {
+            let docs = scalar.docs().unwrap_or_default();
+            builder = builder.register(dynamic::Scalar::new(scalar.name()).description(docs));
+        }
+        builder.finish().map(Self)
+    }
+
+    /// Validates a document that has been counted, and whose variables have known types.
+    pub(super) async fn validate(
+        &self,
+        document: &ExecutableDocument,
+        name: Option<&str>,
+    ) -> Result<(), Refusal> {
+        self.execute(request(document, name)).await.map(drop)
+    }
+
+    /// Answers the fields `__schema` and `__type` of a valid query. Other fields are null.
+    pub(super) async fn introspect(
+        &self,
+        document: &ExecutableDocument,
+        name: Option<&str>,
+        variables: Variables,
+    ) -> Result<Value, Refusal> {
+        self.execute(request(document, name).variables(variables).only_introspection().data(Introspect)).await
+    }
+
+    async fn execute(&self, request: Request) -> Result<Value, Refusal> {
+        let response = Box::pin(self.0.execute(request)).await;
+        if response.errors.is_empty() { Ok(response.data) } else { Err(response.errors.into()) }
+    }
+}
+
+fn request(document: &ExecutableDocument, name: Option<&str>) -> Request {
+    let mut request = Request::new("");
+    request.set_parsed_query(document.clone());
+    request.operation_name = name.map(str::to_owned);
+    request
+}
+
+/// Gives a description to any part of a dynamic schema. These parts share no trait.
+macro_rules! described {
+    ($part:expr, $docs:expr) => {
+        if $docs.is_empty() { $part } else { $part.description(&$docs) }
+    };
+}
+
+fn object(schema: &Schema, definition: &Definition) -> dynamic::Type {
+    let fields = definition.fields.iter().map(|field| {
+        let bare =
+            dynamic::Field::new(&field.name, type_ref(schema, &field.ty), |_| FieldFuture::Value(None));
+        let arguments = field.arguments.iter().map(|argument| input_value(schema, argument));
+        arguments.fold(described!(bare, field.docs), dynamic::Field::argument)
+    });
+    fields.fold(described!(Object::new(&definition.name), definition.docs), Object::field).into()
+}
+
+fn subscriptions(schema: &Schema, definition: &Definition) -> dynamic::Type {
+    let fields = definition.fields.iter().map(|field| {
+        let bare = SubscriptionField::new(&field.name, type_ref(schema, &field.ty), |_| {
+            SubscriptionFieldFuture::new(async { Ok(stream::empty::<async_graphql::Result<Value>>()) })
+        });
+        let arguments = field.arguments.iter().map(|argument| input_value(schema, argument));
+        arguments.fold(described!(bare, field.docs), SubscriptionField::argument)
+    });
+    fields.fold(Subscription::new(&definition.name), Subscription::field).into()
+}
+
+fn input(schema: &Schema, definition: &Definition) -> dynamic::Type {
+    let bare = described!(InputObject::new(&definition.name), definition.docs);
+    let bare = if definition.kind == Kind::OneOf { bare.oneof() } else { bare };
+    definition.fields.iter().map(|field| input_value(schema, field)).fold(bare, InputObject::field).into()
+}
+
+fn enumeration(definition: &Definition) -> dynamic::Type {
+    let items = definition.fields.iter().map(|value| described!(EnumItem::new(&value.name), value.docs));
+    described!(Enum::new(&definition.name), definition.docs).items(items).into()
+}
+
+fn input_value(schema: &Schema, field: &Field) -> InputValue {
+    described!(InputValue::new(&field.name, type_ref(schema, &field.ty)), field.docs)
+}
+
+fn type_ref(schema: &Schema, ty: &Type) -> TypeRef {
+    let nullable = match ty.non_null() {
+        Type::List(item) | Type::Map(item) => TypeRef::List(Box::new(type_ref(schema, item))),
+        named => TypeRef::named(schema.name_of(named)),
+    };
+    if ty.is_nullable() { nullable } else { TypeRef::NonNull(Box::new(nullable)) }
+}
+
+// === impl Stop ===
+
+impl ExtensionFactory for Stop {
+    fn create(&self) -> Arc<dyn Extension> {
+        Arc::new(Self)
+    }
+}
+
+#[async_trait::async_trait]
+impl Extension for Stop {
+    async fn execute(
+        &self,
+        cx: &ExtensionContext<'_>,
+        name: Option<&str>,
+        next: NextExecute<'_>,
+    ) -> Response {
+        if cx.data_opt::<Introspect>().is_some() { next.run(cx, name).await } else { Response::default() }
+    }
+}

@@ -1,0 +1,48 @@
+//! The parameters of a request of GraphQL, from JSON or from the query of a URL.
+
+use std::collections::BTreeMap;
+
+use async_graphql::{Name, Value};
+use serde::{Deserialize, de::IgnoredAny};
+
+use super::error::Error;
+
+/// What a client asks for.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Parameters {
+    pub(super) query: String,
+    pub(super) operation_name: Option<String>,
+    pub(super) variables: Option<BTreeMap<Name, Value>>,
+    /// Read only to refuse what is no object.
+    #[serde(rename = "extensions")]
+    _extensions: Option<BTreeMap<String, IgnoredAny>>,
+}
+
+impl Parameters {
+    pub(super) fn from_json(json: &[u8]) -> Result<Self, Error> {
+        const FORM: &str = r#"send one object such as {"query": "{ services }", "variables": {}}"#;
+        // serde would read the fields from an array, too.
+        if json.trim_ascii_start().starts_with(b"[") {
+            return Err(Error::invalid(format!("batches are not supported: {FORM}")));
+        }
+        serde_json::from_slice(json).map_err(|error| Error::invalid(format!("{error}: {FORM}")))
+    }
+
+    pub(super) fn from_url(url_query: &str) -> Result<Self, Error> {
+        let (mut query, mut operation_name, mut variables, mut extensions) = (None, None, None, None);
+        for (name, value) in form_urlencoded::parse(url_query.as_bytes()) {
+            let wrong = |error| Error::invalid(format!("`{name}` has to be an object in JSON: {error}"));
+            match &*name {
+                _ if value.is_empty() => {}
+                "query" => query = Some(value.into_owned()),
+                "operationName" => operation_name = Some(value.into_owned()),
+                "variables" => variables = serde_json::from_str(&value).map_err(wrong)?,
+                "extensions" => extensions = serde_json::from_str(&value).map_err(wrong)?,
+                _ => {}
+            }
+        }
+        let query = query.ok_or_else(|| Error::invalid("the URL has no query: add `?query={services}`"))?;
+        Ok(Self { query, operation_name, variables, _extensions: extensions })
+    }
+}

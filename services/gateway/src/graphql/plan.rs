@@ -1,0 +1,143 @@
+//! The fields that an operation selects, with fragments expanded and equal keys merged.
+
+use async_graphql::{
+    Name, Pos, Positioned,
+    parser::types::{Directive, ExecutableDocument, Field, Selection, SelectionSet},
+};
+use async_graphql_value::Value;
+use qmesh_schema::graphql::{self, Kind, Schema, Source};
+
+use super::error::Error;
+
+pub(super) type Arguments = Vec<(Positioned<Name>, Positioned<Value>)>;
+
+/// One key of an object in the answer.
+pub(super) struct Selected {
+    pub(super) key: Name,
+    pub(super) at: Pos,
+    /// The place of the object's type in the schema.
+    pub(super) parent: usize,
+    pub(super) target: Target,
+    pub(super) arguments: Arguments,
+    pub(super) inside: Vec<Self>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Target {
+    /// `__typename`.
+    TypeName,
+    /// `__schema` or `__type`.
+    Introspection,
+    /// The place of a field in its type.
+    Field(usize),
+}
+
+/// Makes plans from a document that has been counted and validated.
+pub(super) struct Planner<'a> {
+    pub(super) schema: &'a Schema,
+    pub(super) document: &'a ExecutableDocument,
+    /// Says whether `@skip` or `@include` keeps its selection.
+    pub(super) keeps: &'a mut dyn FnMut(&Directive) -> bool,
+}
+
+/// The fields of one object by their keys, in the order in which the keys first appear.
+type Groups<'a> = Vec<Vec<&'a Positioned<Field>>>;
+
+// === impl Selected ===
+
+impl Selected {
+    /// The field of the schema, unless GraphQL itself defines the field.
+    pub(super) fn field<'a>(&self, schema: &'a Schema) -> Option<&'a graphql::Field> {
+        let Target::Field(place) = self.target else { return None };
+        Some(&schema.definitions[self.parent].fields[place])
+    }
+
+    pub(super) fn is(&self, source: &Source, schema: &Schema) -> bool {
+        self.field(schema).is_some_and(|field| field.source == *source)
+    }
+}
+
+// === impl Planner ===
+
+impl<'a> Planner<'a> {
+    /// The fields that some selection sets select together from the type at `parent`.
+    pub(super) fn select(
+        &mut self,
+        parent: usize,
+        sets: &[&'a SelectionSet],
+    ) -> Result<Vec<Selected>, Error> {
+        let (mut groups, mut spread) = (Groups::new(), Vec::new());
+        for set in sets {
+            self.collect(set, &mut groups, &mut spread);
+        }
+        groups.iter().map(|group| self.merge(parent, group)).collect()
+    }
+
+    /// Every valid fragment applies, since the schema has neither interfaces nor unions.
+    fn collect(&mut self, set: &'a SelectionSet, groups: &mut Groups<'a>, spread: &mut Vec<&'a Name>) {
+        for selection in &set.items {
+            if !selection.node.directives().iter().all(|directive| (self.keeps)(&directive.node)) {
+                continue;
+            }
+            match &selection.node {
+                Selection::Field(field) => {
+                    let key = &field.node.response_key().node;
+                    match groups.iter_mut().find(|group| group[0].node.response_key().node == *key) {
+                        Some(group) => group.push(field),
+                        None => groups.push(vec![field]),
+                    }
+                }
+                Selection::InlineFragment(fragment) => {
+                    self.collect(&fragment.node.selection_set.node, groups, spread);
+                }
+                Selection::FragmentSpread(fragment) => {
+                    let name = &fragment.node.fragment_name.node;
+                    if let Some(fragment) =
+                        self.document.fragments.get(name).filter(|_| !spread.contains(&name))
+                    {
+                        spread.push(name);
+                        self.collect(&fragment.node.selection_set.node, groups, spread);
+                    }
+                }
+            }
+        }
+    }
+
+    fn merge(&mut self, parent: usize, group: &[&'a Positioned<Field>]) -> Result<Selected, Error> {
+        let Positioned { node: first, pos: at } = group[0];
+        let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
+        // async-graphql compares neither fields of different fragments nor those of merged objects.
+        if let Some(other) = group[1..].iter().find(|other| !are_alike(first, &other.node)) {
+            let text = format!("`{key}` stands for different fields or arguments: give one of them an alias");
+            return Err(Error::invalid(text).at(*at).at(other.pos));
+        }
+        let schema = self.schema;
+        let definition = &schema.definitions[parent];
+        let sets: Vec<_> = group.iter().map(|field| &field.node.selection_set.node).collect();
+        let is_bare = first.arguments.is_empty() && sets.iter().all(|set| set.items.is_empty());
+        let (target, inside) = match (name, definition.fields.iter().position(|field| field.name == name)) {
+            ("__typename", _) if is_bare => (Target::TypeName, Vec::new()),
+            ("__typename", _) => {
+                return Err(Error::invalid("`__typename` has no arguments and no fields").at(*at));
+            }
+            ("__schema" | "__type", _) if parent == Schema::QUERY => (Target::Introspection, Vec::new()),
+            (_, Some(place)) => {
+                let inner = definition.fields[place].ty.definition();
+                let object = inner.filter(|&inner| schema.definitions[inner].kind == Kind::Object);
+                (Target::Field(place), object.map_or(Ok(Vec::new()), |object| self.select(object, &sets))?)
+            }
+            (_, None) => {
+                return Err(Error::invalid(format!("`{}` has no field `{name}`", definition.name)).at(*at));
+            }
+        };
+        Ok(Selected { key, at: *at, parent, target, arguments: first.arguments.clone(), inside })
+    }
+}
+
+fn are_alike(one: &Field, other: &Field) -> bool {
+    let is_in_other =
+        |(name, value): &(Positioned<Name>, Positioned<Value>)| other.get_argument(&name.node) == Some(value);
+    one.name == other.name
+        && one.arguments.len() == other.arguments.len()
+        && one.arguments.iter().all(is_in_other)
+}

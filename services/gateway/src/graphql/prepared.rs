@@ -1,0 +1,136 @@
+//! An operation that has been counted, validated and planned: all that no variable changes.
+
+use std::sync::Arc;
+
+use async_graphql::{
+    Positioned,
+    parser::types::{Directive, ExecutableDocument, OperationDefinition, OperationType},
+};
+use async_graphql_value::Value;
+use qmesh_schema::graphql::{Scalar, Schema, Source, Type};
+
+use super::{
+    checker::Checker,
+    cost::Counted,
+    error::{Error, Refusal},
+    plan::{Planner, Selected, Target},
+    variables::{Values, Variables},
+};
+
+pub(super) struct Prepared {
+    pub(super) document: ExecutableDocument,
+    pub(super) name: Option<String>,
+    pub(super) kind: OperationType,
+    pub(super) variables: Variables,
+    /// The place of the operation's root type in the schema.
+    root: usize,
+    /// The plan, unless `@skip` or `@include` make it depend on the request.
+    fixed: Option<Arc<[Selected]>>,
+}
+
+impl Prepared {
+    pub(super) async fn new(
+        Counted { document, .. }: Counted,
+        name: Option<&str>,
+        schema: &Schema,
+        checker: &Checker,
+    ) -> Result<Self, Refusal> {
+        // async-graphql panics if a variable with a default has an unknown type.
+        for (_, other) in document.operations.iter() {
+            Variables::of(&other.node, schema)?;
+        }
+        let operation = operation(&document, name)?;
+        let kind = operation.node.ty;
+        let root = match kind {
+            OperationType::Query => Some(Schema::QUERY),
+            OperationType::Mutation => schema.mutation,
+            OperationType::Subscription => Some(schema.subscription),
+        };
+        let no_root = || Error::invalid("there is no mutation that the caller may use").at(operation.pos);
+        let root = root.ok_or_else(no_root)?;
+        checker.validate(&document, name).await?;
+
+        let mut conditions = Vec::new();
+        let mut keeps = |directive: &Directive| {
+            conditions.extend(directive.get_argument("if").cloned());
+            true
+        };
+        let everything = Planner { schema, document: &document, keeps: &mut keeps }
+            .select(root, &[&operation.node.selection_set.node])?;
+        if kind == OperationType::Subscription && everything.len() != 1 {
+            return Err(Error::invalid("a subscription has exactly one field").at(operation.pos).into());
+        }
+        let mut variables = Variables::of(&operation.node, schema)?;
+        for Positioned { node, pos } in &conditions {
+            let noted = variables.note(node, Some(&Type::Scalar(Scalar::Boolean)), schema);
+            noted.map_err(|text| Error::invalid(text).at(*pos))?;
+        }
+        for part in parts(&everything, schema) {
+            check_part(part, kind, &mut variables, schema)?;
+        }
+        let fixed = conditions.is_empty().then(|| everything.into());
+        Ok(Self { document, name: name.map(str::to_owned), kind, variables, root, fixed })
+    }
+
+    /// The fields at the root, for these values of the variables.
+    pub(super) fn plan(&self, values: &Values, schema: &Schema) -> Result<Arc<[Selected]>, Error> {
+        if let Some(fixed) = &self.fixed {
+            return Ok(Arc::clone(fixed));
+        }
+        let mut keeps = |directive: &Directive| {
+            let condition = match directive.get_argument("if").map(|condition| &condition.node) {
+                Some(Value::Variable(name)) => values.get(name),
+                literal => literal,
+            };
+            (condition == Some(&Value::Boolean(true))) == (directive.name.node == "include")
+        };
+        let set = &operation(&self.document, self.name.as_deref())?.node.selection_set.node;
+        Ok(Planner { schema, document: &self.document, keeps: &mut keeps }.select(self.root, &[set])?.into())
+    }
+}
+
+/// The operation that a request means.
+pub(super) fn operation<'a>(
+    document: &'a ExecutableDocument,
+    name: Option<&str>,
+) -> Result<&'a Positioned<OperationDefinition>, Error> {
+    let mut operations = document.operations.iter();
+    let found = match name {
+        Some(name) => operations.find(|(own, _)| own.is_some_and(|own| own == name)),
+        None if operations.len() == 1 => operations.next(),
+        None => {
+            return Err(Error::invalid("the document has several operations: name one in `operationName`"));
+        }
+    };
+    let unknown = || Error::invalid("the document has no operation with the name in `operationName`");
+    found.map(|(_, operation)| operation).ok_or_else(unknown)
+}
+
+/// The fields that stand for calls: those of a live query, or else those at the root.
+pub(super) fn parts<'a>(plan: &'a [Selected], schema: &Schema) -> &'a [Selected] {
+    match plan {
+        [live] if live.is(&Source::Live, schema) => &live.inside,
+        _ => plan,
+    }
+}
+
+fn check_part(
+    part: &Selected,
+    kind: OperationType,
+    variables: &mut Variables,
+    schema: &Schema,
+) -> Result<(), Error> {
+    if kind == OperationType::Subscription
+        && (part.target == Target::Introspection || part.is(&Source::Services, schema))
+    {
+        return Err(
+            Error::invalid("a live query follows methods, not the schema: ask in a query").at(part.at)
+        );
+    }
+    let arguments = part.field(schema).map_or(&[][..], |field| &field.arguments);
+    for (name, value) in &part.arguments {
+        let place = arguments.iter().find(|argument| argument.name == name.node).map(|argument| &argument.ty);
+        variables.note(&value.node, place, schema).map_err(|text| Error::invalid(text).at(value.pos))?;
+    }
+    Ok(())
+}

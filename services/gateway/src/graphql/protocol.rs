@@ -1,0 +1,201 @@
+//! The server's side of `graphql-transport-ws`, as a state machine without a socket or a clock.
+
+use std::collections::BTreeMap;
+
+use futures_util::stream::{AbortHandle, AbortRegistration};
+use serde::Deserialize;
+use serde_json::{Map, Value, json, value::RawValue};
+
+use super::{
+    error::{Error, Refusal},
+    parameters::Parameters,
+};
+
+/// The name of the subprotocol.
+pub(super) const PROTOCOL: &str = "graphql-transport-ws";
+/// The most operations that run at a time on one socket.
+pub(super) const OPERATIONS_MAX: usize = 100;
+/// The longest id of an operation.
+const ID_BYTES_MAX: usize = 256;
+
+/// What the server knows of one socket.
+#[derive(Default)]
+pub(super) struct Machine {
+    is_initialised: bool,
+    running: BTreeMap<String, AbortHandle>,
+}
+
+/// What the server has to do about a message.
+pub(super) enum Step {
+    Nothing,
+    Send(String),
+    /// Name the caller, and then send [`acknowledgement`] or close.
+    Admit {
+        token: Option<String>,
+    },
+    /// Run an operation until the registration stops it, and pass its events to [`Machine::tell`].
+    Start {
+        id: String,
+        parameters: Parameters,
+        stop: AbortRegistration,
+    },
+}
+
+/// What an operation has to say.
+pub(super) enum Event {
+    /// A response in JSON.
+    Next(Vec<u8>),
+    /// The operation has not begun, or has broken off.
+    Error(Refusal),
+    Complete,
+}
+
+/// Why the server closes a socket.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Close {
+    #[error("The gateway is stopping")]
+    Stopping,
+    #[error("The client does not read or does not answer pings")]
+    Silent,
+    #[error("The message is too long")]
+    TooLong,
+    #[error("{0}")]
+    BadMessage(&'static str),
+    #[error("Unauthorized")]
+    NotInitialised,
+    #[error("Forbidden")]
+    Forbidden,
+    #[error("The token has expired")]
+    Expired,
+    #[error("Subprotocol not acceptable")]
+    WrongProtocol,
+    #[error("Connection initialisation timeout")]
+    InitialisedLate,
+    #[error("Subscriber for {0} already exists")]
+    IdInUse(String),
+    #[error("Too many initialisation requests")]
+    InitialisedTwice,
+}
+
+#[derive(Deserialize)]
+struct Message<'a> {
+    #[serde(rename = "type")]
+    kind: String,
+    id: Option<String>,
+    #[serde(borrow)]
+    payload: Option<&'a RawValue>,
+}
+
+pub(super) fn acknowledgement() -> String {
+    r#"{"type":"connection_ack"}"#.to_owned()
+}
+
+// === impl Machine ===
+
+impl Machine {
+    pub(super) fn receive(&mut self, text: &str) -> Result<Step, Close> {
+        // serde would read the fields from an array, too.
+        let message = serde_json::from_str(text).ok().filter(|_| text.trim_start().starts_with('{'));
+        let Message { kind, id, payload } =
+            message.ok_or(Close::BadMessage("A message is an object in JSON with a type"))?;
+        let payload = payload.map(RawValue::get);
+        if payload.is_some_and(|payload| !payload.starts_with('{')) {
+            return Err(Close::BadMessage("A payload is an object"));
+        }
+        let id = id.filter(|id| (1..=ID_BYTES_MAX).contains(&id.len()));
+        let id = id.ok_or(Close::BadMessage("The id is missing, empty or too long"));
+        match kind.as_str() {
+            "connection_init" if self.is_initialised => Err(Close::InitialisedTwice),
+            "connection_init" => {
+                self.is_initialised = true;
+                Ok(Step::Admit { token: token(payload.unwrap_or("{}"))? })
+            }
+            "ping" => Ok(Step::Send(r#"{"type":"pong"}"#.to_owned())),
+            "pong" => Ok(Step::Nothing),
+            "subscribe" => self.subscribe(id?, payload.unwrap_or_default()),
+            "complete" => {
+                // The operation may have ended by itself in the meantime.
+                self.running.remove(&id?).inspect(AbortHandle::abort);
+                Ok(Step::Nothing)
+            }
+            _ => Err(Close::BadMessage("A client sends no message of this type")),
+        }
+    }
+
+    /// The message for an event of an operation that has not been stopped.
+    pub(super) fn tell(&mut self, id: &str, event: Event) -> String {
+        if !matches!(event, Event::Next(_)) {
+            self.running.remove(id).inspect(AbortHandle::abort);
+        }
+        match event {
+            Event::Next(response) => {
+                let (id, response) = (Value::from(id), String::from_utf8_lossy(&response));
+                format!(r#"{{"type":"next","id":{id},"payload":{response}}}"#)
+            }
+            Event::Error(Refusal { errors }) => {
+                json!({"type": "error", "id": id, "payload": errors}).to_string()
+            }
+            Event::Complete => json!({"type": "complete", "id": id}).to_string(),
+        }
+    }
+
+    fn subscribe(&mut self, id: String, payload: &str) -> Result<Step, Close> {
+        let Ok(parameters) = Parameters::from_json(payload.as_bytes()) else {
+            return Err(Close::BadMessage("The payload needs a query, and its variables are an object"));
+        };
+        if !self.is_initialised {
+            return Err(Close::NotInitialised);
+        }
+        if self.running.contains_key(&id) {
+            return Err(Close::IdInUse(id));
+        }
+        if self.running.len() == OPERATIONS_MAX {
+            let error =
+                Error::too_much(format!("{OPERATIONS_MAX} operations run on this socket: end one first"));
+            return Ok(Step::Send(self.tell(&id, Event::Error(error.into()))));
+        }
+        let (handle, stop) = AbortHandle::new_pair();
+        self.running.insert(id.clone(), handle);
+        Ok(Step::Start { id, parameters, stop })
+    }
+}
+
+/// The token in the payload of `connection_init`: `token`, or `Authorization` as in HTTP.
+fn token(payload: &str) -> Result<Option<String>, Close> {
+    let Ok(payload) = serde_json::from_str::<Map<String, Value>>(payload) else {
+        return Err(Close::BadMessage("The payload cannot be read"));
+    };
+    let under = |wanted: &str| {
+        let found = payload.iter().find(|(key, value)| key.eq_ignore_ascii_case(wanted) && !value.is_null());
+        found.map(|(_, value)| value.as_str())
+    };
+    let bearer = |header: &'_ str| {
+        let (scheme, token) = header.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
+    };
+    // A token of another form must not make its bearer anonymous.
+    match (under("token"), under("authorization")) {
+        (Some(token), _) => token.map(|token| Some(token.to_owned())).ok_or(Close::Forbidden),
+        (None, Some(header)) => header.and_then(bearer).map(Some).ok_or(Close::Forbidden),
+        (None, None) => Ok(None),
+    }
+}
+
+// === impl Close ===
+
+impl Close {
+    pub(super) fn code(&self) -> u16 {
+        match self {
+            Self::Stopping | Self::Silent => 1001,
+            Self::TooLong => 1009,
+            Self::BadMessage(_) => 4400,
+            Self::NotInitialised => 4401,
+            // Clients connect again after 4403, and can bring a new token then.
+            Self::Forbidden | Self::Expired => 4403,
+            Self::WrongProtocol => 4406,
+            Self::InitialisedLate => 4408,
+            Self::IdInUse(_) => 4409,
+            Self::InitialisedTwice => 4429,
+        }
+    }
+}

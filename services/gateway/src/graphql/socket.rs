@@ -1,0 +1,188 @@
+//! Drives `graphql-transport-ws` on one WebSocket: the clock, the operations, and the writing.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{
+    SinkExt, StreamExt,
+    stream::{Abortable, BoxStream, SelectAll},
+};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use qmesh_services::outside::Named;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+
+use super::{
+    Engine,
+    events::events,
+    operation::Asker,
+    protocol::{self, Close, Event, Machine, PROTOCOL, Step},
+};
+use crate::{
+    access::Visit,
+    body::Body,
+    call::OutsideCall,
+    websocket::{self, Message, WebSocket},
+};
+
+/// How long a client may take to send `connection_init`.
+const INITIALISATION_MAX: Duration = Duration::from_secs(5);
+/// How often a client gets a ping. Proxies cut a socket that is silent for a minute.
+const PING_EVERY: Duration = Duration::from_secs(25);
+/// How long a client has to answer the frame that closes.
+const CLOSING_MAX: Duration = Duration::from_secs(2);
+
+struct Socket {
+    socket: WebSocket,
+    machine: Machine,
+    engine: Arc<Engine>,
+}
+
+/// Why a conversation has ended.
+enum End {
+    /// The client has closed the socket, or the connection is broken.
+    Gone,
+    Close(Close),
+}
+
+/// What a socket gives when it is read.
+type Received = Option<io::Result<Message>>;
+/// Running operations, with their ids on their events.
+type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
+
+pub(super) fn open(engine: &Arc<Engine>, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+    let labels = match OutsideCall::from_headers(request.headers()) {
+        // The operations of a socket are no part of the trace that opened it.
+        Ok(labels) => OutsideCall { traceparent: None, tracestate: None, ..labels },
+        Err(status) => return status.problem(),
+    };
+    let (speaks_protocol, own) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
+    let run = move |socket| async move {
+        let mut socket = Socket { socket, machine: Machine::default(), engine: own };
+        let end =
+            if speaks_protocol { socket.serve(&visit, labels).await } else { Close::WrongProtocol.into() };
+        let _late = timeout(CLOSING_MAX, socket.close(end)).await;
+    };
+    websocket::upgrade(&engine.shared, request, PROTOCOL, engine.shared.limits.message_bytes_max, run)
+}
+
+// === impl Socket ===
+
+impl Socket {
+    async fn serve(&mut self, visit: &Visit, labels: OutsideCall) -> End {
+        let shared = Arc::clone(&self.engine.shared);
+        let named = match timeout(INITIALISATION_MAX, self.admit(visit)).await {
+            Ok(Ok(named)) => named,
+            Ok(Err(end)) => return end,
+            Err(_late) => return Close::InitialisedLate.into(),
+        };
+        let asker = Arc::new(Asker::new(&shared, named, labels));
+        tokio::select! {
+            ended = self.converse(&asker) => ended.err().unwrap_or_else(|| Close::Stopping.into()),
+            _status = shared.lapse(&asker.named) => Close::Expired.into(),
+        }
+    }
+
+    async fn admit(&mut self, visit: &Visit) -> Result<Named, End> {
+        loop {
+            let message = self.socket.next().await;
+            match self.receive(message)? {
+                Step::Admit { token } => {
+                    let named = self.engine.shared.name(visit, token.as_deref()).or(Err(Close::Forbidden))?;
+                    self.send(Message::Text(protocol::acknowledgement())).await?;
+                    return Ok(named);
+                }
+                Step::Send(text) => self.send(Message::Text(text)).await?,
+                Step::Nothing | Step::Start { .. } => {}
+            }
+        }
+    }
+
+    /// Returns when the gateway stops and no operation is left.
+    async fn converse(&mut self, asker: &Arc<Asker>) -> Result<(), End> {
+        let mut operations = Operations::new();
+        let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut has_spoken = true;
+        loop {
+            let is_idle = operations.is_empty();
+            tokio::select! {
+                message = self.socket.next() => {
+                    has_spoken = true;
+                    self.obey(message, asker, &mut operations).await?;
+                }
+                event = operations.next(), if !is_idle => self.tell(event, asker).await?,
+                _ = pings.tick() => {
+                    if !std::mem::take(&mut has_spoken) {
+                        return Err(Close::Silent.into());
+                    }
+                    self.send(Message::Ping(Bytes::new())).await?;
+                }
+                () = asker.shared.draining(), if is_idle => return Ok(()),
+            }
+        }
+    }
+
+    async fn obey(
+        &mut self,
+        message: Received,
+        asker: &Arc<Asker>,
+        operations: &mut Operations,
+    ) -> Result<(), End> {
+        match self.receive(message)? {
+            Step::Send(text) => return self.send(Message::Text(text)).await,
+            Step::Start { id, parameters, stop } => {
+                let events =
+                    Abortable::new(events(Arc::clone(&self.engine), Arc::clone(asker), parameters), stop);
+                let id = Arc::<str>::from(id);
+                operations.push(events.map(move |event| (Arc::clone(&id), event)).boxed());
+            }
+            Step::Nothing | Step::Admit { .. } => {}
+        }
+        Ok(())
+    }
+
+    async fn tell(&mut self, event: Option<(Arc<str>, Event)>, asker: &Asker) -> Result<(), End> {
+        let Some((id, event)) = event else { return Ok(()) };
+        // An operation that fails for this reason would be over for the client. After a close, the
+        // client asks again with its next token.
+        asker.shared.check_proof(&asker.named.caller, asker.named.until).or(Err(Close::Expired))?;
+        let text = self.machine.tell(&id, event);
+        self.send(Message::Text(text)).await
+    }
+
+    fn receive(&mut self, message: Received) -> Result<Step, End> {
+        match message {
+            Some(Ok(Message::Text(text))) => Ok(self.machine.receive(&text)?),
+            Some(Ok(Message::Binary(_))) => Err(Close::BadMessage("A message is text").into()),
+            Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(Step::Nothing),
+            Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => Err(Close::TooLong.into()),
+            Some(Ok(Message::Close { .. }) | Err(_)) | None => Err(End::Gone),
+        }
+    }
+
+    async fn send(&mut self, message: Message) -> Result<(), End> {
+        match timeout(self.engine.shared.limits.idle_time, self.socket.send(message)).await {
+            Ok(sent) => sent.or(Err(End::Gone)),
+            Err(_late) => Err(Close::Silent.into()),
+        }
+    }
+
+    /// Reads on after the frame that closes: unread bytes would reset the connection, and the
+    /// client could lose the code. Reading also answers a client that has closed.
+    async fn close(&mut self, end: End) {
+        if let End::Close(close) = end {
+            let _gone =
+                self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
+        }
+        while let Some(Ok(_)) = self.socket.next().await {}
+    }
+}
+
+// === impl End ===
+
+impl From<Close> for End {
+    fn from(close: Close) -> Self {
+        Self::Close(close)
+    }
+}

@@ -1,0 +1,142 @@
+//! The variables of an operation: their types, where they may stand, and their values.
+
+use std::collections::BTreeMap;
+
+use async_graphql::{
+    Name, Pos,
+    parser::types::{self, BaseType, OperationDefinition},
+};
+use async_graphql_value::{ConstValue, Value};
+use qmesh_schema::graphql::{Kind, Schema, Type};
+
+use super::{error::Error, input::Input};
+
+/// The most bytes that variables may add to the arguments of an operation. A variable counts once
+/// for each place where it stands.
+const SUBSTITUTED_BYTES_MAX: usize = 8 << 20;
+
+/// The values of the variables that have one.
+pub(super) type Values = BTreeMap<Name, Value>;
+
+/// The variables that an operation declares.
+pub(super) struct Variables(BTreeMap<Name, Variable>);
+
+struct Variable {
+    ty: Type,
+    default: Option<ConstValue>,
+    at: Pos,
+    uses: usize,
+}
+
+impl Variables {
+    pub(super) fn of(operation: &OperationDefinition, schema: &Schema) -> Result<Self, Error> {
+        let mut variables = BTreeMap::new();
+        for definition in &operation.variable_definitions {
+            let (name, at) = (definition.node.name.node.clone(), definition.pos);
+            let ty = resolve(&definition.node.var_type.node, schema).map_err(|unknown| {
+                Error::invalid(format!("`${name}` has the type `{unknown}`, which is no input type here"))
+                    .at(at)
+            })?;
+            let default = definition.node.default_value.as_ref().map(|default| default.node.clone());
+            variables.insert(name, Variable { ty, default, at, uses: 0 });
+        }
+        Ok(Self(variables))
+    }
+
+    /// Notes the variables in a value of the document, and checks that each fits its place. The
+    /// place has no type inside of a value of `JSON`.
+    pub(super) fn note(
+        &mut self,
+        value: &Value,
+        place: Option<&Type>,
+        schema: &Schema,
+    ) -> Result<(), String> {
+        let definition = place.and_then(Type::definition).map(|inner| &schema.definitions[inner]);
+        match value {
+            Value::Variable(name) => {
+                let variable = self.0.get_mut(name).ok_or_else(|| format!("`${name}` is not declared"))?;
+                variable.uses += 1;
+                let has_default =
+                    variable.default.as_ref().is_some_and(|default| *default != ConstValue::Null);
+                let given = if has_default { variable.ty.non_null() } else { &variable.ty };
+                match place.filter(|place| !fits(given, place, schema)) {
+                    Some(place) => {
+                        let (given, needed) = (schema.written(&variable.ty), schema.written(place));
+                        Err(format!(
+                            "`${name}` has the type `{given}`, but stands where `{needed}` is needed"
+                        ))
+                    }
+                    None => Ok(()),
+                }
+            }
+            Value::List(items) => {
+                let item = match place.map(Type::non_null) {
+                    Some(Type::List(item) | Type::Map(item)) => Some(&**item),
+                    _ => None,
+                };
+                items.iter().try_for_each(|value| self.note(value, item, schema))
+            }
+            Value::Object(fields) => fields.iter().try_for_each(|(name, value)| {
+                let field = definition.and_then(|it| it.fields.iter().find(|field| field.name == *name));
+                self.note(value, field.map(|field| &field.ty), schema)
+            }),
+            Value::String(_) if definition.is_some_and(|it| it.kind == Kind::Enum) => {
+                Err("write a value of an enum without quotes".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the values of a request against their types, and adds the defaults.
+    pub(super) fn bind(
+        &self,
+        mut given: BTreeMap<Name, ConstValue>,
+        schema: &Schema,
+    ) -> Result<Values, Error> {
+        let (mut values, mut bytes) = (Values::new(), 0_usize);
+        for (name, Variable { ty, default, at, uses }) in &self.0 {
+            let value = given.remove(name).or_else(|| default.clone());
+            bytes = bytes.saturating_add(value.as_ref().map_or(0, bytes_of).saturating_mul(*uses));
+            if bytes > SUBSTITUTED_BYTES_MAX {
+                let text =
+                    format!("the variables add more than {SUBSTITUTED_BYTES_MAX} bytes to the arguments");
+                return Err(Error::too_much(text).at(*at));
+            }
+            let value = value.map(ConstValue::into_value);
+            Input { schema, variables: &Values::new() }
+                .read(value.as_ref(), ty)
+                .map_err(|error| Error::invalid(error.within(&format!("${name}")).to_string()).at(*at))?;
+            values.extend(value.map(|value| (name.clone(), value)));
+        }
+        Ok(values)
+    }
+}
+
+/// The error is the name that the schema does not have.
+fn resolve<'a>(ty: &'a types::Type, schema: &Schema) -> Result<Type, &'a Name> {
+    let non_null = match &ty.base {
+        BaseType::Named(name) => schema.input_type(name).ok_or(name)?,
+        BaseType::List(item) => Type::List(Box::new(resolve(item, schema)?)),
+    };
+    Ok(if ty.nullable { Type::Optional(Box::new(non_null)) } else { non_null })
+}
+
+fn fits(given: &Type, place: &Type, schema: &Schema) -> bool {
+    (place.is_nullable() || !given.is_nullable())
+        && match (given.non_null(), place.non_null()) {
+            (Type::List(given), Type::List(place) | Type::Map(place)) => fits(given, place, schema),
+            (Type::List(_), _) | (_, Type::List(_) | Type::Map(_)) => false,
+            (given, place) => schema.name_of(given) == schema.name_of(place),
+        }
+}
+
+/// About the length of a value in JSON.
+fn bytes_of(value: &ConstValue) -> usize {
+    2 + match value {
+        ConstValue::String(text) => text.len(),
+        ConstValue::Enum(name) => name.len(),
+        ConstValue::List(items) => items.iter().map(bytes_of).sum(),
+        ConstValue::Object(fields) => fields.iter().map(|(name, value)| name.len() + bytes_of(value)).sum(),
+        ConstValue::Null | ConstValue::Number(_) | ConstValue::Boolean(_) | ConstValue::Binary(_) => 0,
+    }
+}
