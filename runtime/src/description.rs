@@ -5,6 +5,7 @@
 //! [`Node::describe`](crate::Node::describe) asks a running service for its description.
 
 mod merge;
+pub(crate) mod names;
 pub(crate) mod outline;
 
 use serde::{Deserialize, Serialize};
@@ -20,8 +21,8 @@ pub struct Description {
     /// The methods, in the order of the trait.
     pub methods: Vec<MethodDescription>,
     /// The named types, as JSON Schema 2020-12. A schema refers to one as `#/$defs/NAME`. A
-    /// definition admits what serde reads and what it writes. Of two types with one name, the second
-    /// is `NAME2`.
+    /// definition admits what serde reads and what it writes. `Page<Item>` is `PageOfItem`, and
+    /// `old::Id` beside `new::Id` is `OldId`.
     pub definitions: Map<String, Value>,
     /// Set if the contract began as a `.proto` file. The service then takes the codec `protobuf`.
     pub protobuf: Option<ProtobufOrigin>,

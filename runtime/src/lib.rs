@@ -319,7 +319,10 @@ pub mod __private {
         call::{Method, Parameter, stream::Receiver},
         client::{Call, Client, Make, OneWay, ServiceClient, StreamCall},
         codec::{BadArguments, Codec},
-        description::outline::{MethodOutline, Outline, ProtobufFiles, probe},
+        description::{
+            names::origin,
+            outline::{MethodOutline, Outline, ProtobufFiles, probe},
+        },
         service::{
             Answers, CallResult, Context, Contract, Fallible, FallibleStreaming, Form, Forms, Holder, Never,
             Plain, Ports, Reply, Responder, Returns, Serve, Server, StreamForm, StreamForms, StreamReply,

@@ -6,12 +6,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use qmesh::{
-    Authority, ControlClient, Json, Reason,
+    Authority, ControlClient, Json, NodeState, Reason,
     description::{Description, MethodDescription, ProtobufOrigin},
     prelude::*,
     testing::Mesh,
 };
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 /// One line of a cart.
 #[derive(Serialize, Deserialize, Describe)]
@@ -128,7 +129,7 @@ fn a_type_without_the_derive_has_no_schema_and_neither_have_its_containers() {
     assert_eq!((&*some.ty.rust, &some.ty.schema), ("BTreeMap<String,Vec<Undescribed>>", &None));
     assert_eq!(plain.ty.schema, Some(json!({ "type": "boolean" })));
     assert_eq!(inner.answer.schema, None);
-    assert_eq!(method("page").answer.schema, reference("Page"));
+    assert_eq!(method("page").answer.schema, reference("PageOfItem"));
 }
 
 #[test]
@@ -200,21 +201,82 @@ mod new {
 }
 
 #[test]
-fn two_types_with_one_name_keep_their_definitions_when_parameters_move() {
+fn two_types_with_one_name_keep_their_definitions_when_parameters_move_and_methods_come() {
     #[qmesh::service(name = "a.Ids")]
     trait Before {
         async fn map(&self, from: old::Id, to: new::Id);
     }
     #[qmesh::service(name = "a.Ids")]
     trait After {
+        async fn add(&self, id: new::Id);
         async fn map(&self, to: new::Id, from: old::Id);
     }
     let definitions = Description::of::<BeforeContract>().definitions;
     assert_eq!(
-        (&definitions["Id"]["type"], &definitions["Id2"]["type"]),
+        (&definitions["OldId"]["type"], &definitions["NewId"]["type"]),
         (&json!("integer"), &json!("string"))
     );
     assert_eq!(Description::of::<AfterContract>().definitions, definitions);
+}
+
+#[test]
+fn a_generic_type_is_named_after_its_arguments() {
+    #[derive(Serialize, Deserialize, Describe)]
+    #[schemars(rename = "{T}Batch")]
+    struct Batch<T>(Vec<T>);
+    #[qmesh::service(name = "a.Pages")]
+    trait Pages {
+        async fn pages(&self, a: Page<Vec<u8>>, b: Page<old::Id>, c: Page<new::Id>, d: Batch<Item>);
+    }
+    let pages = Description::of::<PagesContract>();
+    let named: Vec<_> = pages.methods[0].parameters.iter().map(|each| each.ty.schema.clone()).collect();
+    let expected = ["PageOfListUint8", "DescriptionPageOfOldId", "DescriptionPageOfNewId", "ItemBatch"];
+    assert_eq!(named, expected.map(reference));
+    let items = &pages.definitions["DescriptionPageOfNewId"]["properties"]["items"]["items"];
+    assert_eq!(Some(items), reference("NewId").as_ref());
+    assert!(!serde_json::to_string(&pages).unwrap().contains("x-qmesh"), "{pages:#?}");
+}
+
+#[test]
+fn types_with_one_name_stay_apart_if_one_is_only_written() {
+    #[derive(Serialize, Deserialize, Describe)]
+    struct Both {
+        #[serde(skip_deserializing)]
+        before: Option<old::Id>,
+        now: new::Id,
+    }
+    #[qmesh::service(name = "a.Ids")]
+    trait Ids {
+        async fn both(&self) -> Both;
+    }
+    let definitions = Description::of::<IdsContract>().definitions;
+    assert_eq!(Some(&definitions["Both"]["properties"]["now"]), reference("NewId").as_ref());
+    assert_eq!(definitions["NewId"]["type"], "string");
+}
+
+#[test]
+fn a_type_may_contain_itself_through_transparent_types_and_flattened_maps() {
+    #[derive(Serialize, Deserialize, Describe)]
+    #[serde(transparent)]
+    struct Forest(Vec<Tree>);
+    #[derive(Serialize, Deserialize, Describe)]
+    #[serde(transparent)]
+    struct Tree {
+        branches: BTreeMap<String, Forest>,
+    }
+    #[derive(Serialize, Deserialize, Describe)]
+    struct Folder {
+        #[serde(flatten)]
+        folders: BTreeMap<String, Self>,
+    }
+    #[qmesh::service(name = "a.Trees")]
+    trait Trees {
+        async fn plant(&self, forest: Forest, folder: Folder);
+    }
+    let definitions = Description::of::<TreesContract>().definitions;
+    assert_eq!(Some(&definitions["Forest"]["items"]), reference("Tree").as_ref());
+    assert_eq!(Some(&definitions["Tree"]["additionalProperties"]), reference("Forest").as_ref());
+    assert_eq!(Some(&definitions["Folder"]["additionalProperties"]), reference("Folder").as_ref());
 }
 
 #[test]
@@ -281,6 +343,55 @@ async fn an_unknown_service_and_a_large_description_are_failures() {
         assert_eq!(unknown.reason(), Reason::NoEndpoint, "{unknown}");
         let large = node.describe("a.Large").await.unwrap_err();
         assert_eq!(large.reason(), Reason::TooLarge, "{large}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_drains_is_asked_last() {
+    /// node-1
+    #[qmesh::service(name = "a.Slow")]
+    trait First {
+        async fn wait(&self);
+    }
+    /// node-2
+    #[qmesh::service(name = "a.Slow")]
+    trait Second {
+        async fn wait(&self);
+    }
+    struct Slow;
+    impl First for Slow {
+        async fn wait(&self) {
+            sleep(Duration::from_secs(4)).await;
+        }
+    }
+    impl Second for Slow {
+        async fn wait(&self) {
+            First::wait(self).await;
+        }
+    }
+    for (leaving, staying) in [(1, "node-2"), (2, "node-1")] {
+        let mesh = Mesh::builder().nodes(3).furnish(|site, node| match site.number() {
+            1 => node.serve(FirstServer::new(|| Slow)),
+            2 => node.serve(SecondServer::new(|| Slow)),
+            _ => node,
+        });
+        let mesh = mesh.build().await;
+        let (asking, leaving) = (mesh.node(0), mesh.node(leaving));
+        let slow = asking.client::<FirstClient>().at(leaving.name());
+        let draining = async {
+            sleep(Duration::from_millis(500)).await;
+            leaving.shutdown().await;
+        };
+        let describing = async {
+            sleep(Duration::from_secs(3)).await;
+            let snapshot = asking.directory().snapshot();
+            assert!(
+                snapshot.nodes().any(|node| node.state == NodeState::Draining && !node.services.is_empty())
+            );
+            asking.describe("a.Slow").await.unwrap()
+        };
+        let (waited, (), described) = tokio::join!(slow.wait(), draining, describing);
+        assert_eq!((waited, &*described.docs), (Ok(()), staying));
     }
 }
 

@@ -118,3 +118,17 @@ async fn a_newer_caller_reaches_moved_parameters_but_its_option_is_never_dropped
     let refused = bank.greet(Some("ada".to_owned())).await.unwrap_err();
     assert_eq!((refused.outcome(), refused.reason()), (Outcome::NotExecuted, Reason::Incompatible));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_on_the_node_of_the_service_is_told_to_use_the_same_trait() {
+    let mesh = serving(true).await;
+    let bank = mesh.client::<BeforeClient>(1);
+    for refused in [
+        bank.pay("ada", "bob", tags()).await.unwrap_err(),
+        bank.note("ada", "bob").await.unwrap_err(),
+        bank.sum(1, Receiver::of([2, 3]), 10).await.unwrap_err(),
+    ] {
+        assert_eq!((refused.outcome(), refused.reason()), (Outcome::NotSent, Reason::Incompatible));
+        assert!(refused.detail().contains("the trait that the node serves"), "{refused}");
+    }
+}

@@ -3,6 +3,10 @@
 //! A derive cannot call another one. So `Describe` writes the type a second time under
 //! `#[derive(JsonSchema)]`, followed by an attribute that discards this copy. The implementation that
 //! schemars has written remains, and names the user's type.
+//!
+//! The copy adds the type's origin to the schema, from which the runtime makes a lasting name. With that
+//! keyword, schemars also gives a `transparent` type a definition of its own. Without one, schemars would
+//! overflow the stack on a transparent type that contains itself.
 
 use proc_macro2::TokenStream;
 use quote::{ToTokens as _, quote};
@@ -31,6 +35,7 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
             #[derive(#runtime::schemars::JsonSchema)]
             #[#runtime::__private::discard]
             #[schemars(crate = #schemars)]
+            #[schemars(extend("x-qmesh-origin" = #runtime::__private::origin::<Self>()))]
             #item
         }
     })

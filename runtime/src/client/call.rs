@@ -287,7 +287,8 @@ where
 /// The endpoint has another contract: *not sent*.
 pub(crate) fn downcast<C: Contract>(local: Arc<dyn Endpoint>) -> Result<Arc<LocalEndpoint<C>>, Failure> {
     local.as_any().downcast().map_err(|_other| {
-        Failure::not_sent(Reason::Incompatible, "this node serves another contract of the same name")
+        let detail = "this node serves another contract of the same name; use the trait that the node serves";
+        Failure::not_sent(Reason::Incompatible, detail)
     })
 }
 

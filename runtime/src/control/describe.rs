@@ -2,6 +2,8 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
+use qmesh_discovery::NodeState;
+
 use crate::{
     call::{Failure, Reason},
     client,
@@ -16,8 +18,8 @@ use crate::{
 /// How many endpoints are asked, one after the other.
 const DESCRIBERS_MAX: usize = 8;
 
-/// The description of this node's endpoint, or else of the endpoint that started last. Waits for up
-/// to `patience` for an endpoint.
+/// The description of this node's endpoint, or else of the endpoint that started last. Nodes that
+/// start or drain are asked last. Waits for up to `patience` for an endpoint.
 ///
 /// # Errors
 /// No node serves the service, or none gave its description.
@@ -36,7 +38,7 @@ pub(crate) async fn describe(
     }
     let snapshot = node.snapshot();
     let mut records: Vec<_> = snapshot.nodes().filter(|record| offers(record, service)).collect();
-    records.sort_by_key(|record| (Reverse(record.generation), record.id));
+    records.sort_by_key(|record| (record.state != NodeState::Ready, Reverse(record.generation), record.id));
     let mut failure = Failure::not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
     for record in records.into_iter().take(DESCRIBERS_MAX) {
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };

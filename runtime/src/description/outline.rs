@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, marker::PhantomData, ops::Deref};
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value};
 
-use super::{Description, MethodDescription, ParameterDescription, TypeDescription, merge};
+use super::{Description, MethodDescription, ParameterDescription, TypeDescription, merge, names::Names};
 use crate::call::Method;
 
 /// The doc comments and types of a contract.
@@ -61,23 +61,17 @@ pub struct RustOnly;
 struct Generators {
     reading: SchemaGenerator,
     writing: SchemaGenerator,
+    read_names: Names,
+    written_names: Names,
 }
 
 impl Outline {
     /// The description of the service `name`, whose table of methods is `methods`.
     pub(crate) fn describe(&self, name: &str, methods: &[Method]) -> Description {
-        let mut generators = Generators::new();
-        // Types with one name are numbered in the order of their first use. Going by names keeps
-        // those numbers when a method or a parameter moves.
+        // schemars numbers the types that share a name and lack the derive `Describe`, in the order of
+        // their first use. Going by names keeps those numbers when a method or a parameter moves.
         let by_name: BTreeMap<_, _> = methods.iter().map(|method| method.name).zip(&self.methods).collect();
-        for method in by_name.values() {
-            let parameters: BTreeMap<_, _> = method.parameters.iter().map(|(name, ty)| (name, ty)).collect();
-            for ty in
-                parameters.into_values().chain(&method.upload).chain([&method.answer]).chain(&method.error)
-            {
-                generators.describe(ty);
-            }
-        }
+        let mut generators = Generators::new(by_name.into_values().flat_map(MethodOutline::types));
         let methods = methods.iter().zip(&self.methods);
         let methods = methods.map(|(method, outline)| outline.describe(method, &mut generators)).collect();
         let definitions = generators.into_definitions();
@@ -86,6 +80,12 @@ impl Outline {
 }
 
 impl MethodOutline {
+    /// All types of the method, with the parameters in the order of their names.
+    fn types(&self) -> impl Iterator<Item = &TypeOutline> {
+        let parameters: BTreeMap<_, _> = self.parameters.iter().map(|(name, ty)| (name, ty)).collect();
+        parameters.into_values().chain(&self.upload).chain([&self.answer]).chain(&self.error)
+    }
+
     fn describe(&self, method: &Method, generators: &mut Generators) -> MethodDescription {
         let parameter = |(name, ty): &(&str, TypeOutline)| ParameterDescription {
             name: (*name).to_owned(),
@@ -108,22 +108,34 @@ impl MethodOutline {
 }
 
 impl Generators {
-    fn new() -> Self {
+    /// Generators that have the definitions of all these types.
+    fn new<'a>(types: impl Iterator<Item = &'a TypeOutline>) -> Self {
         let settings = SchemaSettings::draft2020_12;
-        Self {
-            reading: settings().for_deserialize().into_generator(),
-            writing: settings().for_serialize().into_generator(),
+        let mut reading = settings().for_deserialize().into_generator();
+        let mut writing = settings().for_serialize().into_generator();
+        for schema_of in types.filter_map(|ty| ty.schema) {
+            schema_of(&mut reading);
+            schema_of(&mut writing);
         }
+        let [read_names, written_names] = Names::of([reading.definitions(), writing.definitions()]);
+        Self { reading, writing, read_names, written_names }
     }
 
     fn describe(&mut self, ty: &TypeOutline) -> TypeDescription {
-        let schema =
-            ty.schema.map(|of| merge::schemas(of(&mut self.reading).into(), of(&mut self.writing).into()));
+        let schema = ty.schema.map(|schema_of| {
+            merge::schemas(
+                self.read_names.schema(schema_of(&mut self.reading).into()),
+                self.written_names.schema(schema_of(&mut self.writing).into()),
+            )
+        });
         TypeDescription { rust: ty.rust.to_owned(), schema }
     }
 
     fn into_definitions(mut self) -> Map<String, Value> {
-        merge::by_name(self.reading.take_definitions(true), self.writing.take_definitions(true))
+        merge::by_name(
+            self.read_names.definitions(self.reading.take_definitions(true)),
+            self.written_names.definitions(self.writing.take_definitions(true)),
+        )
     }
 }
 

@@ -157,8 +157,8 @@ impl NodeRef {
         RawClient::new(Arc::clone(&self.0), service, codec, caller.clone())
     }
 
-    /// The contract of a service, from this node if it serves it, or else from the endpoint that
-    /// started last. Waits for an endpoint for up to [`call_timeout`](crate::Config::call_timeout).
+    /// The contract of a service, from this node if it serves it, or else from the ready endpoint
+    /// that started last. Waits for an endpoint for up to [`call_timeout`](crate::Config::call_timeout).
     /// Policies are not asked: all members and command lines of the mesh may read a contract.
     ///
     /// # Errors

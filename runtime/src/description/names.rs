@@ -1,0 +1,136 @@
+//! Gives each definition a name that does not depend on where the contract first uses the type.
+//!
+//! schemars numbers the types that share a name in the order in which it meets them, so a new method
+//! could make `Item` mean another type. The derive `Describe` therefore marks a schema with the
+//! [`origin`] of its type, and the name is made from that origin.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use heck::ToUpperCamelCase as _;
+use schemars::JsonSchema;
+use serde_json::{Map, Value};
+
+/// The keyword under which the derive writes the origin. No description has it.
+const ORIGIN: &str = "x-qmesh-origin";
+/// What stands before the name in a reference.
+const REFERENCE: &str = "#/$defs/";
+
+/// The new names of one generator's definitions, by the names that schemars gave them.
+pub(super) struct Names(BTreeMap<String, String>);
+
+/// Which type a definition stands for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Origin<'a> {
+    /// Such as `Page`.
+    name: &'a str,
+    /// Such as `shop::Page<shop::cart::Item>`.
+    id: &'a str,
+}
+
+/// The name and the id of a type, as the derive writes them into its schema.
+#[must_use]
+pub fn origin<T: JsonSchema + ?Sized>() -> [Cow<'static, str>; 2] {
+    [T::schema_name(), T::schema_id()]
+}
+
+impl Names {
+    /// The names for the definitions of both generators. A type has the same name in both.
+    pub(super) fn of(generators: [&Map<String, Value>; 2]) -> [Self; 2] {
+        let (mut origins, mut taken) = (BTreeSet::new(), BTreeSet::new());
+        for (name, schema) in generators.into_iter().flatten() {
+            match Origin::of(name, schema) {
+                Some(origin) => origins.insert(origin),
+                None => taken.insert(name.clone()),
+            };
+        }
+        let mut chosen = BTreeMap::new();
+        for &origin in &origins {
+            let is_own = |modules: usize, name: &String| {
+                let mut namesakes =
+                    origins.iter().filter(|other| other.name == origin.name && **other != origin);
+                namesakes.all(|other| other.spelled(modules) != *name)
+            };
+            let qualified = (0..=origin.id.matches("::").count())
+                .filter_map(|modules| Some(origin.spelled(modules)).filter(|name| is_own(modules, name)));
+            // For ids that differ only in their punctuation.
+            let numbered =
+                (1..=origins.len() + taken.len()).map(|number| format!("{}{number}", origin.spelled(0)));
+            let name = qualified.chain(numbered).find(|name| !taken.contains(name));
+            let name = name.expect("there are more numbers than names");
+            taken.insert(name.clone());
+            chosen.insert(origin, name);
+        }
+        generators.map(|definitions| {
+            let renamed = definitions.iter().filter_map(|(name, schema)| {
+                Some((name.clone(), chosen.get(&Origin::of(name, schema)?)?.clone()))
+            });
+            Self(renamed.collect())
+        })
+    }
+
+    /// The definitions under their new names.
+    pub(super) fn definitions(&self, definitions: Map<String, Value>) -> Map<String, Value> {
+        let renamed = |(name, schema)| (self.0.get(&name).cloned().unwrap_or(name), self.schema(schema));
+        definitions.into_iter().map(renamed).collect()
+    }
+
+    /// The schema with the new names in its references, and without origins.
+    pub(super) fn schema(&self, mut schema: Value) -> Value {
+        self.rewrite(&mut schema);
+        schema
+    }
+
+    fn rewrite(&self, value: &mut Value) {
+        match value {
+            Value::Array(values) => values.iter_mut().for_each(|value| self.rewrite(value)),
+            Value::Object(keywords) => {
+                keywords.retain(|keyword, _| keyword != ORIGIN);
+                if let Some(Value::String(reference)) = keywords.get_mut("$ref")
+                    && let Some(name) = reference.strip_prefix(REFERENCE).and_then(|name| self.0.get(name))
+                {
+                    *reference = format!("{REFERENCE}{name}");
+                }
+                keywords.values_mut().for_each(|value| self.rewrite(value));
+            }
+            _ => {}
+        }
+    }
+}
+
+impl<'a> Origin<'a> {
+    /// The origin of a definition. `None` for a type without the derive, which keeps the name that
+    /// schemars gave it, and for a name that a reference has to escape.
+    fn of(defined_as: &str, schema: &'a Value) -> Option<Self> {
+        let origin = schema.get(ORIGIN)?;
+        let (name, id) = (origin.get(0)?.as_str()?, origin.get(1)?.as_str()?);
+        // A type without the derive has the origin of a type that it flattens.
+        let is_own = defined_as.strip_prefix(name)?.bytes().all(|byte| byte.is_ascii_digit());
+        let is_plain = id.is_ascii() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        (is_own && is_plain).then_some(Self { name, id })
+    }
+
+    /// The name with the type's arguments, each with this many of its modules: `PageOfItem` with
+    /// none, `ShopPageOfCartItem` with one.
+    fn spelled(self, modules: usize) -> String {
+        let (path, arguments) = self.id.split_once('<').unwrap_or((self.id, ""));
+        let mut name = last_segments(path.rsplit_once("::").map_or("", |(module, _)| module), modules);
+        name.push_str(self.name);
+        // With `rename = "PageOf{T}"` the name has the arguments already.
+        if !arguments.is_empty() && (modules > 0 || !path.contains('{')) {
+            name.push_str("Of");
+            let arguments = arguments.replace('[', " List ");
+            let paths = arguments.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | ':'));
+            name.extend(paths.map(|path| last_segments(path, modules + 1)));
+        }
+        name
+    }
+}
+
+/// The end of a path as one word: `CartItem` for two segments of `shop::cart::Item`.
+fn last_segments(path: &str, count: usize) -> String {
+    let segments: Vec<_> = path.split("::").collect();
+    segments[segments.len().saturating_sub(count)..].join("_").to_upper_camel_case()
+}
