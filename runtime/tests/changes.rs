@@ -23,6 +23,8 @@ trait Counter {
     async fn add_shared(&self, cx: &Context);
     async fn add_later(&self, cx: &Context);
     async fn explode(&self);
+    async fn add_and_explode(&mut self);
+    async fn add_and_echo(&mut self, items: Receiver<u8>) -> Receiver<u8>;
 }
 
 #[derive(Default)]
@@ -63,6 +65,16 @@ impl Counter for Count {
 
     async fn explode(&self) {
         panic!("as asked")
+    }
+
+    async fn add_and_explode(&mut self) {
+        self.add().await;
+        self.explode().await;
+    }
+
+    async fn add_and_echo(&mut self, items: Receiver<u8>) -> Receiver<u8> {
+        self.add().await;
+        items
     }
 }
 
@@ -179,6 +191,24 @@ async fn entities_are_watched_and_reading_them_is_no_change() {
         assert_eq!(items(&mut changes).await, 2, "the call, and the loss of its state");
         assert_eq!(entity.read().await, Ok(0));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_is_told_while_the_streams_of_its_call_are_open() {
+    let mesh = mesh_of(1, plain).await;
+    let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
+    let (_sender, sent) = qmesh::stream(1);
+    let _echoed = counter.add_and_echo(sent).await.unwrap();
+    assert_eq!(items(&mut changes).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_in_the_first_change_of_an_entity_is_a_change() {
+    let mesh = mesh_of(1, || CounterServer::per_key(|_| Count::default())).await;
+    sleep(secs(30)).await;
+    let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
+    counter.by_key("a").add_and_explode().await.unwrap_err();
+    assert_eq!(items(&mut changes).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
