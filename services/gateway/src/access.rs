@@ -40,6 +40,12 @@ impl Visit {
     }
 }
 
+/// The refusal of a call that no rule allows.
+pub(crate) fn forbidden(caller: &Caller, service: &str, method: &str) -> Status {
+    let text = format!("no rule of the gateway lets {caller} call {service}/{method}");
+    Status::refusal(Code::PermissionDenied, text)
+}
+
 fn is_anonymous(caller: &Caller) -> bool {
     caller.name() == ANONYMOUS && caller.role() == Role::Client && caller.identity().is_none()
 }
@@ -67,7 +73,8 @@ impl Shared {
         self.allows_named(caller, service.contract.name(), &method.name)
     }
 
-    fn allows_named(&self, caller: &Caller, service: &str, method: &str) -> bool {
+    /// As [`allows`](Self::allows), for names that may not exist.
+    pub(crate) fn allows_named(&self, caller: &Caller, service: &str, method: &str) -> bool {
         let has_rule = match &self.access.rules {
             _ if self.access.trusts_loopback && is_anonymous(caller) => true,
             Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
@@ -83,8 +90,7 @@ impl Shared {
         if self.allows_named(caller, service, method) {
             return Ok(());
         }
-        let text = format!("no rule of the gateway lets {caller} call {service}/{method}");
-        Err(Status::refusal(Code::PermissionDenied, text))
+        Err(forbidden(caller, service, method))
     }
 
     /// # Errors

@@ -18,11 +18,14 @@ use qmesh_schema::{Contract, Form, Method, Part};
 use self::streams::Streams;
 use crate::{
     catalog::Service,
-    counters::Counters,
+    counters::{Counters, Taken},
     metadata::{is_metadata, text_of},
     shared::Shared,
     status::Status,
 };
+
+/// Arguments up to this size are bounded by the number of calls alone. So large calls cannot keep small ones out.
+const FREE_ARGUMENT_BYTES: usize = 16 << 10;
 
 /// What a caller sends, in the form of its way in.
 #[derive(Default)]
@@ -133,6 +136,20 @@ impl Shared {
         })
     }
 
+    /// Counts the converted arguments of a call towards the bound of all bodies.
+    fn take_arguments(&self, request: &RawRequest) -> Result<Option<Taken>, Status> {
+        let (bytes, bytes_max) = (request.arguments.len(), self.limits.bodies_bytes_max);
+        if bytes <= FREE_ARGUMENT_BYTES {
+            return Ok(None);
+        }
+        if bytes > bytes_max {
+            let text = format!("the arguments have more than {bytes_max} bytes after their conversion");
+            return Err(Status::refusal(Code::ResourceExhausted, text));
+        }
+        let taken = self.counters.body_bytes.take(bytes, bytes_max);
+        taken.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls under way"))
+    }
+
     async fn call_plain(
         &self,
         caller: &Caller,
@@ -143,6 +160,7 @@ impl Shared {
     ) -> Result<RawAnswer, Status> {
         let taken = self.counters.calls.take(1, self.limits.calls);
         let _taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many calls under way"))?;
+        let _arguments = self.take_arguments(&request)?;
         let answer = service.client(&self.node, caller).call(request).await;
         converted(&service.contract, method, form, answer)
     }

@@ -26,7 +26,7 @@ use self::{
     dispatch::{Admitted, Dispatch},
     routes::Route,
 };
-use crate::{access::Visit, body::Body, shared::Shared, status::Status};
+use crate::{access::Visit, asked::Asked, body::Body, shared::Shared, status::Status};
 
 /// The way in for gRPC, gRPC-Web and Connect.
 pub(crate) struct Grpc {
@@ -98,14 +98,14 @@ impl Grpc {
             return Ok(Admitted { route: Route::HealthCheck, named });
         }
         let named = shared.name(visit, None)?;
+        let (service, method) = path.split_once('/').unwrap_or((path, ""));
+        let asked = Asked { shared, caller: &named.caller, service, method };
         let route = match route {
             Some(route) => route,
-            None => Box::pin(routes.wait_for(path)).await?,
+            None => Box::pin(routes.wait_for(path)).await.map_err(|why| asked.missing(why))?,
         };
         if let Route::Method(target) = &route {
-            let checked =
-                shared.check_rules(&named.caller, target.service.contract.name(), &target.method().name);
-            checked.inspect_err(|refusal| shared.counters.count_call(Some(refusal.code)))?;
+            asked.check(&target.service, target.method())?;
         }
         Ok(Admitted { route, named: Some(named) })
     }

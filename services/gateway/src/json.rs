@@ -18,6 +18,7 @@ use qmesh_schema::{Contract, Form, Method};
 use self::download::Framing;
 use crate::{
     access::Visit,
+    asked::Asked,
     body::{self, Body},
     call::OutsideCall,
     catalog::Service,
@@ -73,13 +74,11 @@ impl Json {
             let text = format!("a call is POST /SERVICE/METHOD; GET {OPENAPI_PATH} lists them");
             return Err(Status::refusal(Code::Unimplemented, text));
         };
-        let service = self.shared.service(service).await?;
-        let method = self.method(&named.caller, &service, method)?;
+        let asked = Asked { shared: &self.shared, caller: &named.caller, service, method };
+        let service = self.shared.service(service).await.map_err(|why| asked.missing(why))?;
+        let method = self.method(&named.caller, &service, method).map_err(|why| asked.missing(why))?;
         // No body is kept for a caller that may not call.
-        if let Err(status) = self.shared.check_rules(&named.caller, service.contract.name(), &method.name) {
-            self.shared.counters.count_call(Some(status.code));
-            return Err(status);
-        }
+        asked.check(&service, method)?;
         if head.method != http::Method::POST {
             return Ok(wrong_http_method("POST"));
         }

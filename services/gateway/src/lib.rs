@@ -30,6 +30,7 @@
 mod access;
 #[cfg(feature = "run")]
 mod args;
+mod asked;
 mod body;
 mod call;
 mod catalog;

@@ -18,19 +18,22 @@ pub struct Limits {
     pub streams: usize,
     /// The size of the arguments of a call, and of one item that a caller sends. Default: 4 MiB.
     pub message_bytes_max: usize,
-    /// The size of all bodies of JSON that are being read. Further requests are refused. Default: 256 MiB.
+    /// The size of all bodies that are being read, and of the arguments above 16 KiB of all calls under way.
+    /// Further requests are refused. Default: 256 MiB.
     pub bodies_bytes_max: usize,
     /// The size of what the sessions of browsers hold: all of it while they wait after a cut, and otherwise what
-    /// each holds above 2 MiB. The session that does not fit ends. Default: 512 MiB.
+    /// each holds above 2 MiB. One caller may take as much as it leaves free. The session that does not fit
+    /// ends. Default: 512 MiB.
     pub sessions_bytes_max: usize,
-    /// The longest timeout that a caller gets. Default: 10 min.
+    /// The longest timeout that a caller gets, and the longest time for which an upload may hold up other calls.
+    /// Default: 10 min.
     pub call_time: Duration,
     /// How long a new connection may take for its first byte and for TLS. Default: 10 s.
     pub handshake_time: Duration,
     /// How long a body of JSON may take. Default: 30 s.
     pub body_time: Duration,
     /// How long a connection may have no request, take for the head of one, or read nothing of what waits for
-    /// it. Default: 60 s.
+    /// it. Also how long an upload that holds up other calls may be silent. Default: 60 s.
     pub idle_time: Duration,
     /// How many calls one operation of GraphQL may make. Default: 32.
     pub graphql_calls: usize,

@@ -1,7 +1,8 @@
 //! WebSocket with binary frames, for browsers: the handshake, and the sessions that a client can resume.
 //!
 //! In reading order: `cbor` and `frame` are the bytes, `value` gives answers their types, `session` decides,
-//! `calls` runs the calls in the mesh, `link` is one connection, and `driver` is the task of a session.
+//! `calls` runs the calls in the mesh, `link` is one connection, `room` bounds the memory, and `driver` is the
+//! task of a session.
 
 mod calls;
 mod cbor;
@@ -10,10 +11,11 @@ mod frame;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 mod link;
+mod room;
 mod session;
 mod value;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Request, Response};
@@ -27,13 +29,14 @@ use self::{
     driver::Driver,
     frame::{FrameError, Hello, Outgoing, SessionId},
     link::{Farewell, Link},
+    room::{Room, Shares},
 };
 use crate::{
     access::Visit,
     body::Body,
     shared::Shared,
     status::Status,
-    websocket::{self, Message, WebSocket},
+    websocket::{self, Message, NAMELESS_BYTES_MAX, WebSocket},
 };
 
 /// Where clients connect.
@@ -47,6 +50,7 @@ const CLOSING_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Socket {
     shared: Arc<Shared>,
     sessions: Arc<Mutex<HashMap<SessionId, Entry>>>,
+    shares: Arc<Shares>,
 }
 
 /// A session, as a new connection finds it.
@@ -64,7 +68,7 @@ struct Listed {
 
 impl Socket {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), sessions: Arc::default() }
+        Self { shared: Arc::clone(shared), sessions: Arc::default(), shares: Arc::default() }
     }
 
     pub(crate) fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
@@ -104,34 +108,40 @@ impl Socket {
             socket.send(Message::Close { code, reason }).await?;
             // Closing with unread bytes resets the connection, and the client may lose the last frames.
             while socket.next().await.transpose()?.is_some() {}
-            std::io::Result::Ok(())
+            io::Result::Ok(())
         };
         let _gone_or_late = timeout(CLOSING_TIME_MAX, close).await;
     }
 
     /// Reads the first frame, and names the caller.
     async fn greet(&self, visit: &Visit, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
+        socket.limit_reading(Some(NAMELESS_BYTES_MAX));
         let first = async {
             loop {
                 match socket.next().await {
                     Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
-                    Some(Ok(Message::Binary(first))) => return Some(first),
-                    _ => return None,
+                    Some(Ok(Message::Binary(first))) => return Ok(first),
+                    Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
+                        return Err(Status::refusal(Code::ResourceExhausted, "the hello is too large"));
+                    }
+                    _ => {
+                        let text = "the first message has to be a binary hello";
+                        return Err(Status::refusal(Code::InvalidArgument, text));
+                    }
                 }
             }
         };
         let hello = match timeout(self.shared.limits.handshake_time, first).await {
-            Ok(Some(first)) => Hello::decode(&first).map_err(|error| match error {
+            Ok(Ok(first)) => Hello::decode(&first).map_err(|error| match error {
                 FrameError::Version { .. } => Status::refusal(Code::Unimplemented, error.to_string()),
                 _ => Status::refusal(Code::InvalidArgument, error.to_string()),
             }),
-            Ok(None) => {
-                Err(Status::refusal(Code::InvalidArgument, "the first message has to be a binary hello"))
-            }
+            Ok(Err(refusal)) => Err(refusal),
             Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello has come in time")),
         };
         let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
         let named = self.shared.name(visit, hello.token.take().as_deref())?;
+        socket.limit_reading(None);
         Ok((hello, named))
     }
 
@@ -153,8 +163,10 @@ impl Socket {
         // The generator of the thread is one for secrets.
         let id: SessionId = rand::random();
         let (links, later_links) = mpsc::channel(1);
+        let room = Room::new(&self.shared, &self.shares, caller.clone());
         self.sessions.lock().insert(id, Entry { caller, links });
-        let (listed, driver) = (Listed { socket: self.clone(), id }, Driver::new(&self.shared, id, link));
+        let (listed, driver) =
+            (Listed { socket: self.clone(), id }, Driver::new(&self.shared, id, link, room));
         let run = async move {
             let _listed = listed;
             Box::pin(driver.run(later_links)).await;

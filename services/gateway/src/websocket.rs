@@ -20,6 +20,8 @@ use crate::{
     status::Status,
 };
 
+/// How much a client may send before it has a name.
+pub(crate) const NAMELESS_BYTES_MAX: u64 = 64 << 10;
 /// The version of RFC 6455.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 

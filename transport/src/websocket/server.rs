@@ -1,5 +1,7 @@
 //! The server's end of a WebSocket connection with a program outside of the mesh.
 
+mod metered;
+
 use std::{
     fmt, io,
     pin::Pin,
@@ -18,11 +20,13 @@ use tokio_tungstenite::{
     },
 };
 
+use self::metered::Metered;
 use super::messages::broken;
-use crate::door::ByteStream;
 
 /// The memory in which messages arrive, and in which small messages wait for a flush.
 const BUFFER_BYTES: usize = 16 << 10;
+/// How many answers to pings may wait for a client that does not read.
+const WAITING_PONGS_MAX: usize = 1024;
 /// What a frame that closes has room for.
 const REASON_BYTES: usize = 123;
 /// The code for a close that has none.
@@ -32,7 +36,11 @@ const NO_CODE: u16 = 1005;
 /// closes by itself, while it is read.
 ///
 /// A message that is too long is an error of the kind [`FileTooLarge`](io::ErrorKind::FileTooLarge).
-pub struct WebSocket(WebSocketStream<Box<dyn ByteStream>>);
+pub struct WebSocket {
+    messages: WebSocketStream<Metered>,
+    /// How many pings have come since everything was written.
+    waiting_pongs: usize,
+}
 
 /// One message of a [`WebSocket`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,15 +74,37 @@ impl WebSocket {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         message_bytes_max: usize,
     ) -> Self {
+        // The buffer for writing needs no bound: the sink takes no message while a large one waits.
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(BUFFER_BYTES)
-            // Bounds the answers to the pings of a client that does not read.
-            .max_write_buffer_size(message_bytes_max.saturating_mul(16).saturating_add(4 * BUFFER_BYTES))
             .max_message_size(Some(message_bytes_max))
             .max_frame_size(Some(message_bytes_max));
-        let stream: Box<dyn ByteStream> = Box::new(stream);
-        Self(WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await)
+        let stream = Metered { stream: Box::new(stream), bytes_read: 0, bytes_max: None };
+        let messages = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
+        Self { messages, waiting_pongs: 0 }
+    }
+
+    /// How many bytes have come, also of a message that is not complete.
+    #[must_use]
+    pub fn bytes_read(&self) -> u64 {
+        self.messages.get_ref().bytes_read
+    }
+
+    /// Sets or lifts a bound for [`bytes_read`](Self::bytes_read). A client that reaches the bound counts as one
+    /// whose message is too long.
+    pub fn limit_reading(&mut self, bytes_max: Option<u64>) {
+        self.messages.get_mut().bytes_max = bytes_max;
+    }
+
+    /// Writes the answer to a ping, or counts it as waiting.
+    fn answer_ping(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.waiting_pongs += 1;
+        match Pin::new(&mut *self).poll_flush(cx) {
+            Poll::Ready(flushed) => flushed,
+            Poll::Pending if self.waiting_pongs <= WAITING_PONGS_MAX => Ok(()),
+            Poll::Pending => Err(io::Error::other("the client sends pings, and does not read the answers")),
+        }
     }
 }
 
@@ -84,11 +114,15 @@ impl Stream for WebSocket {
     type Item = io::Result<WebSocketMessage>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(message) = ready!(Pin::new(&mut self.0).poll_next(cx)) else { return Poll::Ready(None) };
+        let Some(message) = ready!(Pin::new(&mut self.messages).poll_next(cx)) else {
+            return Poll::Ready(None);
+        };
         Poll::Ready(Some(match message {
             Ok(tungstenite::Message::Text(text)) => Ok(WebSocketMessage::Text(text.as_str().to_owned())),
             Ok(tungstenite::Message::Binary(bytes)) => Ok(WebSocketMessage::Binary(bytes)),
-            Ok(tungstenite::Message::Ping(bytes)) => Ok(WebSocketMessage::Ping(bytes)),
+            Ok(tungstenite::Message::Ping(bytes)) => {
+                self.answer_ping(cx).map(|()| WebSocketMessage::Ping(bytes))
+            }
             Ok(tungstenite::Message::Pong(bytes)) => Ok(WebSocketMessage::Pong(bytes)),
             Ok(tungstenite::Message::Close(frame)) => Ok(WebSocketMessage::Close {
                 code: frame.as_ref().map_or(NO_CODE, |frame| frame.code.into()),
@@ -106,7 +140,7 @@ impl Sink<WebSocketMessage> for WebSocket {
     type Error = io::Error;
 
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_ready(cx).map_err(broken)
+        Pin::new(&mut self.messages).poll_ready(cx).map_err(broken)
     }
 
     fn start_send(mut self: Pin<&mut Self>, message: WebSocketMessage) -> io::Result<()> {
@@ -121,15 +155,17 @@ impl Sink<WebSocketMessage> for WebSocket {
                 tungstenite::Message::Close(Some(CloseFrame { code: code.into(), reason: reason.into() }))
             }
         };
-        Pin::new(&mut self.0).start_send(message).map_err(broken)
+        Pin::new(&mut self.messages).start_send(message).map_err(broken)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx).map_err(broken)
+        ready!(Pin::new(&mut self.messages).poll_flush(cx)).map_err(broken)?;
+        self.waiting_pongs = 0;
+        Poll::Ready(Ok(()))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_close(cx).map_err(broken)
+        Pin::new(&mut self.messages).poll_close(cx).map_err(broken)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A call with streams: converts its items, and ends it when its caller loses the right to it.
+//! A call with streams: converts its items, and ends it when its caller loses the right to it or holds up others.
 
 use std::{
     pin::Pin,
@@ -8,13 +8,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use qmesh::{
-    Caller, Code, Failure, Outcome, Reason, Receiver,
+    Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
 use qmesh_schema::{Form, Method, Part};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::{converted, to_outside};
 use crate::{access::CHECK_EVERY, catalog::Service, counters::Taken, shared::Shared, status::Status};
@@ -43,13 +44,19 @@ struct Download {
 struct Running {
     items: Receiver<Bytes>,
     lapse: BoxFuture<'static, Failure>,
-    _taken: Taken,
+    _taken: (Taken, Option<Taken>),
 }
 
 impl Streams {
     pub(super) async fn call(self, mut request: RawRequest) -> Result<RawAnswer, Status> {
         let taken = self.shared.counters.streams.take(1, self.shared.limits.streams);
         let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
+        let taken = (taken, self.shared.take_arguments(&request)?);
+        let (holds_up_others, answered) = (self.holds_up_others(), CancellationToken::new());
+        if holds_up_others {
+            request.upload = request.upload.map(|items| self.without_silence(items, answered.clone()));
+        }
+        let call_time = self.shared.limits.call_time;
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         request.upload =
             request.upload.map(|items| Arc::clone(&call).upload(items, Arc::clone(&upload_failure)));
@@ -59,7 +66,12 @@ impl Streams {
             biased;
             answer = client.call(request) => answer,
             failure = &mut lapse => return Err(failure.into()),
+            () = sleep(call_time), if holds_up_others => {
+                let text = format!("the upload has held up other calls for {}", HumanDuration(call_time));
+                return Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, text).into());
+            }
         };
+        answered.cancel();
         let mut answer = converted(&call.service.contract, &call.method, call.form, answer);
         if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut answer {
             let running = Running { items: std::mem::replace(items, Receiver::of([])), lapse, _taken: taken };
@@ -68,6 +80,32 @@ impl Streams {
             return Err(failure.clone().into());
         }
         answer
+    }
+
+    /// Whether other calls may wait while the handler reads the upload. A `&mut self` method runs alone, so it
+    /// also waits for the handlers with `&self`.
+    fn holds_up_others(&self) -> bool {
+        self.method.upload
+            && self.service.contract.description().methods.iter().any(|method| method.exclusive)
+    }
+
+    /// Breaks an upload off if its next item is late before the handler has answered.
+    fn without_silence(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
+        let idle_time = self.shared.limits.idle_time;
+        Receiver::from_stream(stream::try_unfold(
+            (items, answered),
+            move |(mut items, answered)| async move {
+                let item = tokio::select! {
+                    biased;
+                    item = items.recv() => item?,
+                    Some(()) = answered.run_until_cancelled(sleep(idle_time)) => {
+                        let text = format!("the upload was silent for {}", HumanDuration(idle_time));
+                        return Err(Failure::new(Outcome::Unknown, Reason::Idle, text));
+                    }
+                };
+                Ok(item.map(|item| (item, (items, answered))))
+            },
+        ))
     }
 
     fn upload(self: Arc<Self>, items: Receiver<Bytes>, failed: UploadFailure) -> Receiver<Bytes> {

@@ -18,7 +18,9 @@ use super::{
     session::{Ending, Piece, Session},
     value,
 };
-use crate::{call::OutsideCall, catalog::Service, metadata::is_metadata, shared::Shared, status::Status};
+use crate::{
+    asked::Asked, call::OutsideCall, catalog::Service, metadata::is_metadata, shared::Shared, status::Status,
+};
 
 /// The calls that have not ended. Dropping this cancels them.
 pub(super) struct Calls {
@@ -161,8 +163,9 @@ async fn begin(
     }
     // The call itself does not end with the token, since the client may resume with a new one.
     shared.check_proof(&named.caller, named.until)?;
-    let service = shared.service(&call.service).await?;
-    let method = method(&service, &call)?;
+    let asked = Asked { shared, caller: &named.caller, service: &call.service, method: &call.method };
+    let service = shared.service(&call.service).await.map_err(|why| asked.missing(why))?;
+    let method = method(&asked, &service, &call)?;
     let arguments = cbor::to_json(&call.arguments).map_err(|why| {
         Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"))
     })?;
@@ -193,12 +196,13 @@ async fn begin(
 }
 
 /// The method that a call names, if the call fits it.
-fn method<'a>(service: &'a Service, call: &Call) -> Result<&'a Method, Status> {
+fn method<'a>(asked: &Asked<'_>, service: &'a Service, call: &Call) -> Result<&'a Method, Status> {
     let (name, wrong) = (&call.method, |text: String| Err(Status::refusal(Code::InvalidArgument, text)));
     let Some(method) = service.contract.method(name) else {
         let text = format!("{} has no method {name} that can be called from outside", call.service);
-        return Err(Status::refusal(Code::Unimplemented, text));
+        return Err(asked.missing(Status::refusal(Code::Unimplemented, text)));
     };
+    asked.check(service, method)?;
     if let Some((key, _)) = call.metadata.iter().find(|(key, _)| !is_metadata(&key.to_ascii_lowercase())) {
         return wrong(format!("`{key}` belongs to HTTP or to the gateway: give the metadata another key"));
     }

@@ -19,9 +19,10 @@ use super::{
     calls::{Calls, Step},
     frame::{Incoming, Outgoing, SessionId, Welcome},
     link::{Farewell, Heard, Link},
+    room::Room,
     session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
 };
-use crate::{counters::Taken, shared::Shared, status::Status};
+use crate::{shared::Shared, status::Status};
 
 /// What a connected session may hold before it counts towards the bound of all sessions. So a few clients that
 /// do not read cannot end the sessions of those that do.
@@ -38,7 +39,7 @@ pub(super) struct Driver {
     /// Resolves when the proof of the link's caller has lapsed.
     lapse: BoxFuture<'static, Status>,
     /// The session's part of the bound of all sessions.
-    room: Option<Taken>,
+    room: Room,
     is_draining: bool,
 }
 
@@ -52,7 +53,7 @@ enum Event {
 }
 
 impl Driver {
-    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link, room: Room) -> Self {
         let mut driver = Self {
             shared: Arc::clone(shared),
             id,
@@ -60,7 +61,7 @@ impl Driver {
             calls: Calls::new(shared),
             link: None,
             lapse: pending().boxed(),
-            room: None,
+            room,
             is_draining: false,
         };
         driver.welcome(link);
@@ -101,6 +102,10 @@ impl Driver {
 
     fn handle(&mut self, event: Event) -> ControlFlow<()> {
         let now = Instant::now();
+        // A large frame may take long, so each of its bytes is a sign of life.
+        if self.link.as_mut().is_some_and(Link::has_read_more) {
+            self.session.hear(now);
+        }
         match event {
             Event::Drain => {
                 self.is_draining = true;
@@ -184,13 +189,10 @@ impl Driver {
 
     /// Whether the gateway has room for what the session holds now.
     fn take_room(&mut self) -> bool {
-        drop(self.room.take());
         let bytes = match (self.session.held_bytes(), &self.link) {
-            (..=FREE_BYTES, Some(_)) => return true,
-            (held, Some(_)) => held - FREE_BYTES,
+            (held, Some(_)) => held.saturating_sub(FREE_BYTES),
             (held, None) => held + PARKED_OVERHEAD_BYTES,
         };
-        self.room = self.shared.counters.session_bytes.take(bytes, self.shared.limits.sessions_bytes_max);
-        self.room.is_some()
+        self.room.resize(bytes)
     }
 }

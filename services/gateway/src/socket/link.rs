@@ -25,6 +25,8 @@ pub(super) struct Link {
     /// Written before the frames of the session.
     pub welcome: Option<Bytes>,
     socket: WebSocket,
+    /// How many bytes had come at the last look.
+    bytes_read: u64,
     owner: oneshot::Sender<(WebSocket, Farewell)>,
 }
 
@@ -55,13 +57,19 @@ impl Link {
         named: Named,
     ) -> (Self, oneshot::Receiver<(WebSocket, Farewell)>) {
         let (owner, returned) = oneshot::channel();
-        (Self { hello, named, welcome: None, socket, owner }, returned)
+        (Self { hello, named, welcome: None, bytes_read: socket.bytes_read(), socket, owner }, returned)
     }
 
     /// Has the connection closed by the task that accepted it, so that the session need not wait.
     pub(super) fn close(self, farewell: Farewell) {
         // That task is gone only if the port is.
         drop(self.owner.send((self.socket, farewell)));
+    }
+
+    /// Whether bytes have come since this was last asked.
+    pub(super) fn has_read_more(&mut self) -> bool {
+        let before = std::mem::replace(&mut self.bytes_read, self.socket.bytes_read());
+        before < self.bytes_read
     }
 
     /// Waits for a message, and writes while there is none. So frames that are ready together share a write.

@@ -23,6 +23,9 @@ pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a client may be silent before its connection counts as cut.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// A ping waits behind the frames before it. So a client may be silent one second longer for each this many bytes
+/// that it has not acknowledged.
+const SLOW_BYTES_PER_SECOND: usize = 8 * 1024;
 /// How many bytes may wait for an acknowledgement before the streams of a session pause.
 const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
 /// The credit of each stream that a client sends.
@@ -201,11 +204,16 @@ impl Session {
         self.backlog.bytes + uploads.map(waiting).sum::<usize>()
     }
 
-    /// Takes a frame of the client. After an error, the session is over.
-    pub(super) fn receive(&mut self, frame: Incoming, now: Instant) -> Result<Option<Order>, Violation> {
+    /// Notes a sign of life of the client.
+    pub(super) fn hear(&mut self, now: Instant) {
         if let Link::Connected { heard, .. } = &mut self.link {
             *heard = now;
         }
+    }
+
+    /// Takes a frame of the client. After an error, the session is over.
+    pub(super) fn receive(&mut self, frame: Incoming, now: Instant) -> Result<Option<Order>, Violation> {
+        self.hear(now);
         self.is_ack_due |= !matches!(frame, Incoming::Ack { .. });
         self.received += u64::from(!matches!(frame, Incoming::Ack { .. } | Incoming::Ping));
         match frame {
@@ -300,7 +308,7 @@ impl Session {
     /// When [`tick`](Self::tick) has something to do.
     pub(super) fn wake_at(&self) -> Instant {
         let link = match self.link {
-            Link::Connected { heard, pinged } => (heard + SILENCE_MAX).min(pinged + PING_INTERVAL),
+            Link::Connected { heard, pinged } => (heard + self.patience()).min(pinged + PING_INTERVAL),
             Link::Parked { since } => since + PARKED_TIME_MAX,
         };
         self.calls.values().filter_map(|call| call.deadline).fold(link, Instant::min)
@@ -308,9 +316,10 @@ impl Session {
 
     /// Returns one thing that is due.
     pub(super) fn tick(&mut self, now: Instant) -> Option<Due> {
+        let patience = self.patience();
         match &mut self.link {
             Link::Parked { since } if now >= *since + PARKED_TIME_MAX => return Some(Due::Expiry),
-            Link::Connected { heard, .. } if now >= *heard + SILENCE_MAX => return Some(Due::Silence),
+            Link::Connected { heard, .. } if now >= *heard + patience => return Some(Due::Silence),
             Link::Connected { pinged, .. } if now >= *pinged + PING_INTERVAL => {
                 *pinged = now;
                 self.is_ping_due = true;
@@ -319,6 +328,11 @@ impl Session {
         }
         let late = self.calls.iter().find(|(_, call)| call.deadline.is_some_and(|deadline| now >= deadline));
         late.map(|(id, _)| Due::Deadline(*id))
+    }
+
+    /// How long the client may be silent.
+    fn patience(&self) -> Duration {
+        SILENCE_MAX + Duration::from_secs((self.backlog.bytes / SLOW_BYTES_PER_SECOND) as u64)
     }
 
     fn begin(&mut self, call: &Call, now: Instant) -> Result<(), Violation> {

@@ -77,6 +77,28 @@ async fn a_caller_sees_and_calls_what_the_rules_of_gateway_node_and_service_all_
 }
 
 #[tokio::test]
+async fn a_refusal_does_not_tell_whether_a_hidden_service_or_method_exists() {
+    let gateway = Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/new_total"]));
+    let mesh = Fixture::start(gateway, with_cart).await;
+    for protocol in [("accept", "*/*"), ("connect-protocol-version", "1")] {
+        let ask = async |path| mesh.post_with(path, &[BILLING[0], protocol], "{}").await;
+        let hidden = ask("/shop.Cart/Items").await;
+        assert_eq!(hidden.status, StatusCode::FORBIDDEN);
+        for (path, named) in [
+            ("/shop.Cart/Other", "shop.Cart/other"),
+            ("/shop.Cart/Audit", "shop.Cart/audit"),
+            ("/shop.Till/Items", "shop.Till/items"),
+        ] {
+            let refused = ask(path).await;
+            assert_eq!(refused.status, hidden.status, "{path}");
+            assert_eq!(refused.text(), hidden.text().replace("shop.Cart/items", named));
+        }
+        let allowed = ask("/shop.Cart/NewTotal").await;
+        assert!(allowed.text().to_lowercase().contains("unimplemented"), "{allowed:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_rules_of_the_node_apply_at_once_and_end_streams() {
     let front = |node: qmesh::NodeBuilder| node.authorize_by(allow("*", &["*/count"]));
     let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;

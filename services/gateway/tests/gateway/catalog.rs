@@ -1,6 +1,7 @@
 //! Services that come, change and go.
 
 use http::StatusCode;
+use qmesh_schema::Lock;
 use serde_json::json;
 
 use crate::fixture::{Fixture, eventually, open_gateway, with_cart};
@@ -87,4 +88,27 @@ async fn the_contract_follows_an_upgrade_and_its_rollback_and_no_call_fails() {
     upgraded.shutdown().await;
     eventually("the new field goes", async || !describes(&mesh, "visits").await).await;
     assert_eq!(profile().await, json!({ "age": 0 }));
+}
+
+#[tokio::test]
+async fn a_lock_file_fixes_the_field_numbers_of_arguments_and_answers() {
+    let numbers = json!({
+        "Item": { "used": { "id": 1, "name": 2 } },
+        "add_item()": { "used": { "item": 3 } },
+        "remove_item()": { "used": { "id": 7 } },
+    });
+    let file = json!({ "version": 1, "numbers": { "shop.Cart": numbers }, "contracts": {} });
+    let lock = Lock::parse(&file.to_string()).unwrap();
+    // The id is 42, and the name is `x`.
+    let (item, protobuf) = ("\x08\x2a\x12\x01x", [("content-type", "application/proto")]);
+    let add = format!("\x1a\x05{item}");
+
+    let mesh = Fixture::start(open_gateway().contracts(lock), with_cart).await;
+    assert_eq!(mesh.post_with("/shop.Cart/AddItem", &protobuf, &add).await.status, StatusCode::OK);
+    assert_eq!(mesh.post("/shop.Cart/Item", r#"{"id":42}"#).await.json()["name"], "x");
+    let removed = mesh.post_with("/shop.Cart/RemoveItem", &protobuf, "\x38\x2a").await;
+    assert!(removed.body.windows(item.len()).any(|bytes| bytes == item.as_bytes()), "{removed:?}");
+
+    let without_file = Fixture::cart().await;
+    assert_ne!(without_file.post_with("/shop.Cart/AddItem", &protobuf, &add).await.status, StatusCode::OK);
 }

@@ -16,3 +16,4 @@ mod json;
 mod outcomes;
 mod port;
 mod socket;
+mod uploads;

@@ -120,6 +120,23 @@ async fn bodies_are_bounded_in_size_in_sum_and_in_time() {
 }
 
 #[tokio::test]
+async fn the_arguments_of_calls_under_way_are_bounded_in_sum() {
+    let (mesh, signals) = limited(|limits| limits.bodies_bytes_max = 50_000).await;
+    let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(30_000));
+    let keep = async || mesh.post("/tests.Probe/Keep", &large).await;
+    let others = async {
+        signals.begun().await;
+        let problem = keep().await.json();
+        assert_eq!([&problem["reason"], &problem["outcome"]], ["overloaded", "not_sent"]);
+        assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::OK);
+        signals.allow();
+    };
+    assert_eq!(tokio::join!(Box::pin(keep()), Box::pin(others)).0.text(), "true");
+    signals.allow();
+    assert_eq!(keep().await.text(), "true");
+}
+
+#[tokio::test]
 async fn a_websocket_needs_a_valid_handshake_and_room() {
     let (mesh, _) = limited(|limits| limits.websockets = 1).await;
     let upgrade = async |version| {

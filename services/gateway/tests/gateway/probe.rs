@@ -11,6 +11,8 @@ use crate::fixture::PATIENCE;
 pub(crate) trait Probe {
     /// Answers when the test lets it.
     async fn wait(&self) -> bool;
+    /// As `wait`, with arguments.
+    async fn keep(&self, text: String) -> bool;
     async fn panic(&self);
     /// The metadata as `key=value`, and the id of the trace.
     async fn seen(&self, cx: &Context) -> Vec<String>;
@@ -63,6 +65,10 @@ impl Probe for Signals {
         self.begun.add_permits(1);
         self.allowed.acquire().await.unwrap().forget();
         true
+    }
+
+    async fn keep(&self, text: String) -> bool {
+        self.wait().await && !text.is_empty()
     }
 
     async fn panic(&self) {

@@ -18,6 +18,7 @@ const ADA: &str = "the-token-of-ada";
 const BOB: &str = "the-token-of-bob";
 const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
+const PING: u8 = 9;
 
 #[qmesh::service(name = "test.Gate")]
 pub trait Gate {
@@ -27,6 +28,8 @@ pub trait Gate {
     async fn watch(&self) -> Receiver<u8>;
     /// Answers with 3 MiB.
     async fn large(&self) -> String;
+    /// Answers with 512 KiB.
+    async fn medium(&self) -> String;
 }
 
 /// Each call that is under way holds a clone of the inner `Arc`.
@@ -41,6 +44,10 @@ impl Gate for Keeper {
 
     async fn large(&self) -> String {
         "a".repeat(3 << 20)
+    }
+
+    async fn medium(&self) -> String {
+        "a".repeat(512 << 10)
     }
 
     async fn watch(&self) -> Receiver<u8> {
@@ -62,8 +69,8 @@ async fn start() -> (Fixture, Keeper) {
     });
     let mut limits = Limits::default();
     limits.message_bytes_max = 100;
-    // One session can wait.
-    limits.sessions_bytes_max = 100_000;
+    // One session of each caller can wait.
+    limits.sessions_bytes_max = 200_000;
     let callers = Callers::new().tokens(&format!("ada {ADA}\nbob {BOB}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(Rules::new().allow(["client/ada"], ["*"]).unwrap());
     (Fixture::start_with(gateway.limits(limits), |front| front.serve(server), |back| back).await, keeper)
@@ -84,6 +91,18 @@ fn call(id: u8, method: &str) -> Vec<u8> {
         .concat()
 }
 
+/// The head of a binary message of this length.
+fn long_head(length: u64) -> Vec<u8> {
+    [&[0x80 | BINARY, 0xff][..], &length.to_be_bytes(), &[0; 4]].concat()
+}
+
+/// Lets time pass on the clock of the gateway.
+async fn pass(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+}
+
 fn has(frame: &[u8], words: &str) -> bool {
     String::from_utf8_lossy(frame).contains(words)
 }
@@ -93,6 +112,7 @@ struct Client(TcpStream);
 impl Client {
     async fn connect(fixture: &Fixture) -> Self {
         let mut stream = TcpStream::connect(fixture.address()).await.unwrap();
+        stream.set_nodelay(true).unwrap();
         let request = "GET /qmesh/socket HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
                        sec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
                        sec-websocket-protocol: qmesh.v1\r\n\r\n";
@@ -124,8 +144,12 @@ impl Client {
     async fn read(&mut self, opcode: u8) -> Vec<u8> {
         loop {
             let [first, length] = timeout(PATIENCE, self.0.read_u16()).await.unwrap().unwrap().to_be_bytes();
-            let length = if length == 126 { self.0.read_u16().await.unwrap() } else { length.into() };
-            let mut bytes = vec![0; length.into()];
+            let length: u64 = match length {
+                126 => self.0.read_u16().await.unwrap().into(),
+                127 => self.0.read_u64().await.unwrap(),
+                _ => length.into(),
+            };
+            let mut bytes = vec![0; length.try_into().unwrap()];
             self.0.read_exact(&mut bytes).await.unwrap();
             if first & 0x0f != BINARY || !matches!(bytes[0], 3 | 4) {
                 assert_eq!(first & 0x0f, opcode, "{}", String::from_utf8_lossy(&bytes));
@@ -192,9 +216,7 @@ async fn a_session_waits_a_minute_and_then_its_calls_are_cancelled() {
     keeper.has_calls(1).await;
     for (seconds, is_kept, attempt) in [(55, true, 2), (61, false, 3)] {
         ada.cut().await;
-        tokio::time::pause();
-        tokio::time::sleep(Duration::from_secs(seconds)).await;
-        tokio::time::resume();
+        pass(seconds).await;
         keeper.has_calls(is_kept.into()).await;
         let welcomed;
         (ada, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&session), attempt)).await;
@@ -215,6 +237,85 @@ async fn a_session_that_does_not_fit_into_the_bound_ends() {
     assert_eq!(welcomed, of_first);
     first.send(BINARY, &call(1, "large")).await;
     assert_eq!(first.close_code().await, 1013);
+}
+
+#[tokio::test]
+async fn the_waiting_sessions_of_one_caller_leave_room_for_another() {
+    let (fixture, _keeper) = start().await;
+    for _ in 0..4 {
+        Client::greet(&fixture, &hello(ADA, None, 1)).await.0.cut().await;
+    }
+    let (bob, session) = Client::greet(&fixture, &hello(BOB, None, 1)).await;
+    bob.cut().await;
+    assert_eq!(Client::greet(&fixture, &hello(BOB, Some(&session), 2)).await.1, session);
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_tell_whether_a_hidden_method_exists() {
+    let (fixture, _keeper) = start().await;
+    let (mut bob, _session) = Client::greet(&fixture, &hello(BOB, None, 1)).await;
+    bob.send(BINARY, &call(1, "pass")).await;
+    let hidden = bob.read(BINARY).await;
+    bob.send(BINARY, &call(2, "fail")).await;
+    let missing = bob.read(BINARY).await;
+    let words = |frame: &[u8]| String::from_utf8_lossy(&frame[2..]).into_owned();
+    assert_eq!(words(&missing), words(&hidden).replace("Gate/pass", "Gate/fail"));
+}
+
+#[tokio::test]
+async fn an_answer_may_be_far_larger_than_a_call_and_take_longer_than_a_silence() {
+    let (fixture, keeper) = start().await;
+    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    ada.send(BINARY, &call(1, "medium")).await;
+    // The answer leaves the gateway at once, as it does for a proxy before a slow link.
+    assert!(ada.read(BINARY).await.len() > 512 << 10);
+    pass(90).await;
+    keeper.0.add_permits(1);
+    ada.send(BINARY, &call(2, "pass")).await;
+    assert_eq!(ada.read(BINARY).await, [11, 2, 0xf5]);
+}
+
+#[tokio::test]
+async fn the_bytes_of_a_slow_frame_are_signs_of_life() {
+    let (fixture, keeper) = start().await;
+    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    keeper.0.add_permits(1);
+    let call = call(1, "pass");
+    ada.0.write_all(&long_head(call.len() as u64)).await.unwrap();
+    for piece in call.chunks(8) {
+        pass(25).await;
+        ada.0.write_all(piece).await.unwrap();
+    }
+    assert_eq!(ada.read(BINARY).await, [11, 1, 0xf5]);
+}
+
+#[tokio::test]
+async fn a_client_that_pings_and_does_not_read_is_cut() {
+    let (fixture, _keeper) = start().await;
+    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    let pings = [&[0x80 | PING, 0x80 | 0x64][..], &[0; 4 + 0x64]].concat().repeat(10_000);
+    for _ in 0..48 {
+        if timeout(PATIENCE, ada.0.write_all(&pings)).await.unwrap().is_err() {
+            return;
+        }
+    }
+    panic!("the gateway takes any number of pings");
+}
+
+#[tokio::test]
+async fn only_a_client_with_a_name_may_send_much() {
+    let callers = Callers::new().tokens(&format!("ada {ADA}")).unwrap();
+    let fixture = Fixture::start(Gateway::new(callers), |back| back).await;
+    let mut message = long_head(1 << 20);
+    message.resize(message.len() + (1 << 20), 0xff);
+
+    let mut nameless = Client::connect(&fixture).await;
+    nameless.0.write_all(&message[..64 << 10]).await.unwrap();
+    assert!(has(&nameless.read(BINARY).await, "the hello is too large"));
+
+    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    ada.0.write_all(&message).await.unwrap();
+    assert_eq!(ada.close_code().await, 1002, "the message is read, and is no frame");
 }
 
 #[tokio::test]

@@ -1,0 +1,111 @@
+//! Uploads that hold up the other calls of a service.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use qmesh::prelude::*;
+use qmesh_gateway::Limits;
+use tokio::time::sleep;
+
+use crate::fixture::{Answer, Fixture, open_gateway, post};
+
+const SHORT: Duration = Duration::from_millis(300);
+
+#[qmesh::service(name = "tests.Tally")]
+pub(crate) trait Tally {
+    async fn add(&mut self, numbers: Receiver<u32>) -> u32;
+    async fn peek(&self, numbers: Receiver<u32>) -> u32;
+    async fn echo(&mut self, numbers: Receiver<u32>) -> Receiver<u32>;
+    async fn touch(&mut self);
+}
+
+#[qmesh::service(name = "tests.Adder")]
+pub(crate) trait Adder {
+    async fn add(&self, numbers: Receiver<u32>) -> u32;
+}
+
+struct Sums;
+
+async fn sum(mut numbers: Receiver<u32>) -> u32 {
+    let mut sum = 0;
+    while let Ok(Some(number)) = numbers.recv().await {
+        sum += number;
+    }
+    sum
+}
+
+impl Tally for Sums {
+    async fn add(&mut self, numbers: Receiver<u32>) -> u32 {
+        sum(numbers).await
+    }
+
+    async fn peek(&self, numbers: Receiver<u32>) -> u32 {
+        sum(numbers).await
+    }
+
+    async fn echo(&mut self, numbers: Receiver<u32>) -> Receiver<u32> {
+        numbers
+    }
+
+    async fn touch(&mut self) {}
+}
+
+impl Adder for Sums {
+    async fn add(&self, numbers: Receiver<u32>) -> u32 {
+        sum(numbers).await
+    }
+}
+
+async fn start(change: impl FnOnce(&mut Limits)) -> Fixture {
+    let mut limits = Limits::default();
+    change(&mut limits);
+    let serve =
+        |node: qmesh::NodeBuilder| node.serve(TallyServer::new(|| Sums)).serve(AdderServer::new(|| Sums));
+    Fixture::start(open_gateway().limits(limits), serve).await
+}
+
+fn upload(path: &str, lines: Receiver<Frame<Bytes>>) -> Request<StreamBody<Receiver<Frame<Bytes>>>> {
+    post(path, &[("content-type", "application/jsonl")], StreamBody::new(lines))
+}
+
+/// An upload without an end has to fail for this reason, and to leave the service free.
+async fn ends_as(mesh: &Fixture, reason: &str) {
+    for path in ["/tests.Tally/Add", "/tests.Tally/Peek"] {
+        let (sender, lines) = qmesh::stream(1);
+        sender.send(Frame::data(Bytes::from("1\n"))).await.unwrap();
+        let problem = Answer::read(mesh.http2(upload(path, lines)).await).await.json();
+        assert_eq!([&problem["reason"], &problem["outcome"]], [reason, "unknown"], "{path}");
+        assert_eq!(mesh.post("/tests.Tally/Touch", "{}").await.status, StatusCode::OK);
+    }
+}
+
+#[tokio::test]
+async fn a_silent_upload_is_cut() {
+    ends_as(&start(|limits| limits.idle_time = SHORT).await, "idle").await;
+}
+
+#[tokio::test]
+async fn an_upload_ends_at_the_longest_time_of_a_call() {
+    ends_as(&start(|limits| limits.call_time = SHORT).await, "deadline_exceeded").await;
+}
+
+#[tokio::test]
+async fn an_upload_that_holds_up_nobody_may_be_silent() {
+    let mesh = start(|limits| limits.idle_time = 3 * SHORT).await;
+    let late = async |path| {
+        let (sender, lines) = qmesh::stream(1);
+        let send = async move {
+            sleep(8 * SHORT).await;
+            sender.send(Frame::data(Bytes::from("7\n"))).await.unwrap();
+            sender.finish();
+        };
+        let read = async { Answer::read(mesh.http2(upload(path, lines)).await).await };
+        tokio::join!(read, send).0
+    };
+    let (added, echoed) =
+        tokio::join!(Box::pin(late("/tests.Adder/Add")), Box::pin(late("/tests.Tally/Echo")));
+    assert_eq!([added.text(), echoed.text()], ["7", "{\"item\":7}\n{\"end\":true}\n"]);
+}
