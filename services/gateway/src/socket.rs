@@ -36,7 +36,7 @@ use crate::{
     body::Body,
     shared::Shared,
     status::Status,
-    websocket::{self, Message, NAMELESS_BYTES_MAX, WebSocket},
+    websocket::{self, Message, WebSocket},
 };
 
 /// Where clients connect.
@@ -115,7 +115,6 @@ impl Socket {
 
     /// Reads the first frame, and names the caller.
     async fn greet(&self, visit: &Visit, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
-        socket.limit_reading(Some(NAMELESS_BYTES_MAX));
         let first = async {
             loop {
                 match socket.next().await {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// How much a client may send before it has a name.
-pub(crate) const NAMELESS_BYTES_MAX: u64 = 64 << 10;
+const NAMELESS_BYTES_MAX: u64 = 64 << 10;
 /// The version of RFC 6455.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
@@ -36,7 +36,8 @@ pub(crate) fn offers<B>(request: &Request<B>, protocol: &str) -> bool {
 }
 
 /// Answers the handshake, and gives the WebSocket to `run` on a task that ends with the port. The answer names
-/// the subprotocol if the client [`offers`] it.
+/// the subprotocol if the client [`offers`] it. `run` has to lift the socket's bound for reading once the caller
+/// has a name.
 pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     shared: &Arc<Shared>,
     mut request: Request<Incoming>,
@@ -67,7 +68,9 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
         let _taken = taken;
         match upgraded.await {
             Ok(stream) => {
-                Box::pin(run(WebSocket::upgraded(TokioIo::new(stream), message_bytes_max).await)).await
+                let mut socket = WebSocket::upgraded(TokioIo::new(stream), message_bytes_max).await;
+                socket.limit_reading(Some(NAMELESS_BYTES_MAX));
+                Box::pin(run(socket)).await;
             }
             Err(error) => tracing::debug!(target: "qmesh::gateway", %error, "an upgrade has failed"),
         }

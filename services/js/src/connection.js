@@ -3,7 +3,7 @@
 import { Call } from "./call.js";
 import { decode, encode } from "./cbor.js";
 import { QmeshError } from "./error.js";
-import { HELLO, PING, REFUSED, SUBPROTOCOL, VERSION, WELCOME } from "./protocol.js";
+import { ACK, HELLO, PING, REFUSED, SUBPROTOCOL, VERSION, WELCOME } from "./protocol.js";
 import { Session } from "./session.js";
 
 /** @import { Request } from "./call.js" */
@@ -18,6 +18,8 @@ import { Session } from "./session.js";
 
 /** How long the handshake may take, and the answer to a ping. */
 const PATIENCE_MS = 10_000;
+/** How many times longer than usual a silence may last, while a large frame may be on its way. */
+const STRETCH_MAX = 16;
 /** The pause before an attempt is random up to a bound, which doubles from the first to the last of these. */
 const [PAUSE_MS_FIRST, PAUSE_MS_MAX] = [500, 30_000];
 /** The bound while the gateway still keeps the session. */
@@ -57,6 +59,8 @@ export class Connection extends EventTarget {
   #isPausing = false;
   #isRefused = false;
   #silenceMs = 0;
+  /** A WebSocket shows only whole frames. So each silence doubles the next one, until a frame gets through. */
+  #stretch = 1;
   #parkedMs = 0;
   /** Ends a pause, or a connection that is silent. @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
@@ -139,6 +143,7 @@ export class Connection extends EventTarget {
     try {
       const frame = decode(new Uint8Array(data));
       const [kind, ...fields] = frame.items;
+      if (kind !== WELCOME && kind !== ACK) this.#stretch = 1;
       if (this.#state === "online") this.#session.receive(frame);
       else if (kind === REFUSED) return this.#refuse(new QmeshError(fields[0]));
       else if (kind === WELCOME && fields[0] === VERSION) {
@@ -152,7 +157,7 @@ export class Connection extends EventTarget {
       this.#session.abandon("the gateway has broken the protocol");
       return this.#lose(`the gateway has broken the protocol: ${cause}`);
     }
-    this.#expect(this.#silenceMs);
+    this.#expect(this.#silenceMs * this.#stretch);
     this.#become("online");
   }
 
@@ -206,7 +211,10 @@ export class Connection extends EventTarget {
   /** The gateway has to say something within this time. @param {number} milliseconds */
   #expect(milliseconds) {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#lose("the gateway does not answer"), milliseconds);
+    this.#timer = setTimeout(() => {
+      if (this.#state === "online") this.#stretch = Math.min(2 * this.#stretch, STRETCH_MAX);
+      this.#lose("the gateway does not answer");
+    }, milliseconds);
   }
 
   /** @param {Connection["state"]} state @param {QmeshError} [error] */

@@ -141,6 +141,25 @@ test("pings keep a connection, and silence ends it", async (t) => {
   assert.deepEqual([states, first.closed], [["online", "offline"], 4000]);
 });
 
+test("each silence doubles the next one, until a frame gets through", async (t) => {
+  const { connection, cart, last, pass } = await stage(t);
+  last().welcome();
+  const large = cart.a();
+  const isCutAfter = async (/** @type {number} */ milliseconds) => {
+    await pass(milliseconds - 1);
+    assert.equal(connection.state, "online");
+    await pass(1);
+    assert.equal(connection.state, "offline");
+    await pass(500);
+    last().welcome({ received: 1 });
+    last().say(kind.ACK, 1);
+  };
+  for (const seconds of [35, 70, 140, 280, 560, 560]) await isCutAfter(seconds * 1000);
+  last().say(kind.ANSWER, 1, "a");
+  assert.equal(await large, "a");
+  await isCutAfter(35_000);
+});
+
 test("a call that the gateway never got is sent again with the time that is left, unless it was aborted", async (t) => {
   const { cart, last, pass } = await stage(t);
   last().welcome();

@@ -90,6 +90,7 @@ impl Socket {
                 Step::Admit { token } => {
                     let named = self.engine.shared.name(visit, token.as_deref()).or(Err(Close::Forbidden))?;
                     self.send(Message::Text(protocol::acknowledgement())).await?;
+                    self.socket.limit_reading(None);
                     return Ok(named);
                 }
                 Step::Send(text) => self.send(Message::Text(text)).await?,
