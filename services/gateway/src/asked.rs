@@ -30,7 +30,9 @@ impl Asked<'_> {
         let contracts = services.iter().map(|service| &service.contract);
         let meant = contracts.filter(|contract| contract.protobuf().full_name() == self.service);
         let mut names = meant.map(|contract| contract.name()).chain([self.service]);
-        let may_know = names.any(|name| self.shared.allows_named(self.caller, name, &method));
+        // Everybody knows health and reflection, which are the gateway's own.
+        let is_own = ["grpc.health.", "grpc.reflection."].iter().any(|own| self.service.starts_with(own));
+        let may_know = is_own || names.any(|name| self.shared.allows_named(self.caller, name, &method));
         if may_know { why } else { self.refusal() }
     }
 

@@ -14,11 +14,13 @@ use qmesh::{
     raw::{RawAnswer, RawBody, RawRequest},
 };
 use qmesh_schema::{Form, Method, Part};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{converted, to_outside};
-use crate::{access::CHECK_EVERY, catalog::Service, counters::Taken, shared::Shared, status::Status};
+use crate::{
+    access::CHECK_EVERY, catalog::Service, counters::Taken, limits::Limits, shared::Shared, status::Status,
+};
 
 /// What the streams of one call need.
 pub(super) struct Streams {
@@ -52,11 +54,10 @@ impl Streams {
         let taken = self.shared.counters.streams.take(1, self.shared.limits.streams);
         let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
         let taken = (taken, self.shared.take_arguments(&request)?);
-        let (holds_up_others, answered) = (self.holds_up_others(), CancellationToken::new());
-        if holds_up_others {
-            request.upload = request.upload.map(|items| self.without_silence(items, answered.clone()));
+        let answered = CancellationToken::new();
+        if self.holds_up_others() {
+            request.upload = request.upload.map(|items| self.timed(items, answered.clone()));
         }
-        let call_time = self.shared.limits.call_time;
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         request.upload =
             request.upload.map(|items| Arc::clone(&call).upload(items, Arc::clone(&upload_failure)));
@@ -66,10 +67,6 @@ impl Streams {
             biased;
             answer = client.call(request) => answer,
             failure = &mut lapse => return Err(failure.into()),
-            () = sleep(call_time), if holds_up_others => {
-                let text = format!("the upload has held up other calls for {}", HumanDuration(call_time));
-                return Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, text).into());
-            }
         };
         answered.cancel();
         let mut answer = converted(&call.service.contract, &call.method, call.form, answer);
@@ -89,23 +86,27 @@ impl Streams {
             && self.service.contract.description().methods.iter().any(|method| method.exclusive)
     }
 
-    /// Breaks an upload off if its next item is late before the handler has answered.
-    fn without_silence(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
-        let idle_time = self.shared.limits.idle_time;
-        Receiver::from_stream(stream::try_unfold(
-            (items, answered),
-            move |(mut items, answered)| async move {
-                let item = tokio::select! {
-                    biased;
-                    item = items.recv() => item?,
-                    Some(()) = answered.run_until_cancelled(sleep(idle_time)) => {
-                        let text = format!("the upload was silent for {}", HumanDuration(idle_time));
-                        return Err(Failure::new(Outcome::Unknown, Reason::Idle, text));
-                    }
-                };
-                Ok(item.map(|item| (item, (items, answered))))
-            },
-        ))
+    /// Breaks an upload off if it is silent or goes on for too long before the handler has answered. Cancelling
+    /// the call would not do, since a handler with `&mut self` goes on then.
+    fn timed(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
+        let Limits { idle_time, call_time, .. } = self.shared.limits;
+        let deadline = Instant::now() + call_time;
+        let next = move |(mut items, answered): (Receiver<Bytes>, CancellationToken)| async move {
+            let item = tokio::select! {
+                biased;
+                Some(()) = answered.run_until_cancelled(sleep_until(deadline)) => {
+                    let text = format!("the upload has held up other calls for {}", HumanDuration(call_time));
+                    Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, text))
+                }
+                item = items.recv() => item,
+                Some(()) = answered.run_until_cancelled(sleep(idle_time)) => {
+                    let text = format!("the upload was silent for {}", HumanDuration(idle_time));
+                    Err(Failure::new(Outcome::Unknown, Reason::Idle, text))
+                }
+            };
+            item.map(|item| item.map(|item| (item, (items, answered))))
+        };
+        Receiver::from_stream(stream::try_unfold((items, answered), next))
     }
 
     fn upload(self: Arc<Self>, items: Receiver<Bytes>, failed: UploadFailure) -> Receiver<Bytes> {
