@@ -93,6 +93,15 @@ async fn an_upload_ends_at_the_longest_time_of_a_call() {
 }
 
 #[tokio::test]
+async fn an_upload_to_the_node_of_the_gateway_ends_then_too() {
+    let mut limits = Limits::default();
+    limits.call_time = SHORT;
+    let front = |node: qmesh::NodeBuilder| node.serve(TallyServer::new(|| Sums));
+    let mesh = Fixture::start_with(open_gateway().limits(limits), front, |back| back).await;
+    ends_as(&mesh, "deadline_exceeded").await;
+}
+
+#[tokio::test]
 async fn an_upload_that_holds_up_nobody_may_be_silent() {
     let mesh = start(|limits| limits.idle_time = 3 * SHORT).await;
     let late = async |path| {
