@@ -172,11 +172,16 @@ impl Socket {
     /// Reads on after the frame that closes: unread bytes would reset the connection, and the
     /// client could lose the code. Reading also answers a client that has closed.
     async fn close(&mut self, end: End) {
+        let is_too_long = matches!(end, End::Close(Close::TooLong));
         if let End::Close(close) = end {
             let _gone =
                 self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
         }
         while let Some(Ok(_)) = self.socket.next().await {}
+        // The rest of such a message cannot be read, so the client gets time to read the code.
+        if is_too_long {
+            tokio::time::sleep(CLOSING_MAX).await;
+        }
     }
 }
 
