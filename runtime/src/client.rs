@@ -401,7 +401,8 @@ impl<C: Contract> Client<C> {
 
     /// The endpoint on this node, if calls go there.
     ///
-    /// An endpoint with another version of the contract is skipped if other nodes have one.
+    /// An endpoint with another version of the contract is skipped if other nodes have one. An endpoint
+    /// without a Rust contract is left to the attempts, which call it with bytes.
     ///
     /// # Errors
     /// The only endpoint has another version of the contract: *not sent*.
@@ -410,7 +411,7 @@ impl<C: Contract> Client<C> {
         match &table.local {
             None => Ok(None),
             Some(local) => match downcast(Arc::clone(local)) {
-                Err(_other) if table.remotes().next().is_some() => Ok(None),
+                Err(_other) if local.is_raw() || table.remotes().next().is_some() => Ok(None),
                 here => here.map(Some),
             },
         }
@@ -420,7 +421,8 @@ impl<C: Contract> Client<C> {
     fn new_attempts(&self, terms: CallTerms) -> CallAttempts {
         let skips_local = {
             let table = self.route().table(self.node());
-            table.local.is_some() && matches!(Self::local_endpoint(&table), Ok(None))
+            table.local.as_ref().is_some_and(|local| !local.is_raw())
+                && matches!(Self::local_endpoint(&table), Ok(None))
         };
         let attempts = CallAttempts::new(Arc::clone(self.node()), Arc::clone(self.route()), terms);
         if skips_local { attempts.remote_only() } else { attempts }

@@ -43,6 +43,7 @@ use crate::{
         head::{Head, MethodHead},
         items,
         messages::{Claim, Control, Hello, Open, Opened, OpenedMethod, WireFailure, Yielded},
+        notes,
     },
 };
 
@@ -161,6 +162,14 @@ pub fn runtime_head(bytes: &[u8]) {
 /// The answer to it.
 pub fn runtime_opened(bytes: &[u8]) {
     message::<Opened>(bytes);
+}
+
+/// The body of a reply that has notes.
+pub fn runtime_notes(bytes: &[u8]) {
+    let mut body = Bytes::copy_from_slice(bytes);
+    let Ok(read) = notes::take(&mut body) else { return };
+    let mut again = Bytes::from(notes::put(read.clone(), &body));
+    assert_eq!((notes::take(&mut again), again), (Ok(read), body));
 }
 
 /// A failure.
@@ -445,6 +454,7 @@ mod tests {
                 target("runtime_msgpack", runtime_msgpack, 2 << 20),
                 target("runtime_open", runtime_open, 8 << 10),
                 target("runtime_head", runtime_head, 64 << 10),
+                target("runtime_notes", runtime_notes, 1 << 20),
                 target("runtime_opened", runtime_opened, 8 << 10),
                 target("runtime_question", runtime_question, 32 << 10),
                 // As with any value in MessagePack.

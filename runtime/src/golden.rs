@@ -16,6 +16,7 @@ use crate::{
         Failure, Labels, Metadata, Outcome, Reason,
         inherited::{Allowance, Inherited, Terms},
         key::{self, CallKey, Candidate},
+        notes::{AnswerMetadata, Notes},
         stream::{Receiver, stream},
     },
     client::{
@@ -24,6 +25,7 @@ use crate::{
     },
     codec::Codec,
     config::{Config, Limits},
+    contract::{Code, Status},
     control::{
         query::{Answer, LifeQuestion, Query, RevisionQuestion, RunState},
         questions,
@@ -46,6 +48,7 @@ use crate::{
             BaggageEntry, CallHead, Claim, Control, Ended, Hello, ListNumber, Open, OpenMethod, Opened,
             OpenedMethod, Request, Response, Revocations, WireFailure, Yielded, control::Kind,
         },
+        notes,
         outbox::Outbox,
         rank::LostDials,
         unread::Unread,
@@ -237,7 +240,22 @@ async fn calls() -> Vec<Vector> {
     let (arguments, deadline) = (b"\x90".as_slice(), now + Duration::from_secs(10));
     begun.push(caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now).unwrap());
     vectors.push(("call_with_key", caller.written().await));
+    let head = Head::new(Allowance::USUAL, taking_notes());
+    begun.push(caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now).unwrap());
+    vectors.push(("call_that_takes_notes", caller.written().await));
     vectors.into_iter().map(|(name, bytes)| (name, bytes.into())).collect()
+}
+
+fn taking_notes() -> Labels {
+    let mut labels = Labels::NONE;
+    labels.take_notes();
+    labels
+}
+
+fn written_notes() -> Notes {
+    let one = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
+    let metadata = AnswerMetadata { headers: one("a", "1"), trailers: one("b", "2") };
+    Notes { text: Some("no".to_owned()), code: Some(Code::NotFound), metadata }
 }
 
 /// A position in a recorded trace.
@@ -280,6 +298,11 @@ async fn replies() -> Vec<Vector> {
     vectors.push(("reply_spent", taken(&replies).await));
     replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), 0);
     vectors.push(("reply_failure", taken(&replies).await));
+    let labels = taking_notes();
+    labels.notepad().unwrap().write(|notes| *notes = written_notes());
+    Reply::<u8, _>::wire(Responder::call(Arc::clone(&replies), 0).noted(&labels), Codec::MessagePack)
+        .answer(Err("no".to_owned()), (form(), form()));
+    vectors.push(("reply_with_notes", taken(&replies).await));
     replies.one_way.enter(1);
     replies.finish_one_way(OneWays { handled: 1, ..OneWays::default() });
     vectors.push(("acknowledge", taken(&replies).await));
@@ -299,6 +322,8 @@ async fn taken(replies: &Replies) -> Vec<u8> {
 async fn streams() -> Vec<Vector> {
     let (sender, cut) = stream::<u8>(1);
     sender.fail(Failure::unknown(Reason::Cancelled, "enough"));
+    let (sender, ended) = stream::<u8>(1);
+    sender.fail(Status::new(Code::NotFound, "no").into());
     let deadline = Instant::now() + Duration::from_secs(10);
     let arguments = Codec::MessagePack.encode(&("hi",)).unwrap();
     vec![
@@ -308,6 +333,7 @@ async fn streams() -> Vec<Vector> {
         ),
         ("items", filled(Receiver::of(["one", "two"].map(str::to_owned))).await),
         ("cut", filled(cut).await),
+        ("cut_with_code", filled(ended).await),
     ]
 }
 
@@ -424,6 +450,21 @@ fn a_golden_head_is_read() {
     let MethodHead { method, head } = Head::take(&mut rest, kind::CALL, &Limits::default()).unwrap();
     assert_eq!((method, head.allowance), (1, Allowance { hops: 31, retries: 4 }));
     assert_eq!(head.labels.metadata().unwrap().get("tenant"), Some("blue"));
+}
+
+#[test]
+fn golden_notes_and_codes_are_read() {
+    let call = payload("call_that_takes_notes", kind::CALL);
+    let MethodHead { head, .. } = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
+    assert!(head.labels.notepad().is_some());
+    let reply = payload("reply_with_notes", kind::REPLY);
+    let RawReply { mut body, .. } = RawReply::read(reply[1], reply.slice(3..)).unwrap().unwrap();
+    for cut in 0..body.len() - 3 {
+        assert_eq!(notes::take(&mut body.slice(..cut)).unwrap_err().reason(), Reason::BadReply);
+    }
+    assert_eq!((notes::take(&mut body), &body[..]), (Ok(written_notes()), &b"\xa2no"[..]));
+    let ended = failure_code::from_wire(read("cut_with_code", kind::CUT));
+    assert_eq!(ended, Failure::from(Status::new(Code::NotFound, "no")));
 }
 
 #[test]

@@ -261,6 +261,7 @@ pub mod raw {
             raw::{OwnError, RawAnswer, RawBody, RawError},
         },
         client::{RawClient, RawRequest},
+        service::{RawCall, RawContract, RawServer, RawServerError, RawService},
     };
 }
 
@@ -279,6 +280,8 @@ pub mod metrics {
 /// Ports for programs outside of the mesh, which speak protocols of their own.
 #[cfg(feature = "node")]
 pub mod outside {
+    #[cfg(feature = "websocket")]
+    pub use qmesh_transport::outside::WebConnector;
     pub use qmesh_transport::outside::{
         PortCertificate, QuicArrival, QuicPort, QuicStream, QuicVisitor, SecuredStream, accept_https,
     };
@@ -333,7 +336,7 @@ pub mod __private {
     pub use serde;
 
     #[cfg(feature = "node")]
-    pub use crate::service::{ErrorProbe, explained};
+    pub use crate::service::{ErrorProbe, QueuedRawCall, explained};
     #[cfg(feature = "protobuf")]
     pub use {
         crate::contract::protobuf::{read_message, read_oneof, write_message},

@@ -4,8 +4,12 @@
 //! present a certificate of the mesh, and needs none.
 
 pub(crate) mod certificate;
+#[cfg(feature = "websocket")]
+mod connector;
 mod web;
 
+#[cfg(feature = "websocket")]
+pub use self::connector::WebConnector;
 pub use self::{
     certificate::{PortCertificate, SecuredStream},
     web::accept_https,

@@ -15,7 +15,7 @@ mod config;
 mod messages;
 mod proxy;
 pub(crate) mod server;
-mod tls;
+pub(crate) mod tls;
 
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
@@ -65,8 +65,8 @@ impl Web {
     pub(crate) fn new(config: &WebConfig) -> Result<Self, ConfigError> {
         config.validate()?;
         let wrong = |field, rule| move |_unusable| ConfigError { field, rule };
-        let dialing =
-            tls::client(config).map_err(wrong("web.authorities", "must be certificates of authorities"))?;
+        let dialing = tls::client(config.authorities.as_deref(), tls::PROTOCOL)
+            .map_err(wrong("web.authorities", "must be certificates of authorities"))?;
         let accepting = config.certificate.as_ref().map(tls::server).transpose();
         let accepting =
             accepting.map_err(wrong("web.certificate", "must be a certificate with its own key"))?;

@@ -135,7 +135,7 @@ impl CallAttempts {
     }
 
     /// Calls an endpoint on this node. A one-way method is answered as soon as it is queued.
-    async fn call_local(
+    pub(super) async fn call_local(
         &mut self,
         local: &Arc<dyn Endpoint>,
         arguments: &mut EncodedArguments,

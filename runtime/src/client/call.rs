@@ -209,6 +209,11 @@ where
         State::Boxed(Box::pin(async move {
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
+                ReachedEndpoint::Local(local) if local.is_raw() => {
+                    let mut encoded = EncodedArguments::new(attempts.route.spec.codec, &arguments)?;
+                    let raw = in_turn(turn, attempts.call_local(&local, &mut encoded)).await?;
+                    decode::<R>(forms, encoded.answer_codec(), &raw)
+                }
                 ReachedEndpoint::Local(local) => {
                     let local = downcast::<C>(local)?;
                     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
@@ -220,15 +225,7 @@ where
                         attempts.terms,
                         Instant::now(),
                     )?;
-                    let mut answer = pin!(answer);
-                    // The first poll brings the call to the service's layers, if it has some. Then
-                    // the next call has its turn.
-                    let first = task::poll_once(answer.as_mut()).await;
-                    drop(turn);
-                    match first {
-                        Poll::Ready(answer) => answer,
-                        Poll::Pending => answer.await,
-                    }
+                    in_turn(turn, answer).await
                 }
                 ReachedEndpoint::Remote { remote, channel } => {
                     let codec = channel.codec();
@@ -278,6 +275,18 @@ where
             }
             call_local::<C, A, R>(client.node(), &local, arguments, make, terms, Instant::now())?.await
         })
+    }
+}
+
+/// Awaits a call on this node. Its first poll brings the call to the service's queue or layers. Then the next
+/// call has its turn.
+async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
+    let mut call = pin!(call);
+    let first = task::poll_once(call.as_mut()).await;
+    drop(turn);
+    match first {
+        Poll::Ready(answer) => answer,
+        Poll::Pending => call.await,
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     call::{Failure, Method, Reason},
     client::{CallOptions, Client},
     layer::{CallFacts, LayeredAnswer},
-    service::{Contract, method_name},
+    service::Contract,
     telemetry::{
         self, CallShape, CallTrace, CalledMethod, KeepDecision, MeasuredMethod, MethodName, Recorded, Trace,
         UnkeptFailure,
@@ -39,7 +39,7 @@ impl<C: Contract> Invocation<C> {
     }
 
     pub(crate) fn method_name(&self) -> &'static str {
-        method_name::<C>(self.method)
+        C::METHODS.get(self.method).map_or("", |method| method.name)
     }
 
     /// Decides about the trace, and records the invocation if it belongs to a trace or is watched.

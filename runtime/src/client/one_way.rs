@@ -272,6 +272,10 @@ where
         Box::pin(async move {
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
+                ReachedEndpoint::Local(local) if local.is_raw() => {
+                    let mut encoded = EncodedArguments::new(attempts.route.spec.codec, &arguments)?;
+                    attempts.call_local(&local, &mut encoded).await.map(drop)
+                }
                 ReachedEndpoint::Local(local) => {
                     let local = downcast::<C>(local)?;
                     attempts.terms.set_destination(attempts.node.name());

@@ -26,9 +26,15 @@ use crate::{
         open::{self, OpenChannel},
         outgoing_calls::AttemptResult,
         outgoing_stream_call::{self, StreamCaller},
+        raw::run_here,
         setters::setters,
     },
-    service::{Conditions, Contract, Envelope, LocalEndpoint, Settled, StreamReply},
+    codec::Codec,
+    service::{
+        Conditions, Contract, Endpoint, Envelope, Form, LocalEndpoint, RawReply, Settled, StreamReply,
+        StreamsByName, negotiate,
+    },
+    task,
     telemetry::Status,
     wire::frame::status,
 };
@@ -170,6 +176,9 @@ where
         },
     };
     match endpoint {
+        StreamEndpoint::Local(local) if local.is_raw() => {
+            Box::pin(call_raw(local, attempts, request, patience)).await
+        }
         StreamEndpoint::Local(local) => call_local(&downcast(local)?, attempts, request, patience).await,
         StreamEndpoint::Remote(channel) => call_remote(channel, attempts, request, patience).await,
     }
@@ -198,6 +207,52 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
     };
     attempts.terms.record_attempt_end(retries_spent, Status::of(&answer));
     answer.map(|answered| answered.map(|value| R::cut_by(value, &withdrawal)))
+}
+
+/// Calls a service of this node that has no Rust contract: values pass as the bytes that a channel would carry.
+async fn call_raw<C, A, U, R>(
+    local: Arc<dyn Endpoint>,
+    mut attempts: CallAttempts,
+    request: StreamRequest<C, A, U, R>,
+    patience: Patience,
+) -> StreamResult<R>
+where
+    C: Contract,
+    A: Serialize + DeserializeOwned,
+    U: Upload,
+    R: Answers,
+{
+    let StreamRequest { arguments, upload, forms: (items_form, value_form, error_form), .. } = request;
+    let (codec, limit) = (attempts.route.spec.codec, attempts.node.config().limits.message_bytes_max);
+    let method = negotiate::find(&attempts.route.spec.methods[attempts.terms.method], &*local)?.number;
+    let arguments = codec.encode_arguments(&arguments)?;
+    let conditions = Conditions {
+        deadline: patience.handler_deadline(),
+        cancel: Some(Arc::default()),
+        head: attempts.terms.begin_attempt(Choice::local(&attempts.node)),
+    };
+    let call = StreamsByName { guest: None, method, codec, arguments: &arguments, item_bytes_max: limit };
+    let service = local.call_with_streams(call, conditions).await?;
+    let outgoing = upload.outgoing(items_form, codec, limit).map(|items| items.0);
+    let (incoming, streams_to_come) = R::expect(value_form, codec);
+    let (to, answer) = oneshot::channel();
+    task::spawn_in(attempts.node.tasks(), run_here(service, outgoing, incoming.map(|items| items.0), to));
+    let answer = patience.wait_for(answer).await?.unwrap_or_else(|_| AttemptResult::channel_ended());
+    decode::<R>(streams_to_come, (value_form, error_form), codec, &attempts.terms.end_attempt(answer)?)
+}
+
+fn decode<R: Answers>(
+    streams_to_come: R::Coming,
+    (value_form, error_form): (R::Form, Form<R::Error>),
+    codec: Codec,
+    reply: &RawReply,
+) -> StreamResult<R> {
+    match reply.status {
+        status::VALUE => {
+            R::arrived(streams_to_come, value_form, codec, &reply.body).map(Ok).map_err(unreadable)
+        }
+        _ => error_form.read(codec, &reply.body).map(Err).map_err(unreadable),
+    }
 }
 
 async fn call_remote<C, A, U, R>(
@@ -236,12 +291,8 @@ where
     let answered = patience.wait_for(answer).await?;
     let answer = answered.unwrap_or_else(|_| AttemptResult::channel_ended());
     let reply = attempts.terms.end_attempt(answer);
-    let answer = reply.and_then(|reply| match reply.status {
-        status::VALUE => {
-            R::arrived(streams_to_come, value_form, codec, &reply.body).map(Ok).map_err(unreadable)
-        }
-        _ => error_form.read(codec, &reply.body).map(Err).map_err(unreadable),
-    });
+    let answer =
+        reply.and_then(|reply| decode::<R>(streams_to_come, (value_form, error_form), codec, &reply));
     answer.map_err(|failure| failure.at(remote.name()))
 }
 

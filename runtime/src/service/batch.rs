@@ -79,7 +79,7 @@ impl<C: Contract> Envelope<C> {
 
     #[inline]
     pub(super) fn method(&self) -> Option<&'static Method> {
-        C::METHODS.get(self.method_number())
+        C::method_of(&self.call, self.method_number())
     }
 }
 

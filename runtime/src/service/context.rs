@@ -25,7 +25,7 @@ use crate::{
     },
     events::MeshEvent,
     service::{
-        ChangeSignal, Host, Mailbox, OneWays, Replies, StateChanges,
+        ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
         authorize::{self, Decision, Policies},
         keys::Keys,
     },
@@ -79,6 +79,8 @@ pub(crate) struct ServiceCore {
     pub(crate) name: Arc<str>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) guard: Policies,
+    /// The methods of a service without a Rust contract.
+    pub(super) described: Option<Arc<Described>>,
     /// Limits the events about calls that a policy refused.
     pub(crate) refusal_log: RateLimit,
     pub(crate) telemetry: ServiceTelemetry,
@@ -459,6 +461,7 @@ impl ServiceCore {
             name: Arc::clone(&self.name),
             host: Arc::clone(&self.host),
             guard: Policies::default(),
+            described: self.described.clone(),
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
             telemetry: self.telemetry.clone(),
             ready: AtomicBool::new(true),

@@ -5,13 +5,13 @@ use std::fmt;
 
 use crate::{
     __private::Method,
-    call::{Failure, Reason},
+    call::Failure,
     codec::{BadArguments, Codec},
     description::{
         Description, ProtobufOrigin,
         outline::{Outline, ProtobufFiles},
     },
-    service::{Context, Holder, Ports, Responder},
+    service::{Context, Holder, Ports, QueuedRawCall, Responder},
 };
 
 /// The contract of a service: its name, its methods, and one type for all its calls.
@@ -30,6 +30,17 @@ pub trait Contract: fmt::Debug + Send + Sync + 'static {
 
     /// The doc comments and the types.
     fn outline() -> Outline;
+
+    /// Set for services without a Rust contract alone, whose calls are bytes.
+    #[doc(hidden)]
+    const FROM_RAW: Option<fn(QueuedRawCall) -> Self::Call> = None;
+
+    /// The method of a call, which has this number.
+    #[doc(hidden)]
+    #[inline]
+    fn method_of(_call: &Self::Call, number: usize) -> Option<&'static Method> {
+        Self::METHODS.get(number)
+    }
 
     /// Decodes a call that came over the wire.
     ///
@@ -88,13 +99,6 @@ impl Description {
         });
         Self { protobuf, ..C::outline().describe(C::NAME, C::METHODS) }
     }
-}
-
-/// The failure of a call whose arguments the service cannot read.
-pub(crate) fn unreadable<C: Contract>(method: usize, error: &BadArguments) -> Failure {
-    let method = C::METHODS.get(method).map(Method::to_string).unwrap_or_default();
-    let detail = format!("the service cannot read the arguments of `{method}`: {error}");
-    Failure::not_executed(Reason::BadArguments, detail)
 }
 
 /// Reports a bug: a call of a `&mut self` method was passed to [`Serve::shared`]. The `exclusive`

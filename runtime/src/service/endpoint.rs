@@ -27,7 +27,6 @@ use crate::{
         Revision, Settled, StreamsByName, Withdrawal,
         actor::ServiceMessage,
         context::{BlockingCall, ServiceCore},
-        contract,
         inbox::Inbox,
         incoming_calls::{self, ServedChannel},
         layered::{self, LayeredCall, one_way_timed_out},
@@ -44,6 +43,8 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn methods(&self) -> &'static [Method];
     /// The contract, under the name that the service has on this node.
     fn description(&self) -> Description;
+    /// Whether the service has no Rust contract, so that typed clients of this node, too, call it with bytes.
+    fn is_raw(&self) -> bool;
     /// What tells watchers that the state has changed.
     fn revision(&self) -> &Arc<Revision>;
     /// The codecs that the service speaks.
@@ -133,7 +134,7 @@ impl<C: Contract> LocalEndpoint<C> {
     ) -> Self {
         let channels = Arc::<OpenChannels>::default();
         let callers = ChannelCallers { caller: caller.clone(), guest: None };
-        let methods = (0..C::METHODS.len()).map(Some);
+        let methods = (0..core.methods::<C>().len()).map(Some);
         let own_rights = channels.add(callers, methods, |caller, method| admits::<C>(&core, caller, method));
         let own_rights = Arc::new(own_rights);
         let own_scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
@@ -199,14 +200,14 @@ impl<C: Contract> LocalEndpoint<C> {
 
     /// What ends a call with streams that this node makes itself, when the policies forbid the call.
     pub(crate) fn own_withdrawal(&self, method: usize) -> Withdrawal {
-        Withdrawal::new(&self.own_scope, &self.own_rights, method, method_name::<C>(method))
+        Withdrawal::new(&self.own_scope, &self.own_rights, method, self.core.method_name::<C>(method))
     }
 
     /// As [`own_withdrawal`](Self::own_withdrawal), for a call that this node makes for the caller of `scope`.
     pub(super) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
         let callers = ChannelCallers { caller: scope.caller.clone(), guest: None };
         let rights = Arc::new(self.rights(callers, vec![Some(method)]));
-        Withdrawal::new(scope, &rights, method, method_name::<C>(method))
+        Withdrawal::new(scope, &rights, method, self.core.method_name::<C>(method))
     }
 
     /// Queues a one-way send that has its slot, or passes it to the layers. Returns `None` if it is
@@ -263,7 +264,7 @@ impl<C: Contract> LocalEndpoint<C> {
         if self.own_rights.method(method).is_some_and(|method| method.is_allowed) {
             return Ok(());
         }
-        Err(self.own_scope.refuse(method_name::<C>(method)))
+        Err(self.own_scope.refuse(self.core.method_name::<C>(method)))
     }
 
     /// An error if the calling handler belongs to this service and the call could not begin before
@@ -279,11 +280,11 @@ impl<C: Contract> LocalEndpoint<C> {
         if handler.at != called {
             return Ok(());
         }
-        let runs_alone = C::METHODS.get(method).is_some_and(|method| method.exclusive);
+        let runs_alone = self.core.methods::<C>().get(method).is_some_and(|method| method.exclusive);
         if self.has_layers() || !(runs_alone || handler.method.exclusive) {
             return Ok(());
         }
-        let (caller, called) = (handler.method.name, method_name::<C>(method));
+        let (caller, called) = (handler.method.name, self.core.method_name::<C>(method));
         Err(would_deadlock(&self.core.name, caller, called, if runs_alone { called } else { caller }))
     }
 
@@ -302,7 +303,7 @@ impl<C: Contract> LocalEndpoint<C> {
     /// Tells the caller of an open channel which one-way methods it may not use now.
     pub(super) fn send_news(&self, rights: &Rights) {
         if let Some(replies) = rights.news()
-            && C::METHODS.iter().any(|method| method.one_way)
+            && self.core.methods::<C>().iter().any(|method| method.one_way)
         {
             replies.send_news(&negotiate::news(self, rights));
         }
@@ -320,7 +321,7 @@ impl<C: Contract> LocalEndpoint<C> {
     ) -> Result<Arc<CallScope>, Failure> {
         let Some(guest) = guest else {
             self.check_own_policy(method)?;
-            if !is_one_way::<C>(method) {
+            if !is_one_way::<C>(&self.core, method) {
                 self.check_deadlock(method, key)?;
             }
             return Ok(Arc::clone(&self.own_scope));
@@ -328,7 +329,7 @@ impl<C: Contract> LocalEndpoint<C> {
         let core = Arc::clone(&self.core);
         let scope = CallScope { caller: guest.clone(), guest: None, core, replies: None };
         if !admits::<C>(&self.core, guest, method) {
-            return Err(scope.refuse(method_name::<C>(method)));
+            return Err(scope.refuse(self.core.method_name::<C>(method)));
         }
         Ok(Arc::new(scope))
     }
@@ -344,17 +345,13 @@ fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) ->
     Failure::not_sent(Reason::TooManyHops, detail)
 }
 
-pub(crate) fn method_name<C: Contract>(method: usize) -> &'static str {
-    C::METHODS.get(method).map_or("", |method| method.name)
-}
-
 /// Whether the policies let `caller` call the method of that number.
 fn admits<C: Contract>(core: &ServiceCore, caller: &Caller, method: usize) -> bool {
-    C::METHODS.get(method).is_some_and(|method| core.guard.admits(caller, &core.name, method.name))
+    core.methods::<C>().get(method).is_some_and(|method| core.guard.admits(caller, &core.name, method.name))
 }
 
-fn is_one_way<C: Contract>(method: usize) -> bool {
-    C::METHODS.get(method).is_some_and(|method| method.one_way)
+fn is_one_way<C: Contract>(core: &ServiceCore, method: usize) -> bool {
+    core.methods::<C>().get(method).is_some_and(|method| method.one_way)
 }
 
 // === impl LocalEndpoint ===
@@ -365,11 +362,16 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     }
 
     fn methods(&self) -> &'static [Method] {
-        C::METHODS
+        self.core.methods::<C>()
     }
 
     fn description(&self) -> Description {
-        Description { service: self.core.name.to_string(), ..Description::of::<C>() }
+        let described = self.core.described.as_ref().map(|described| described.description.clone());
+        Description { service: self.core.name.to_string(), ..described.unwrap_or_else(Description::of::<C>) }
+    }
+
+    fn is_raw(&self) -> bool {
+        C::FROM_RAW.is_some()
     }
 
     fn revision(&self) -> &Arc<Revision> {
@@ -459,9 +461,9 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
             let scope = self.scope_of_single(guest, method, conditions.head.labels.key())?;
             let since = Instant::now();
             let deadline = conditions.deadline.unwrap_or(since);
-            let unreadable = |error: BadArguments| contract::unreadable::<C>(method, &error);
-            if is_one_way::<C>(method) {
-                let call = C::decode_one_way(method, codec, arguments).map_err(unreadable)?;
+            let unreadable = |error: BadArguments| self.core.unreadable::<C>(method, &error);
+            if is_one_way::<C>(&self.core, method) {
+                let call = self.core.decode_one_way::<C>(method, codec, arguments).map_err(unreadable)?;
                 // As every one-way send, it may wait for a slot until its deadline.
                 let admitted = timeout_at(deadline, self.inbox.admit_patiently()).await;
                 admitted.map_err(|_late| one_way_timed_out())??;
@@ -473,7 +475,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
             }
             let (to, answer) = oneshot::channel();
             let responder = || Responder::single(to).noted(&conditions.head.labels);
-            let call = C::decode(method, codec, arguments, responder).map_err(unreadable)?;
+            let call = self.core.decode::<C>(method, codec, arguments, responder).map_err(unreadable)?;
             self.inbox.admit(deadline, since).await?;
             let envelope = Envelope::new(call, method, conditions);
             Ok(self.run(&scope, envelope, answer, Instant::now()).await)

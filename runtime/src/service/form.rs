@@ -68,6 +68,18 @@ pub const fn stream_form<T: Serialize + DeserializeOwned + Send + 'static>() -> 
     StreamForm(Tables::<T>::STREAM)
 }
 
+impl Form<Bytes> {
+    /// The form of a value that is in the codec of the call already.
+    pub(crate) const VERBATIM: Self = Self(&FormTable {
+        write: |_codec, value, use_it| {
+            use_it(value);
+            Ok(())
+        },
+        bytes: |_codec, value| Ok(value.to_vec()),
+        read: |_codec, bytes| Ok(Bytes::copy_from_slice(bytes)),
+    });
+}
+
 impl<T: 'static> Form<T> {
     /// Encodes a value, and passes the bytes to `use_it`.
     ///

@@ -14,9 +14,7 @@ use crate::{
         ArgumentOrders, BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint,
         OneWays, Replies, Responder, incoming_stream_call,
         layered_calls::LayeredCalls,
-        method_name,
         rights::{AgreedMethod, ChannelRights},
-        unreadable,
     },
     telemetry::Trace,
     wire::{
@@ -233,7 +231,7 @@ impl<C: Contract> CallReceiver<C> {
             && let Some(RawFrame { kind: kind::ONE_WAY, payload: [first, arguments @ ..] }) = chunk.peek()
             && let Some(theirs) = Head::method_in_one_byte(*first)
             && let Some(AgreedMethod { number, is_allowed: true }) = rights.method(theirs)
-            && let Ok(call) = C::decode_one_way(number, codec, arguments)
+            && let Ok(call) = self.scope.core.decode_one_way::<C>(number, codec, arguments)
         {
             // Where the buffer need not grow, the envelope is built in its place.
             let envelope =
@@ -268,12 +266,12 @@ impl<C: Contract> CallReceiver<C> {
                     match self.agreed.arguments(method.number, payload) {
                         Ok(arguments) => self.add_call(call, method.number, conditions, &arguments),
                         Err(error) => {
-                            let failure = unreadable::<C>(method.number, &error);
+                            let failure = self.scope.core.unreadable::<C>(method.number, &error);
                             self.refuse_call(call, method.number, &conditions.head.trace, &failure);
                         }
                     }
                 } else {
-                    let failure = self.scope.refuse(method_name::<C>(method.number));
+                    let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
                     self.refuse_call(call, method.number, &conditions.head.trace, &failure);
                 }
                 Ok(())
@@ -289,7 +287,7 @@ impl<C: Contract> CallReceiver<C> {
                 } else {
                     // The sender learned that the policies deny the method when it opened the
                     // channel.
-                    let failure = self.scope.refuse(method_name::<C>(method.number));
+                    let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
                     self.refuse_one_way(method.number, &head.trace, &failure);
                 }
                 Ok(())
@@ -319,7 +317,7 @@ impl<C: Contract> CallReceiver<C> {
             None => {
                 let responder =
                     || Responder::call(Arc::clone(&self.replies), call).noted(&conditions.head.labels);
-                match C::decode(method, codec, arguments, responder) {
+                match self.scope.core.decode::<C>(method, codec, arguments, responder) {
                     Ok(typed) => return self.add(typed, method, conditions),
                     Err(error) => (error, conditions.head.trace),
                 }
@@ -332,19 +330,19 @@ impl<C: Contract> CallReceiver<C> {
                 }
             }
         };
-        self.refuse_call(call, method, &trace, &unreadable::<C>(method, &error));
+        self.refuse_call(call, method, &trace, &self.scope.core.unreadable::<C>(method, &error));
     }
 
     #[cold]
     fn refuse_call(&mut self, call: u32, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
-        self.scope.observe_refusal(method, C::METHODS, trace, failure);
+        self.scope.observe_refusal(method, self.scope.core.methods::<C>(), trace, failure);
         self.replies.send_failure(call, failure, 0);
     }
 
     #[inline]
     fn add_one_way(&mut self, method: usize, head: Head, arguments: &[u8]) {
-        match C::decode_one_way(method, self.agreed.codec, arguments) {
+        match self.scope.core.decode_one_way::<C>(method, self.agreed.codec, arguments) {
             Ok(typed) => {
                 self.one_way += 1;
                 match &mut self.layered {
@@ -362,7 +360,7 @@ impl<C: Contract> CallReceiver<C> {
     fn refuse_unreadable(&mut self, method: usize, trace: &Trace, error: &BadArguments) {
         let (service, caller) = (&*self.scope.core.name, self.scope.caller.name());
         tracing::debug!(target: "qmesh::service", service, caller, %error, "refused a one-way send");
-        self.refuse_one_way(method, trace, &unreadable::<C>(method, error));
+        self.refuse_one_way(method, trace, &self.scope.core.unreadable::<C>(method, error));
     }
 
     /// Takes the credit for a one-way send.
@@ -386,7 +384,7 @@ impl<C: Contract> CallReceiver<C> {
     #[cold]
     fn refuse_one_way(&mut self, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
-        self.scope.observe_refusal(method, C::METHODS, trace, failure);
+        self.scope.observe_refusal(method, self.scope.core.methods::<C>(), trace, failure);
         // The send counts as received before it counts as refused.
         self.replies.one_way.enter(std::mem::take(&mut self.one_way) + 1);
         self.replies.finish_one_way(OneWays { refused: 1, ..OneWays::default() });

@@ -15,9 +15,8 @@ use crate::{
         CallScope, Conditions, Contract, Envelope, LocalEndpoint, Ports, RawStreamReply, ServedStream,
         Settled, SettledStream, Withdrawal,
         incoming_calls::{Agreed, AgreedCall, ServedChannel},
-        method_name, put_reply_head,
+        put_reply_head,
         rights::AgreedMethod,
-        unreadable,
     },
     wire::{
         failure_code,
@@ -58,7 +57,8 @@ async fn serve<C: Contract>(
     let deadline = remaining.map(|remaining| deadline_after(Instant::now(), remaining));
     let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
     let _streams = link.add_streaming_call();
-    let (service, name) = (endpoint.core.name.to_string().into(), method_name::<C>(method.number).into());
+    let (service, name) =
+        (endpoint.core.name.to_string().into(), endpoint.core.method_name::<C>(method.number).into());
     let stream = ServedStream { service, method: name, caller: caller.clone() };
     let drained = endpoint.core.host.drain().track(Some(stream));
     let unread = link.unread(&agreed.limits);
@@ -69,13 +69,15 @@ async fn serve<C: Contract>(
     let mut ports = Ports::new(codec, agreed.limits.message_bytes_max, to).noted(&conditions.head.labels);
     let (caller, guest) = (caller.clone(), guest.clone());
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
-    let name = method_name::<C>(method.number);
+    let name = endpoint.core.method_name::<C>(method.number);
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
     let decoded = if method.is_allowed {
         agreed
             .arguments(method.number, &arguments)
-            .and_then(|arguments| C::decode_stream(method.number, codec, &arguments, &mut ports))
-            .map_err(|error| unreadable::<C>(method.number, &error))
+            .and_then(|arguments| {
+                endpoint.core.decode_stream::<C>(method.number, codec, &arguments, &mut ports)
+            })
+            .map_err(|error| endpoint.core.unreadable::<C>(method.number, &error))
     } else {
         Err(scope.refuse(name))
     };
@@ -93,7 +95,7 @@ async fn serve<C: Contract>(
             Either::Left(withdrawal.cut_answer(answer))
         }
         Err(failure) => {
-            scope.observe_refusal(method.number, C::METHODS, &trace, &failure);
+            scope.observe_refusal(method.number, endpoint.core.methods::<C>(), &trace, &failure);
             Either::Right(ready(Settled::without_retries(Err(failure))))
         }
     };

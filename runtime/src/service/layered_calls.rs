@@ -75,8 +75,10 @@ impl<C: Contract> LayeredCalls<C> {
         arguments: &[u8],
     ) -> Result<(), BadArguments> {
         let (to, settled) = oneshot::channel();
-        let typed =
-            C::decode(method, codec, arguments, || Responder::single(to).noted(&conditions.head.labels))?;
+        let typed = self
+            .scope
+            .core
+            .decode::<C>(method, codec, arguments, || Responder::single(to).noted(&conditions.head.labels))?;
         let envelope = Envelope::new(typed, method, conditions);
         self.arrived.push_back(ArrivedCall { envelope, answer: Some(PendingAnswer { call, settled }) });
         Ok(())

@@ -62,6 +62,9 @@ impl Context {
 
 /// Returns the handler's answer. If that is an error and the caller takes notes, `explain` is asked for
 /// the text and the code.
+///
+/// # Errors
+/// The handler's own error.
 #[inline]
 pub fn explained<T, E>(
     cx: &Context,

@@ -176,6 +176,12 @@ impl<T, E> Reply<T, E> {
         self.fail(failure, 0);
     }
 
+    /// Answers with a failure that the handler reports.
+    pub(super) fn answer_with_failure(mut self, failure: Failure) {
+        inherited::failed(failure.reason());
+        self.fail(failure, inherited::spent());
+    }
+
     fn fail(&mut self, failure: Failure, retries_spent: u32) {
         match self.target.take() {
             Some(ReplyTarget::Local(caller)) => {
@@ -284,7 +290,7 @@ impl Responder {
 impl NotedResponder {
     #[cold]
     #[inline(never)]
-    fn send(self: Box<Self>, status: u8, body: &[u8]) {
+    fn send(self, status: u8, body: &[u8]) {
         match self.notepad.take() {
             Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
             None => self.responder.send(status, body),

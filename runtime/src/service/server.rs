@@ -14,11 +14,11 @@ use qmesh_discovery::ServiceRecord;
 use ractor::{Actor, ActorCell, SpawnErr};
 
 use crate::{
-    call::Caller,
+    call::{Caller, Method},
     codec::Codec,
     layer::{CallLayer, LayerSide, Layers},
     service::{
-        Contract, Endpoint, LocalEndpoint, Serve,
+        Contract, Described, Endpoint, LocalEndpoint, Serve,
         actor::{ServiceActor, ServiceArguments},
         authorize::{Decision, Policies, Policy, Rules},
         context::ServiceCore,
@@ -66,6 +66,8 @@ pub struct Server<C, S> {
     lifecycle: Lifecycle<S>,
     layers: Option<Layers>,
     on_shard: bool,
+    /// Set for a service without a Rust contract.
+    described: Option<Arc<Described>>,
     codecs: Vec<Codec>,
     contract: PhantomData<fn() -> C>,
 }
@@ -188,9 +190,20 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             lifecycle: Lifecycle::NONE,
             layers: None,
             on_shard: false,
+            described: None,
             codecs: Codec::ALL.into_iter().chain(C::PROTOBUF.map(|_| Codec::Protobuf)).collect(),
             contract: PhantomData,
         }
+    }
+
+    /// This server with the methods of a description, in these codecs.
+    pub(super) fn described(self, described: Arc<Described>, codecs: &[Codec]) -> Self {
+        let name = described.description.service.as_str().into();
+        Self { name, described: Some(described), codecs: codecs.to_vec(), ..self }
+    }
+
+    fn methods(&self) -> &'static [Method] {
+        self.described.as_ref().map_or(C::METHODS, |described| described.methods)
     }
 
     /// The name of the service in the mesh (default: the name of its contract).
@@ -499,7 +512,7 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
             name: self.name.to_string(),
             version: self.version.clone(),
             weight: self.weight,
-            fingerprint: fingerprint::<C>(),
+            fingerprint: fingerprint(self.methods()),
         }
     }
 
@@ -530,11 +543,12 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let place = shard.unwrap_or_default();
         let is_ready = !has_entities && self.warm_up.is_none() && self.lifecycle.started.is_none();
         let sink = host.telemetry().clone();
-        let metrics = sink.side(&name, C::METHODS, false);
+        let metrics = sink.side(&name, self.methods(), false);
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
         let core = Arc::new(ServiceCore {
             name,
             guard: Policies::new([host.policies(), &self.policies].concat()),
+            described: self.described.clone(),
             host,
             refusal_log: RateLimit::new(1, TELL_EVERY),
             telemetry: ServiceTelemetry { service, node, sink, metrics },
@@ -593,8 +607,8 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
 
 /// A number that changes when a method is added, removed or altered (XXH3, 64 bits, over the sorted
 /// signatures).
-fn fingerprint<C: Contract>() -> u64 {
-    let mut signatures: Vec<String> = C::METHODS.iter().map(ToString::to_string).collect();
+fn fingerprint(methods: &[Method]) -> u64 {
+    let mut signatures: Vec<String> = methods.iter().map(ToString::to_string).collect();
     signatures.sort_unstable();
     xxhash_rust::xxh3::xxh3_64(signatures.join("\n").as_bytes())
 }

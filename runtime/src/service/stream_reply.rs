@@ -116,6 +116,12 @@ impl<A: Answers> StreamReply<A> {
         self.fail(failure, 0);
     }
 
+    /// Answers with a failure that the handler reports.
+    pub(super) fn answer_with_failure(mut self, failure: Failure) {
+        inherited::failed(failure.reason());
+        self.fail(failure, inherited::spent());
+    }
+
     fn fail(&mut self, failure: Failure, retries_spent: u32) {
         match self.target.take() {
             Some(StreamReplyTarget::Local(caller)) => {

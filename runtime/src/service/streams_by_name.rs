@@ -11,7 +11,7 @@ use crate::{
     codec::Codec,
     service::{
         Conditions, Contract, Envelope, LocalEndpoint, Ports, SettledStream, Withdrawal,
-        incoming_stream_call::PATIENCE, unreadable,
+        incoming_stream_call::PATIENCE,
     },
     wire::items::Incoming,
 };
@@ -50,8 +50,8 @@ pub(super) async fn call<C: Contract>(
     let scope = endpoint.scope_of_single(guest, method, conditions.head.labels.key())?;
     let (to, answer) = oneshot::channel();
     let mut ports = Ports::new(codec, item_bytes_max, to).noted(&conditions.head.labels);
-    let decoded = C::decode_stream(method, codec, arguments, &mut ports);
-    let call = decoded.map_err(|error| unreadable::<C>(method, &error))?;
+    let decoded = endpoint.core.decode_stream::<C>(method, codec, arguments, &mut ports);
+    let call = decoded.map_err(|error| endpoint.core.unreadable::<C>(method, &error))?;
     let now = Instant::now();
     let deadline = conditions.deadline.unwrap_or(now + PATIENCE);
     endpoint.inbox.admit(deadline, now).await?;

@@ -122,6 +122,19 @@ impl Trace {
         Self::of(SpanParent::of(Context::current()), None)
     }
 
+    /// W3C's headers `traceparent` and `tracestate`, for a request that leaves the mesh. A trace that only the
+    /// nodes keep is not sampled for others.
+    pub(crate) fn w3c_headers(&self) -> (Option<String>, Option<String>) {
+        let Self::Of(trace) = self else { return (None, None) };
+        let span = trace.below.context.span().span_context().clone();
+        if !span.is_valid() {
+            let kept = trace.below.kept.filter(|kept| kept.span != SpanId::INVALID);
+            return (kept.map(|kept| format!("00-{}-{}-00", kept.trace, kept.span)), None);
+        }
+        let parent = format!("00-{}-{}-{:02x}", span.trace_id(), span.span_id(), span.trace_flags().to_u8());
+        (Some(parent), Some(span.trace_state().header()).filter(|state| !state.is_empty()))
+    }
+
     /// The trace id as text, if there is one.
     pub(crate) fn id(&self) -> Option<String> {
         let Self::Of(trace) = self else { return None };

@@ -63,6 +63,8 @@ pub(crate) enum Command {
     Expose(commands::expose::Args),
     /// Open a port of this host that leads to an exposed server.
     Forward(commands::forward::Args),
+    /// Make a service of a gRPC server an endpoint of the mesh, by its reflection.
+    Import(commands::import::Args),
     /// Send messages that wait for their recipient, read them, or run a node that keeps them.
     Mailbox(mailbox::Args),
     /// Publish and subscribe, or run a node for topics.
@@ -123,6 +125,7 @@ impl Command {
             Self::Serve(serve) => Some(&serve.node),
             Self::Gateway(gateway) => Some(&gateway.node),
             Self::Expose(expose) => Some(&expose.node),
+            Self::Import(import) => Some(&import.node),
             Self::Forward(forward) => Some(&forward.node),
             Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => Some(&serve.node),
             Self::Topic(topic::Args { action: topic::Action::Serve(serve) }) => Some(&serve.node),
@@ -152,6 +155,7 @@ impl Command {
             Self::Serve(serve) => serve.node.hosting.metrics = address,
             Self::Gateway(gateway) => gateway.node.hosting.metrics = address,
             Self::Expose(expose) => expose.node.hosting.metrics = address,
+            Self::Import(import) => import.node.hosting.metrics = address,
             Self::Forward(forward) => forward.node.hosting.metrics = address,
             Self::Load(load) => load.hosting.metrics = address,
             Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => {
@@ -171,6 +175,7 @@ impl Command {
             Self::Serve(serve) => Some(serve.node.hosting.metrics),
             Self::Gateway(gateway) => Some(gateway.node.hosting.metrics),
             Self::Expose(expose) => Some(expose.node.hosting.metrics),
+            Self::Import(import) => Some(import.node.hosting.metrics),
             Self::Forward(forward) => Some(forward.node.hosting.metrics),
             Self::Load(load) => Some(load.hosting.metrics),
             Self::Mailbox(_) | Self::Topic(_) => match self.node_args() {

@@ -12,6 +12,7 @@ pub(crate) mod expose;
 pub(crate) mod forward;
 pub(crate) mod gateway;
 pub(crate) mod health;
+pub(crate) mod import;
 pub(crate) mod join;
 pub(crate) mod load;
 pub(crate) mod mailbox;

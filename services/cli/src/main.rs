@@ -101,6 +101,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Serve(serve) => Box::pin(commands::serve::run(serve, process, output)).await,
         Command::Gateway(gateway) => Box::pin(commands::gateway::run(gateway, process, output)).await,
         Command::Expose(expose) => Box::pin(commands::expose::run(expose, process, output)).await,
+        Command::Import(import) => Box::pin(commands::import::run(import, process, output)).await,
         Command::Forward(forward) => Box::pin(commands::forward::run(forward, process, output)).await,
         Command::Mailbox(mailbox) => Box::pin(commands::mailbox::run(mailbox, process, output)).await,
         Command::Topic(topic) => Box::pin(commands::topic::run(topic, process, output)).await,

@@ -19,6 +19,7 @@
 //! - `catalog`: the contracts of the services in the directory
 //! - `shared`, `access`, `call`, `metadata`, `status`: what all ways in share: names, rules, calls and their failures
 //! - `body`, `websocket`, `counters`: bodies of HTTP, upgrades, and what is counted
+//! - [`import`]: the other direction, a service of a gRPC server as an endpoint of the mesh
 //! - `args`, `run`: the flags of a gateway, and a program that has them
 //! - `json`: HTTP with JSON
 //! - `grpc`: gRPC, gRPC-Web and Connect
@@ -56,6 +57,8 @@ mod shared;
 mod socket;
 mod status;
 mod websocket;
+
+pub mod import;
 
 pub use qmesh_schema::Lock;
 pub use qmesh_services::outside::Callers;

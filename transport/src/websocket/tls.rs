@@ -8,19 +8,20 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::{WebCertificate, WebConfig};
+use super::WebCertificate;
 use crate::{
     crypto::default_provider,
     identity::{pem_certificates, pem_private_key},
 };
 
 /// What both sides speak inside.
-const PROTOCOL: &[u8] = b"http/1.1";
+pub(super) const PROTOCOL: &[u8] = b"http/1.1";
 
-/// The configuration of a side that dials.
-pub(super) fn client(config: &WebConfig) -> Result<Arc<ClientConfig>, rustls::Error> {
+/// The configuration of a side that dials, and asks for `protocol`. It trusts `authorities`, as PEM, or else the
+/// public ones.
+pub(crate) fn client(authorities: Option<&str>, protocol: &[u8]) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut roots = RootCertStore::empty();
-    match &config.authorities {
+    match authorities {
         Some(pem) => {
             for certificate in pem_certificates(pem) {
                 roots.add(certificate)?;
@@ -33,7 +34,7 @@ pub(super) fn client(config: &WebConfig) -> Result<Arc<ClientConfig>, rustls::Er
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    tls.alpn_protocols = vec![PROTOCOL.to_vec()];
+    tls.alpn_protocols = vec![protocol.to_vec()];
     tls.resumption = Resumption::disabled();
     Ok(Arc::new(tls))
 }

@@ -103,45 +103,11 @@ impl<T: Send + 'static> NamedStreams<T> {
         head: Head,
         request: StreamsByName<'_>,
     ) -> Result<NamedStreamCall<T>, Failure> {
-        let Ends { outgoing, incoming, mut to, answer } = self.ends(request.item_bytes_max);
+        let Ends { outgoing, incoming, to, answer } = self.ends(request.item_bytes_max);
         let deadline = answer.patience.handler_deadline();
         let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
         let service = endpoint.call_with_streams(request, conditions).await?;
-        let LocalStreams { incoming: upload, answer: settled, withdrawal } = service;
-        let running = async move {
-            let sending = async {
-                if let (Some(from), Some(upload)) = (outgoing, upload) {
-                    pipe::pass(from, upload, withdrawal.begun()).await;
-                }
-            };
-            // Returns whether the call goes on, so that its stream has to be sent to the end.
-            let receiving = async {
-                let Settled { result, retries_spent } = tokio::select! {
-                    biased;
-                    settled = settled => settled,
-                    // The caller has dropped the call.
-                    () = to.closed() => return false,
-                };
-                let (result, items) = match result {
-                    Ok(RawStreamReply { status, body, items }) => {
-                        (Ok(RawReply { status, body: body.into() }), items)
-                    }
-                    Err(failure) => (Err(failure), None),
-                };
-                let is_answer = result.is_ok();
-                let is_wanted = to.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
-                if let (Some(from), Some(incoming), true) = (items, incoming, is_wanted) {
-                    pipe::pass(from, incoming, withdrawal.begun()).await;
-                }
-                is_answer && is_wanted
-            };
-            tokio::pin!(sending, receiving);
-            tokio::select! {
-                biased;
-                () = &mut sending => drop(receiving.await),
-                goes_on = &mut receiving => if goes_on { sending.await },
-            }
-        };
+        let running = run_here(service, outgoing, incoming, to);
         Ok(NamedStreamCall { running: Box::pin(running), answer })
     }
 
@@ -161,6 +127,47 @@ impl<T: Send + 'static> NamedStreams<T> {
         let (to, reply) = oneshot::channel();
         let answer = ComingAnswer { patience: patience.within(handler_deadline), reply, items };
         Ends { outgoing, incoming, to, answer }
+    }
+}
+
+/// Moves the streams of a call that a service of this node has taken, and passes its answer `to` the caller.
+pub(crate) async fn run_here(
+    service: LocalStreams,
+    outgoing: Option<Box<dyn Outgoing>>,
+    incoming: Option<Incoming>,
+    mut to: oneshot::Sender<AttemptResult>,
+) {
+    let LocalStreams { incoming: upload, answer: settled, withdrawal } = service;
+
+    let sending = async {
+        if let (Some(from), Some(upload)) = (outgoing, upload) {
+            pipe::pass(from, upload, withdrawal.begun()).await;
+        }
+    };
+    // Returns whether the call goes on, so that its stream has to be sent to the end.
+    let receiving = async {
+        let Settled { result, retries_spent } = tokio::select! {
+            biased;
+            settled = settled => settled,
+            // The caller has dropped the call.
+            () = to.closed() => return false,
+        };
+        let (result, items) = match result {
+            Ok(RawStreamReply { status, body, items }) => (Ok(RawReply { status, body: body.into() }), items),
+            Err(failure) => (Err(failure), None),
+        };
+        let is_answer = result.is_ok();
+        let is_wanted = to.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
+        if let (Some(from), Some(incoming), true) = (items, incoming, is_wanted) {
+            pipe::pass(from, incoming, withdrawal.begun()).await;
+        }
+        is_answer && is_wanted
+    };
+    tokio::pin!(sending, receiving);
+    tokio::select! {
+        biased;
+        () = &mut sending => drop(receiving.await),
+        goes_on = &mut receiving => if goes_on { sending.await },
     }
 }
 

@@ -1,0 +1,77 @@
+//! The methods of a running service, and how its calls are decoded: by its contract, or by its description
+//! if it has no Rust contract. The compiler decides which, so a contract pays nothing.
+
+use crate::{
+    call::{Failure, Method, Reason},
+    codec::{BadArguments, Codec},
+    service::{Contract, Ports, QueuedRawCall, Responder, ServiceCore},
+};
+
+impl ServiceCore {
+    /// The methods. A method's number is its place here.
+    #[inline]
+    pub(crate) fn methods<C: Contract>(&self) -> &'static [Method] {
+        match (C::FROM_RAW, &self.described) {
+            (Some(_), Some(described)) => described.methods,
+            _ => C::METHODS,
+        }
+    }
+
+    pub(crate) fn method_name<C: Contract>(&self, method: usize) -> &'static str {
+        self.methods::<C>().get(method).map_or("", |method| method.name)
+    }
+
+    /// As [`Contract::decode`].
+    #[inline]
+    pub(crate) fn decode<C: Contract>(
+        &self,
+        method: usize,
+        codec: Codec,
+        arguments: &[u8],
+        responder: impl FnOnce() -> Responder,
+    ) -> Result<C::Call, BadArguments> {
+        match C::FROM_RAW {
+            None => C::decode(method, codec, arguments, responder),
+            Some(from) => {
+                QueuedRawCall::call(self.methods::<C>(), method, codec, arguments, responder).map(from)
+            }
+        }
+    }
+
+    /// As [`Contract::decode_one_way`].
+    #[inline(always)]
+    pub(crate) fn decode_one_way<C: Contract>(
+        &self,
+        method: usize,
+        codec: Codec,
+        arguments: &[u8],
+    ) -> Result<C::Call, BadArguments> {
+        match C::FROM_RAW {
+            None => C::decode_one_way(method, codec, arguments),
+            Some(from) => QueuedRawCall::one_way(self.methods::<C>(), method, codec, arguments).map(from),
+        }
+    }
+
+    /// As [`Contract::decode_stream`].
+    pub(crate) fn decode_stream<C: Contract>(
+        &self,
+        method: usize,
+        codec: Codec,
+        arguments: &[u8],
+        ports: &mut Ports,
+    ) -> Result<C::Call, BadArguments> {
+        match C::FROM_RAW {
+            None => C::decode_stream(method, codec, arguments, ports),
+            Some(from) => {
+                QueuedRawCall::with_streams(self.methods::<C>(), method, codec, arguments, ports).map(from)
+            }
+        }
+    }
+
+    /// The failure of a call whose arguments the service cannot read.
+    pub(crate) fn unreadable<C: Contract>(&self, method: usize, error: &BadArguments) -> Failure {
+        let method = self.methods::<C>().get(method).map(Method::to_string).unwrap_or_default();
+        let detail = format!("the service cannot read the arguments of `{method}`: {error}");
+        Failure::not_executed(Reason::BadArguments, detail)
+    }
+}

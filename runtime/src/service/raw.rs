@@ -1,0 +1,192 @@
+//! Services without a Rust contract: their methods come from a description, and their handler takes and
+//! returns bytes. In all other ways they are endpoints like the others.
+
+mod queued;
+mod table;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use self::queued::QueuedRawCall;
+use crate::{
+    call::{
+        Failure, Method,
+        raw::{RawAnswer, RawError},
+        stream::Receiver,
+    },
+    codec::{BadArguments, Codec},
+    description::{Description, outline::Outline},
+    service::{Context, Contract, Ports, Responder, Serve, Server, wrong_name},
+    telemetry::Trace,
+};
+
+/// Makes servers of services without a Rust contract.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RawServer;
+
+/// The handler of a service without a Rust contract.
+pub trait RawService: Send + Sync + 'static {
+    /// Serves a call. Calls run at the same time, as those of `&self` methods do, and the future is dropped
+    /// when its caller gives up.
+    ///
+    /// The answer has items if the method returns a stream, and otherwise a value; that of a one-way method
+    /// goes nowhere. Headers and trailers that [`Context::add_header`] would refuse are left out.
+    ///
+    /// The caller gets a [`RawError::Failed`] with its outcome, and may retry the call by that outcome. So
+    /// return *not executed* only if the call had no effect.
+    fn call(&self, cx: &Context, call: RawCall) -> impl Future<Output = Result<RawAnswer, RawError>> + Send;
+}
+
+/// A call that a [`RawService`] serves. The [`Context`] has its caller, deadline, key and metadata.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RawCall {
+    /// The place of the method in the description.
+    pub method: usize,
+    /// The codec of the arguments, the items and the answer: one of those that the server was given.
+    pub codec: Codec,
+    /// The arguments without the stream, as the caller sent them. Nothing has checked them.
+    pub arguments: Bytes,
+    /// The caller's stream, if the method takes one.
+    pub upload: Option<Receiver<Bytes>>,
+    /// The header `traceparent` for requests that leave the mesh, if the call is traced.
+    pub traceparent: Option<String>,
+    /// The header `tracestate` of that trace.
+    pub tracestate: Option<String>,
+}
+
+/// The contract of all services without a Rust contract, for the type of their [`Server`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct RawContract;
+
+/// Why a description cannot be served.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RawServerError {
+    /// No service can have the name; the text says why.
+    #[error("{0}")]
+    Name(String),
+    /// The description has this many methods, which is more than a contract may have.
+    #[error("the service has {0} methods; a contract has at most 256")]
+    TooManyMethods(usize),
+    /// Two methods have this name.
+    #[error("the service has two methods of the name {0:?}")]
+    SameName(String),
+    /// The signature of this method is malformed, or does not fit its name and its streams.
+    #[error(
+        "the signature of {0:?} must read `name(parameter: Type) -> Type`, or `name(parameter: Type) one-way` without streams"
+    )]
+    Signature(String),
+    /// This process has served too many different descriptions.
+    #[error("this process has served too many different descriptions: restart it")]
+    TooManyDescriptions,
+}
+
+/// What a service without a Rust contract has in place of one.
+#[derive(Debug)]
+pub(crate) struct Described {
+    pub(crate) description: Description,
+    pub(crate) methods: &'static [Method],
+}
+
+impl RawServer {
+    /// A server of the methods in `description`, under its name. It speaks these codecs alone. `factory`
+    /// makes the handler: at the start, and again after each panic.
+    ///
+    /// Typed clients can call the methods whose signatures they share. When a call of a method that is
+    /// described as `exclusive` has ended, watchers learn that the service has changed.
+    ///
+    /// # Errors
+    /// [`RawServerError`].
+    #[expect(clippy::new_ret_no_self, reason = "as with the servers that `#[qmesh::service]` writes")]
+    pub fn new<S: RawService>(
+        description: Description,
+        codecs: &[Codec],
+        factory: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Result<Server<RawContract, S>, RawServerError> {
+        if let Some(wrong) = wrong_name(&description.service) {
+            return Err(RawServerError::Name(wrong));
+        }
+        let methods = table::of(&description.methods)?;
+        Ok(Server::new(factory).described(Arc::new(Described { description, methods }), codecs))
+    }
+}
+
+// === impl RawContract ===
+
+/// The table is empty, and decodes nothing: the methods are those of [`Described`].
+impl Contract for RawContract {
+    const NAME: &'static str = "qmesh.Raw";
+    const METHODS: &'static [Method] = &[];
+    const FROM_RAW: Option<fn(QueuedRawCall) -> QueuedRawCall> = Some(std::convert::identity);
+    type Call = QueuedRawCall;
+
+    fn outline() -> Outline {
+        Outline { docs: &[], methods: Vec::new() }
+    }
+
+    fn method_of(call: &QueuedRawCall, _: usize) -> Option<&'static Method> {
+        Some(call.method())
+    }
+
+    fn decode(
+        method: usize,
+        _: Codec,
+        _: &[u8],
+        _: impl FnOnce() -> Responder,
+    ) -> Result<QueuedRawCall, BadArguments> {
+        Err(BadArguments::no_answer(method))
+    }
+
+    fn decode_one_way(method: usize, _: Codec, _: &[u8]) -> Result<QueuedRawCall, BadArguments> {
+        Err(BadArguments::not_one_way(method))
+    }
+
+    fn decode_stream(
+        method: usize,
+        _: Codec,
+        _: &[u8],
+        _: &mut Ports,
+    ) -> Result<QueuedRawCall, BadArguments> {
+        Err(BadArguments::no_streams(method))
+    }
+
+    fn refuse(call: QueuedRawCall, failure: Failure) {
+        call.refuse(failure);
+    }
+}
+
+impl<S: RawService> Serve<S> for RawContract {
+    type State = S;
+
+    async fn shared(service: &S, cx: &Context, call: QueuedRawCall) {
+        run(service, cx, call).await;
+    }
+
+    async fn exclusive(service: &mut S, cx: &Context, call: QueuedRawCall) {
+        run(service, cx, call).await;
+    }
+}
+
+async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
+    let QueuedRawCall { number, codec, arguments, upload, reply, .. } = call;
+    let reply = reply.begin();
+    let described = cx.core().described.as_deref();
+    let may_change = described.is_some_and(|described| described.description.methods[number].exclusive);
+    let _changed = may_change.then(|| ChangeAtEnd(cx));
+    let (traceparent, tracestate) = Trace::inherited().w3c_headers();
+    let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate };
+    reply.answer(cx, service.call(cx, call).await);
+}
+
+/// Tells watchers of a change when a call ends, also if its handler is dropped halfway.
+struct ChangeAtEnd<'a>(&'a Context);
+
+impl Drop for ChangeAtEnd<'_> {
+    fn drop(&mut self) {
+        self.0.changed();
+    }
+}

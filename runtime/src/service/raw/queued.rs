@@ -1,0 +1,180 @@
+//! A call of a service without a Rust contract, from its arrival to its answer.
+
+use bytes::Bytes;
+
+use crate::{
+    call::{
+        Failure, Method, Outcome, Reason,
+        notes::{AnswerMetadata, Section},
+        raw::{OwnError, RawAnswer, RawBody, RawError},
+        stream::Receiver,
+    },
+    codec::{BadArguments, Codec},
+    service::{
+        Context, Fallible, FallibleStreaming, Form, Ports, Reply, Responder, StreamForm, StreamReply,
+        explained,
+    },
+};
+
+/// A call that waits for its handler.
+#[derive(Debug)]
+pub struct QueuedRawCall {
+    method: &'static Method,
+    /// The place of the method in the description.
+    pub(super) number: usize,
+    pub(super) codec: Codec,
+    pub(super) arguments: Bytes,
+    pub(super) upload: Option<Receiver<Bytes>>,
+    pub(super) reply: AnyReply,
+}
+
+/// Where the answer goes, for each shape of a method.
+#[derive(Debug)]
+pub(super) enum AnyReply {
+    OneWay,
+    Value(Reply<Bytes, Bytes>),
+    ValueAfterUpload(StreamReply<Fallible<Bytes, Bytes>>),
+    Items(StreamReply<FallibleStreaming<Bytes, Bytes>>),
+}
+
+impl QueuedRawCall {
+    /// A call without streams.
+    ///
+    /// # Errors
+    /// The method has another shape. `responder` was not called.
+    pub(in crate::service) fn call(
+        methods: &'static [Method],
+        number: usize,
+        codec: Codec,
+        arguments: &[u8],
+        responder: impl FnOnce() -> Responder,
+    ) -> Result<Self, BadArguments> {
+        let method =
+            methods.get(number).filter(|method| !method.one_way && !method.upload && !method.download);
+        let method = method.ok_or_else(|| BadArguments::no_answer(number))?;
+        Ok(Self::new(method, number, codec, arguments, AnyReply::Value(Reply::wire(responder(), codec))))
+    }
+
+    /// A one-way send.
+    ///
+    /// # Errors
+    /// The method has an answer.
+    pub(in crate::service) fn one_way(
+        methods: &'static [Method],
+        number: usize,
+        codec: Codec,
+        arguments: &[u8],
+    ) -> Result<Self, BadArguments> {
+        let method = methods.get(number).filter(|method| method.one_way);
+        Ok(Self::new(
+            method.ok_or_else(|| BadArguments::not_one_way(number))?,
+            number,
+            codec,
+            arguments,
+            AnyReply::OneWay,
+        ))
+    }
+
+    /// A call with streams.
+    ///
+    /// # Errors
+    /// The method has no streams.
+    pub(in crate::service) fn with_streams(
+        methods: &'static [Method],
+        number: usize,
+        codec: Codec,
+        arguments: &[u8],
+        ports: &mut Ports,
+    ) -> Result<Self, BadArguments> {
+        let method = methods.get(number).filter(|method| method.upload || method.download);
+        let method = method.ok_or_else(|| BadArguments::no_streams(number))?;
+        let upload = method.upload.then(|| ports.receiver(StreamForm::VERBATIM));
+        let reply = if method.download {
+            AnyReply::Items(ports.reply())
+        } else {
+            AnyReply::ValueAfterUpload(ports.reply())
+        };
+        Ok(Self { upload, ..Self::new(method, number, codec, arguments, reply) })
+    }
+
+    fn new(method: &'static Method, number: usize, codec: Codec, arguments: &[u8], reply: AnyReply) -> Self {
+        Self { method, number, codec, arguments: Bytes::copy_from_slice(arguments), upload: None, reply }
+    }
+
+    pub(super) const fn method(&self) -> &'static Method {
+        self.method
+    }
+
+    /// Reports why the call will not run.
+    pub(super) fn refuse(self, failure: Failure) {
+        match self.reply {
+            AnyReply::OneWay => {}
+            AnyReply::Value(reply) => reply.refuse(failure),
+            AnyReply::ValueAfterUpload(reply) => reply.refuse(failure),
+            AnyReply::Items(reply) => reply.refuse(failure),
+        }
+    }
+}
+
+impl AnyReply {
+    /// Marks the handler as begun.
+    pub(super) fn begin(self) -> Self {
+        match self {
+            Self::OneWay => Self::OneWay,
+            Self::Value(reply) => Self::Value(reply.begin()),
+            Self::ValueAfterUpload(reply) => Self::ValueAfterUpload(reply.begin()),
+            Self::Items(reply) => Self::Items(reply.begin()),
+        }
+    }
+
+    /// Answers with what the handler returned.
+    pub(super) fn answer(self, cx: &Context, answer: Result<RawAnswer, RawError>) {
+        let body = match answer {
+            Ok(RawAnswer { body, metadata }) => {
+                add_metadata(cx, metadata);
+                Ok(body)
+            }
+            Err(RawError::Service(OwnError { value, text, code, metadata })) => {
+                add_metadata(cx, metadata);
+                explained(cx, Err(value), |_| (Some(text), code))
+            }
+            Err(RawError::Failed(failure)) => {
+                let outcome = failure.outcome().max(Outcome::NotExecuted);
+                return self.fail(failure.with_outcome(outcome));
+            }
+        };
+        let (values, items) = ((Form::VERBATIM, Form::VERBATIM), (StreamForm::VERBATIM, Form::VERBATIM));
+        match (self, body) {
+            (Self::Value(reply), Ok(RawBody::Value(value))) => reply.answer(Ok(value), values),
+            (Self::Value(reply), Err(error)) => reply.answer(Err(error), values),
+            (Self::ValueAfterUpload(reply), Ok(RawBody::Value(value))) => reply.answer(Ok(value), values),
+            (Self::ValueAfterUpload(reply), Err(error)) => reply.answer(Err(error), values),
+            (Self::Items(reply), Ok(RawBody::Items(stream))) => reply.answer(Ok(stream), items),
+            (Self::Items(reply), Err(error)) => reply.answer(Err(error), items),
+            (Self::OneWay, _) => {}
+            (reply, Ok(_)) => {
+                let detail = "the handler ran, but its answer has another shape than the method says";
+                reply.fail(Failure::unknown(Reason::BadReply, detail));
+            }
+        }
+    }
+
+    fn fail(self, failure: Failure) {
+        match self {
+            Self::OneWay => tracing::debug!(target: "qmesh::service", %failure, "a one-way send has failed"),
+            Self::Value(reply) => reply.answer_with_failure(failure),
+            Self::ValueAfterUpload(reply) => reply.answer_with_failure(failure),
+            Self::Items(reply) => reply.answer_with_failure(failure),
+        }
+    }
+}
+
+fn add_metadata(cx: &Context, metadata: AnswerMetadata) {
+    for (section, entries) in [(Section::Headers, metadata.headers), (Section::Trailers, metadata.trailers)] {
+        for (key, value) in entries {
+            if let Err(error) = cx.add_to_answer(section, key, value) {
+                tracing::debug!(target: "qmesh::service", %error, "a header or a trailer of an answer is left out");
+            }
+        }
+    }
+}

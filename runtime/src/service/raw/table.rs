@@ -1,0 +1,97 @@
+//! The table of methods of a service without a Rust contract.
+//!
+//! Handlers, layers and telemetry name a method by a reference that lives as long as the process. So a table
+//! is never freed. Equal descriptions share one table, and all tables together have a bound.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+
+use super::RawServerError;
+use crate::{
+    call::{Method, Parameter},
+    description::MethodDescription,
+    service::negotiate::METHODS_MAX,
+};
+
+/// The most bytes of signatures in all tables of a process.
+const TABLES_BYTES_MAX: usize = 4 << 20;
+
+/// The tables that this process has made, by their signatures and flags. A table never changes, so no node
+/// notices those of another.
+static TABLES: Mutex<BTreeMap<String, &'static [Method]>> = Mutex::new(BTreeMap::new());
+
+/// The parts of a signature.
+struct Signature<'a> {
+    name: &'a str,
+    /// The name and the type of each.
+    parameters: Vec<(&'a str, &'a str)>,
+    output: &'a str,
+}
+
+/// The table of these methods.
+pub(super) fn of(methods: &[MethodDescription]) -> Result<&'static [Method], RawServerError> {
+    check(methods)?;
+    let line = |method: &MethodDescription| {
+        format!("{:?}\n", (&method.signature, method.idempotent, method.upload.is_some(), method.download))
+    };
+    let key: String = methods.iter().map(line).collect();
+    let mut tables = TABLES.lock();
+    if let Some(known) = tables.get(&key) {
+        return Ok(known);
+    }
+    if tables.keys().map(String::len).sum::<usize>() + key.len() > TABLES_BYTES_MAX {
+        return Err(RawServerError::TooManyDescriptions);
+    }
+    let table: &'static [Method] = methods.iter().map(keep).collect::<Vec<_>>().leak();
+    tables.insert(key, table);
+    Ok(table)
+}
+
+fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
+    if methods.len() > METHODS_MAX {
+        return Err(RawServerError::TooManyMethods(methods.len()));
+    }
+    let mut names = BTreeSet::new();
+    for method in methods {
+        let is_named = parse(&method.signature, method.one_way).is_some_and(|read| read.name == method.name);
+        if !is_named || (method.one_way && (method.upload.is_some() || method.download)) {
+            return Err(RawServerError::Signature(method.name.clone()));
+        }
+        if !names.insert(&method.name) {
+            return Err(RawServerError::SameName(method.name.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// A method that lives as long as the process.
+fn keep(method: &MethodDescription) -> Method {
+    let signature = parse(method.signature.clone().leak(), method.one_way);
+    let Signature { name, parameters, output } = signature.expect("the signature was checked");
+    Method {
+        name,
+        parameters: parameters
+            .into_iter()
+            .map(|(name, ty)| Parameter { name, ty })
+            .collect::<Vec<_>>()
+            .leak(),
+        output,
+        idempotent: method.idempotent,
+        one_way: method.one_way,
+        upload: method.upload.is_some(),
+        download: method.download,
+        // A handler has `&self` alone.
+        exclusive: false,
+    }
+}
+
+/// Reads what `Display` writes for a [`Method`].
+fn parse(signature: &str, is_one_way: bool) -> Option<Signature<'_>> {
+    let (name, rest) = signature.split_once('(').filter(|(name, _)| !name.is_empty())?;
+    let (list, output) =
+        if is_one_way { (rest.strip_suffix(") one-way")?, "()") } else { rest.split_once(") -> ")? };
+    let parameters =
+        list.split(", ").filter(|_| !list.is_empty()).map(|parameter| parameter.split_once(": "));
+    Some(Signature { name, parameters: parameters.collect::<Option<_>>()?, output })
+}

@@ -1,0 +1,56 @@
+//! The description of an imported service. Its signatures are those that `qmesh-build` writes for the same
+//! file, so that a generated client can call the service.
+
+use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
+use prost_reflect::{MessageDescriptor, MethodDescriptor, ServiceDescriptor};
+use prost_types::method_options::IdempotencyLevel;
+use qmesh::description::{
+    Description, MethodDescription, ParameterDescription, ProtobufOrigin, TypeDescription,
+};
+
+/// The description of a service that the mesh knows by `name`.
+pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
+    let origin = ProtobufOrigin {
+        service: service.full_name().to_owned(),
+        files: service.parent_pool().encode_to_vec(),
+    };
+    Description {
+        service: name.to_owned(),
+        methods: service.methods().map(|method| describe(&method)).collect(),
+        protobuf: Some(origin),
+        ..Description::default()
+    }
+}
+
+fn describe(method: &MethodDescriptor) -> MethodDescription {
+    let name = method.name().to_snake_case();
+    let (request, answer) = (ty(&method.input()), ty(&method.output()));
+    let (has_upload, download) = (method.is_client_streaming(), method.is_server_streaming());
+    let takes = if has_upload {
+        format!("requests: Receiver<{}>", request.rust)
+    } else {
+        format!("request: {}", request.rust)
+    };
+    let returns = if download { format!("Receiver<{}>", answer.rust) } else { answer.rust.clone() };
+    let options = method.method_descriptor_proto().options.as_ref();
+    let level = options.map_or(IdempotencyLevel::IdempotencyUnknown, |options| options.idempotency_level());
+    let parameter = ParameterDescription { name: "request".to_owned(), ty: request.clone() };
+    MethodDescription {
+        signature: format!("{name}({takes}) -> Result<{returns},Status>"),
+        name,
+        docs: String::new(),
+        parameters: if has_upload { Vec::new() } else { vec![parameter] },
+        upload: has_upload.then_some(request),
+        answer,
+        error: Some(TypeDescription { rust: "Status".to_owned(), schema: None }),
+        download,
+        one_way: false,
+        idempotent: !has_upload && !download && level != IdempotencyLevel::IdempotencyUnknown,
+        exclusive: level != IdempotencyLevel::NoSideEffects,
+    }
+}
+
+/// A message has no schema: the files describe it.
+fn ty(message: &MessageDescriptor) -> TypeDescription {
+    TypeDescription { rust: message.name().to_upper_camel_case(), schema: None }
+}

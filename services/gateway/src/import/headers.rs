@@ -1,0 +1,79 @@
+//! What travels beside the messages of an imported call: metadata, the deadline and the trace to the server,
+//! and headers and trailers back.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use qmesh::{
+    Failure, Metadata, Outcome, Reason,
+    raw::{AnswerMetadata, RawCall},
+};
+
+/// Headers that belong to one HTTP connection or request, and so are not passed on. Nor is any header
+/// that begins with `grpc-`.
+const RESERVED: [&str; 14] = [
+    "accept-encoding",
+    "connection",
+    "content-encoding",
+    "content-length",
+    "content-type",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "traceparent",
+    "tracestate",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+/// `grpc-timeout` has at most eight digits.
+const TIMEOUT_DIGITS_END: u128 = 100_000_000;
+
+/// The headers of a call.
+///
+/// # Errors
+/// A value of the metadata cannot be a header: *not executed*.
+pub(super) fn of_call(
+    metadata: &Metadata,
+    call: &RawCall,
+    remaining: Option<Duration>,
+) -> Result<HeaderMap, Failure> {
+    let timeout = remaining.map(timeout);
+    let own =
+        [("traceparent", &call.traceparent), ("tracestate", &call.tracestate), ("grpc-timeout", &timeout)];
+    let own = own.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
+    let mut headers = HeaderMap::new();
+    for (key, value) in metadata.iter().filter(|(key, _)| !is_reserved(key)).chain(own) {
+        let (Ok(name), Ok(value), true) =
+            (HeaderName::try_from(key), HeaderValue::try_from(value), value.is_ascii())
+        else {
+            let detail =
+                format!("gRPC takes only printable ASCII as metadata, and the value of `{key}` is none");
+            return Err(Failure::new(Outcome::NotExecuted, Reason::BadArguments, detail));
+        };
+        headers.insert(name, value);
+    }
+    Ok(headers)
+}
+
+/// The headers and trailers of a reply that a caller gets.
+pub(super) fn of_reply(headers: &HeaderMap, trailers: &HeaderMap) -> AnswerMetadata {
+    let entries = |all: &HeaderMap| {
+        let passed = all.iter().filter(|(name, _)| !is_reserved(name.as_str()));
+        passed.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned()))).collect()
+    };
+    AnswerMetadata { headers: entries(headers), trailers: entries(trailers) }
+}
+
+fn is_reserved(key: &str) -> bool {
+    key.starts_with("grpc-") || RESERVED.contains(&key)
+}
+
+/// The value of `grpc-timeout`, rounded up: the caller's own deadline comes first.
+fn timeout(remaining: Duration) -> String {
+    match remaining.as_millis() + 1 {
+        millis @ ..TIMEOUT_DIGITS_END => format!("{millis}m"),
+        millis => format!("{}S", millis.div_ceil(1000).min(TIMEOUT_DIGITS_END - 1)),
+    }
+}

@@ -1,0 +1,67 @@
+//! The messages of an imported service in the codec of a call: as they are in Protobuf, or converted from
+//! and to Protobuf's JSON.
+
+use bytes::Bytes;
+use prost::Message as _;
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use qmesh::Codec;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// Converts the messages of one type for one call.
+#[derive(Clone, Debug)]
+pub(super) struct Converter {
+    /// None if the call is in Protobuf.
+    json: Option<MessageDescriptor>,
+}
+
+/// The arguments of a method without an upload, in JSON.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Arguments<'a> {
+    #[serde(borrow)]
+    request: Option<&'a RawValue>,
+}
+
+impl Converter {
+    pub(super) fn new(codec: Codec, message: impl FnOnce() -> MessageDescriptor) -> Self {
+        Self { json: (codec == Codec::Json).then(message) }
+    }
+
+    /// The request that the arguments of a call hold. The error says what is wrong with the arguments.
+    pub(super) fn request(&self, arguments: Bytes) -> Result<Bytes, String> {
+        if self.json.is_none() {
+            return Ok(arguments);
+        }
+        let read: Arguments<'_> = serde_json::from_slice(&arguments).map_err(|error| error.to_string())?;
+        read.request.map_or_else(
+            || Ok(Bytes::new()),
+            |request| self.for_server(arguments.slice_ref(request.get().as_bytes())),
+        )
+    }
+
+    /// A message of the caller, in Protobuf.
+    pub(super) fn for_server(&self, message: Bytes) -> Result<Bytes, String> {
+        let Some(descriptor) = &self.json else { return Ok(message) };
+        let mut json = serde_json::Deserializer::from_slice(&message);
+        let read = DynamicMessage::deserialize(descriptor.clone(), &mut json)
+            .and_then(|read| json.end().map(|()| read));
+        read.map(|read| read.encode_to_vec().into())
+            .map_err(|error| format!("no {}: {error}", descriptor.full_name()))
+    }
+
+    /// A message of the server, in the caller's codec. As in the JSON of other services, fields have their
+    /// names of the file, none is left out, and 64-bit integers are numbers.
+    pub(super) fn for_caller(&self, message: Bytes) -> Result<Bytes, String> {
+        let Some(descriptor) = &self.json else { return Ok(message) };
+        let wrong = |error: &dyn std::fmt::Display| format!("no {}: {error}", descriptor.full_name());
+        let read = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| wrong(&error))?;
+        let options = SerializeOptions::new()
+            .use_proto_field_name(true)
+            .skip_default_fields(false)
+            .stringify_64_bit_integers(false);
+        let mut json = serde_json::Serializer::new(Vec::new());
+        read.serialize_with_options(&mut json, &options).map_err(|error| wrong(&error))?;
+        Ok(json.into_inner().into())
+    }
+}

@@ -1,0 +1,195 @@
+//! Asks a gRPC server for the files that describe one of its services.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use prost::Message;
+use prost_reflect::{DescriptorPool, ServiceDescriptor};
+use prost_types::FileDescriptorProto;
+use qmesh::{Code, Failure, Receiver, Status};
+use tokio::time::timeout;
+
+use super::{ImportError, link::Link};
+
+/// The method of reflection in its two versions, which have the same messages.
+const VERSIONS: [&str; 2] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
+/// How long the server has to describe the service.
+const REFLECTION_MAX: Duration = Duration::from_secs(30);
+/// The most files that describe a service.
+const IMPORTED_FILES_MAX: usize = 512;
+/// The most bytes of these files.
+const IMPORTED_FILES_BYTES_MAX: usize = 2 << 20;
+
+/// `ServerReflectionRequest`, with one field set.
+#[derive(Clone, Message)]
+struct Question {
+    #[prost(string, optional, tag = "3")]
+    file_by_filename: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    file_containing_symbol: Option<String>,
+    #[prost(string, optional, tag = "7")]
+    list_services: Option<String>,
+}
+
+/// `ServerReflectionResponse`.
+#[derive(Clone, Message)]
+struct Answer {
+    #[prost(message, optional, tag = "4")]
+    files: Option<Files>,
+    #[prost(message, optional, tag = "6")]
+    services: Option<Services>,
+    #[prost(message, optional, tag = "7")]
+    error: Option<ErrorAnswer>,
+}
+
+/// `FileDescriptorResponse`. A `FileDescriptorSet` has the same bytes.
+#[derive(Clone, Message)]
+struct Files {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    encoded: Vec<Bytes>,
+}
+
+/// `ListServiceResponse`.
+#[derive(Clone, Message)]
+struct Services {
+    #[prost(message, repeated, tag = "1")]
+    all: Vec<ServiceName>,
+}
+
+#[derive(Clone, Message)]
+struct ServiceName {
+    #[prost(string, tag = "1")]
+    name: String,
+}
+
+#[derive(Clone, Message)]
+struct ErrorAnswer {
+    #[prost(int32, tag = "1")]
+    code: i32,
+    #[prost(string, tag = "2")]
+    message: String,
+}
+
+/// One version of a server's reflection.
+#[derive(Clone, Copy)]
+struct Reflection<'a> {
+    link: &'a Link,
+    path: &'a str,
+}
+
+/// The files that a server has sent so far.
+#[derive(Default)]
+struct Gathered {
+    files: BTreeMap<String, Bytes>,
+    /// The files that those import.
+    imports: BTreeSet<String>,
+}
+
+/// The service of that name, in a pool with all files that it needs.
+pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor, ImportError> {
+    let asking = async {
+        for path in VERSIONS {
+            match (Reflection { link, path }).find(service).await {
+                Err(ImportError::Refused(Status { code: Code::Unimplemented, .. })) => {}
+                found => return found,
+            }
+        }
+        Err(ImportError::NoReflection)
+    };
+    let late =
+        |_elapsed| ImportError::Unreachable("the server's reflection does not answer in time".to_owned());
+    timeout(REFLECTION_MAX, asking).await.map_err(late)?
+}
+
+impl Reflection<'_> {
+    async fn find(self, service: &str) -> Result<ServiceDescriptor, ImportError> {
+        let mut gathered = Gathered::default();
+        match self
+            .ask(Question { file_containing_symbol: Some(service.to_owned()), ..Question::default() })
+            .await
+        {
+            Err(ImportError::Refused(Status { code: Code::NotFound, .. })) => {
+                return Err(self.unknown(service).await);
+            }
+            answer => gathered.add(answer?)?,
+        }
+        while let Some(name) = gathered.missing() {
+            gathered.add(
+                self.ask(Question { file_by_filename: Some(name.clone()), ..Question::default() }).await?,
+            )?;
+            if !gathered.files.contains_key(&name) {
+                return Err(wrong(&format!("the server does not send the file {name:?}")));
+            }
+        }
+        let set = Files { encoded: gathered.files.into_values().collect() }.encode_to_vec();
+        let pool = DescriptorPool::decode(&set[..]).map_err(|error| wrong(&error))?;
+        match pool.get_service_by_name(service) {
+            Some(found) => Ok(found),
+            None => Err(self.unknown(service).await),
+        }
+    }
+
+    /// The error for a service that the server does not have.
+    async fn unknown(self, service: &str) -> ImportError {
+        match self.ask(Question { list_services: Some(String::new()), ..Question::default() }).await {
+            Ok(answer) => {
+                let known = answer.services.unwrap_or_default().all.into_iter().map(|service| service.name);
+                ImportError::UnknownService { service: service.to_owned(), known: known.collect() }
+            }
+            Err(error) => error,
+        }
+    }
+
+    async fn ask(self, question: Question) -> Result<Answer, ImportError> {
+        let asking = async {
+            let question = Receiver::of([Bytes::from(question.encode_to_vec())]);
+            self.link.send(self.link.request(self.path, HeaderMap::new(), question)?).await?.single().await
+        };
+        let ending =
+            asking.await.map_err(|failure: Failure| ImportError::Unreachable(failure.detail().to_owned()))?;
+        let answer =
+            Answer::decode(ending.result.map_err(ImportError::Refused)?).map_err(|error| wrong(&error))?;
+        match answer.error {
+            Some(ErrorAnswer { code, message }) => {
+                let code = Code::from_number(code.unsigned_abs()).unwrap_or(Code::Unknown);
+                Err(ImportError::Refused(Status::new(code, message)))
+            }
+            None => Ok(answer),
+        }
+    }
+}
+
+impl Gathered {
+    fn add(&mut self, answer: Answer) -> Result<(), ImportError> {
+        for encoded in answer.files.unwrap_or_default().encoded {
+            let bytes: usize = self.files.values().map(Bytes::len).sum();
+            if self.files.len() >= IMPORTED_FILES_MAX || bytes + encoded.len() > IMPORTED_FILES_BYTES_MAX {
+                let limits = format!(
+                    "it has more than {IMPORTED_FILES_MAX} files or {IMPORTED_FILES_BYTES_MAX} bytes"
+                );
+                return Err(wrong(&limits));
+            }
+            let file = FileDescriptorProto::decode(&encoded[..]).map_err(|error| wrong(&error))?;
+            // Copied, since a part would keep the whole answer alive.
+            self.files.insert(file.name().to_owned(), Bytes::copy_from_slice(&encoded));
+            self.imports.extend(file.dependency);
+        }
+        Ok(())
+    }
+
+    /// A file that another one imports, and that the server has not sent yet.
+    fn missing(&self) -> Option<String> {
+        self.imports.iter().find(|name| !self.files.contains_key(*name)).cloned()
+    }
+}
+
+fn wrong(why: &dyn std::fmt::Display) -> ImportError {
+    ImportError::Descriptors(why.to_string())
+}

@@ -1,0 +1,141 @@
+//! The endpoint of an imported service, which makes a gRPC call for each call of the mesh.
+
+use std::{future::ready, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{TryFutureExt as _, TryStreamExt as _, stream::try_unfold};
+use http::Request;
+use prost_reflect::{MethodDescriptor, ServiceDescriptor};
+use qmesh::{
+    Codec, Context, Failure, Outcome, Reason, Receiver, Status,
+    raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
+};
+use tonic::body::Body;
+
+use super::{
+    exchange::{Ending, Next, Reply},
+    headers,
+    json::Converter,
+    link::Link,
+};
+
+/// The state of an imported service: see [`Import::server`](super::Import::server).
+#[derive(Clone, Debug)]
+pub struct ImportedService {
+    link: Arc<Link>,
+    /// In the order of the description.
+    methods: Arc<[ImportedMethod]>,
+    check_every: Duration,
+}
+
+#[derive(Debug)]
+struct ImportedMethod {
+    /// Such as `/orders.v1.Orders/GetOrder`.
+    path: String,
+    descriptor: MethodDescriptor,
+}
+
+impl ImportedService {
+    pub(super) fn new(link: Arc<Link>, service: &ServiceDescriptor, check_every: Duration) -> Self {
+        let method = |descriptor: MethodDescriptor| ImportedMethod {
+            path: format!("/{}/{}", service.full_name(), descriptor.name()),
+            descriptor,
+        };
+        Self { link, methods: service.methods().map(method).collect(), check_every }
+    }
+
+    /// Begins to watch the server, for as long as the service runs.
+    #[expect(clippy::unused_async, reason = "a job of a service is async")]
+    pub(super) async fn watch(&mut self, cx: &Context) {
+        let (link, readiness, check_every) = (Arc::clone(&self.link), cx.readiness(), self.check_every);
+        cx.spawn(async move { link.watch(readiness, check_every).await });
+    }
+
+    /// The stream with which the server answers.
+    ///
+    /// A server may hold its headers back until it has a first message, for which it may need messages of
+    /// the caller. So the stream is returned before the server has answered, and a status ends it.
+    async fn download(&self, request: Request<Body>, answers: Converter) -> Result<Receiver<Bytes>, Failure> {
+        self.link.connection().await?;
+        let link = Arc::clone(&self.link);
+        let next = |(mut reply, answers): (Reply, Converter)| async move {
+            match reply.next().await? {
+                Next::Message(message) => Ok(Some((for_caller(&answers, message)?, (reply, answers)))),
+                Next::End(status) => status.map(|()| None).map_err(Failure::from),
+            }
+        };
+        let replying = async move { Ok(try_unfold((link.send(request).await?, answers), next)) };
+        Ok(Receiver::from_stream(replying.try_flatten_stream()))
+    }
+}
+
+/// The messages that the caller sends, in Protobuf.
+fn messages(call: RawCall, requests: Converter) -> Result<Receiver<Bytes>, Failure> {
+    let Some(upload) = call.upload else {
+        let request = requests.request(call.arguments).map_err(|why| {
+            Failure::new(
+                Outcome::NotExecuted,
+                Reason::BadArguments,
+                format!("the service cannot read the arguments: {why}"),
+            )
+        })?;
+        return Ok(Receiver::of([request]));
+    };
+    let unreadable = |why| {
+        Failure::new(
+            Outcome::Unknown,
+            Reason::BadArguments,
+            format!("an item of the stream cannot be read: {why}"),
+        )
+    };
+    Ok(Receiver::from_stream(
+        upload.and_then(move |item| ready(requests.for_server(item).map_err(unreadable))),
+    ))
+}
+
+fn for_caller(answers: &Converter, message: Bytes) -> Result<Bytes, Failure> {
+    let unreadable =
+        |why| Failure::new(Outcome::Unknown, Reason::BadReply, format!("the gRPC server's answer is {why}"));
+    answers.for_caller(message).map_err(unreadable)
+}
+
+/// A status of the server, as the service's own error.
+fn own_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
+    match codec.encode(&status) {
+        Ok(value) => {
+            OwnError { value: value.into(), text: status.message, code: Some(status.code), metadata }.into()
+        }
+        Err(error) => Failure::new(Outcome::Unknown, Reason::BadReply, error.to_string()).into(),
+    }
+}
+
+// === impl ImportedService ===
+
+impl RawService for ImportedService {
+    async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
+        let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
+        let has_download = descriptor.is_server_streaming();
+        // The deadline of a call is that of its answer, and the items of a stream come later.
+        let headers = headers::of_call(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
+        let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
+        let request = self.link.request(path, headers, messages)?;
+        let answers = Converter::new(codec, || descriptor.output());
+        if has_download {
+            return Ok(RawBody::Items(self.download(request, answers).await?).into());
+        }
+        let ending = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
+            // Some servers reset a call whose time is over, and send no status.
+            if cx.remaining() == Some(Duration::ZERO) {
+                Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer within the call's time")
+            } else {
+                failure
+            }
+        });
+        let Ending { result, headers, trailers } = ending?;
+        let metadata = headers::of_reply(&headers, &trailers);
+        match result {
+            Ok(message) => Ok(RawAnswer { body: RawBody::Value(for_caller(&answers, message)?), metadata }),
+            Err(status) => Err(own_error(status, codec, metadata)),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The address of a service of a gRPC server: `grpcs://HOST:PORT/SERVICE`.
+
+use std::{fmt, net::IpAddr, str::FromStr};
+
+use http::{Uri, uri::Authority};
+
+/// A service of a gRPC server: `grpcs://HOST:PORT/orders.v1.Orders`, or `grpc://` without TLS for a server
+/// on this host. Without a port, `grpcs` means 443.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    has_tls: bool,
+    authority: Authority,
+    port: u16,
+    service: String,
+}
+
+/// Why a text is no [`Target`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseTargetError {
+    /// The text is no URL of the two schemes.
+    #[error("write grpcs://HOST:PORT/SERVICE, or grpc://localhost:PORT/SERVICE without TLS")]
+    Form,
+    /// The URL has a user or a password.
+    #[error("a URL shows in logs, so it takes no user or password: put a token into a file")]
+    Credentials,
+    /// The port is missing, or is no port.
+    #[error("the port must be a number from 1 to 65535")]
+    Port,
+    /// The path is not the name of a service.
+    #[error("the path must be the full name of a service, such as /orders.v1.Orders")]
+    Service,
+    /// Plaintext would leave this host.
+    #[error("grpc:// has no TLS, so it is for localhost alone: write grpcs://")]
+    Plaintext,
+}
+
+impl Target {
+    /// The full name of the service, as in its `.proto` file.
+    #[must_use]
+    pub fn service(&self) -> &str {
+        &self.service
+    }
+
+    pub(super) const fn has_tls(&self) -> bool {
+        self.has_tls
+    }
+
+    /// The host, without the brackets of an IPv6 address.
+    pub(super) fn host(&self) -> &str {
+        self.authority.host().trim_matches(['[', ']'])
+    }
+
+    pub(super) const fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub(super) const fn authority(&self) -> &Authority {
+        &self.authority
+    }
+}
+
+// === impl Target ===
+
+impl FromStr for Target {
+    type Err = ParseTargetError;
+
+    fn from_str(text: &str) -> Result<Self, ParseTargetError> {
+        let uri: Uri = text.parse().map_err(|_no_url| ParseTargetError::Form)?;
+        let has_tls = match uri.scheme_str() {
+            Some("grpcs") => true,
+            Some("grpc") => false,
+            _ => return Err(ParseTargetError::Form),
+        };
+        let authority = uri.authority().filter(|authority| !authority.host().is_empty());
+        let authority = authority.ok_or(ParseTargetError::Form)?.clone();
+        if authority.as_str().contains('@') {
+            return Err(ParseTargetError::Credentials);
+        }
+        let usual = (has_tls && authority.as_str() == authority.host()).then_some(443);
+        let port = authority.port_u16().or(usual).filter(|port| *port != 0).ok_or(ParseTargetError::Port)?;
+        let service = uri.path().strip_prefix('/').unwrap_or_default();
+        let is_word = |word: &str| {
+            !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        };
+        if !service.split('.').all(is_word) || text.contains(['?', '#']) {
+            return Err(ParseTargetError::Service);
+        }
+        let target = Self { has_tls, authority, port, service: service.to_owned() };
+        let is_here = target.host().eq_ignore_ascii_case("localhost")
+            || target.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        if has_tls || is_here { Ok(target) } else { Err(ParseTargetError::Plaintext) }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}/{}", if self.has_tls { "grpcs" } else { "grpc" }, self.authority, self.service)
+    }
+}
