@@ -63,6 +63,8 @@ class Orders:
         context.set_trailing_metadata([("cost-bin", b"\x01\xff")])
         if order.note == "missing":
             context.abort(grpc.StatusCode.NOT_FOUND, ODD_TEXT)
+        if order.note == "upstream":
+            context.abort(grpc.StatusCode.UNAVAILABLE, "upstream reset")
         if order.note == "about":
             metadata = {key: value.hex() if isinstance(value, bytes) else value for key, value in context.invocation_metadata()}
             return Order(note=json.dumps({**metadata, "remaining": context.time_remaining(), "events": self.events}))
@@ -78,6 +80,8 @@ class Orders:
         yield from (Order(order_id=number) for number in range(order.order_id))
         if order.note == "missing":
             context.abort(grpc.StatusCode.DATA_LOSS, ODD_TEXT)
+        if order.note == "upstream":
+            context.abort(grpc.StatusCode.UNAVAILABLE, "upstream reset")
         if order.note == "die":
             time.sleep(0.5)
             os._exit(0)
@@ -212,6 +216,9 @@ def with_protobuf(gateway: Server) -> None:
         ended = listed(Order(order_id=1, note="missing"), timeout=PATIENCE)
         agree("an item before a status", next(ended), Order())
         agree("the status of a stream", (ended.code(), ended.details()), (grpc.StatusCode.DATA_LOSS, ODD_TEXT))
+        for ran in (get.future(Order(note="upstream"), timeout=PATIENCE), listed(Order(note="upstream"), timeout=PATIENCE)):
+            agree("UNAVAILABLE for a call that has run", ran.code(), grpc.StatusCode.UNKNOWN)
+            says("the text of UNAVAILABLE", ran.details(), "upstream reset")
 
         large = Order(note="x" * 1_000_000)
         agree("a large order", get(large, timeout=PATIENCE) == large, True)

@@ -64,6 +64,13 @@ fn parcel(id: u64) -> Parcel {
     Parcel { id, ..Parcel::default() }
 }
 
+/// Takes the changes that have been made so far.
+async fn settle(changes: &mut Receiver<()>) {
+    while let Ok(change) = timeout(millis(300), changes.recv()).await {
+        assert_eq!(change, Ok(Some(())));
+    }
+}
+
 #[tokio::test]
 async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -102,11 +109,16 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
 
         // The answer comes before the first message is sent.
         let (sender, parcels) = stream(1);
+        let mut changes = node.changes("legacy.Depot").await.unwrap();
         let mut moved = depot.r#move(parcels).await.unwrap();
+        settle(&mut changes).await;
         sender.send(parcel(3)).await.unwrap();
         assert_eq!(moved.recv().await, Ok(Some(depot::Status { moved: 3 })));
+        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a change at a message");
+        settle(&mut changes).await;
         sender.finish();
         assert_eq!(moved.recv().await, Ok(None));
+        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a change at the end");
 
         assert_eq!(depot.total(Receiver::of([])).await.unwrap().cents, 5);
         assert_eq!(uploads.recv().await, Some("whole"));

@@ -3,7 +3,7 @@
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
 use prost_reflect::{MessageDescriptor, MethodDescriptor, ServiceDescriptor};
-use prost_types::method_options::IdempotencyLevel;
+use prost_types::{MethodOptions, method_options::IdempotencyLevel};
 use qmesh::description::{
     Description, MethodDescription, ParameterDescription, ProtobufOrigin, TypeDescription,
 };
@@ -32,8 +32,6 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         format!("request: {}", request.rust)
     };
     let returns = if download { format!("Receiver<{}>", answer.rust) } else { answer.rust.clone() };
-    let options = method.method_descriptor_proto().options.as_ref();
-    let level = options.map_or(IdempotencyLevel::IdempotencyUnknown, |options| options.idempotency_level());
     let parameter = ParameterDescription { name: "request".to_owned(), ty: request.clone() };
     MethodDescription {
         signature: format!("{name}({takes}) -> Result<{returns},Status>"),
@@ -45,9 +43,19 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         error: Some(TypeDescription { rust: "Status".to_owned(), schema: None }),
         download,
         one_way: false,
-        idempotent: !has_upload && !download && level != IdempotencyLevel::IdempotencyUnknown,
-        exclusive: level != IdempotencyLevel::NoSideEffects,
+        idempotent: !has_upload && !download && level(method) != IdempotencyLevel::IdempotencyUnknown,
+        exclusive: may_change(method),
     }
+}
+
+/// Whether a call of the method may change what the server answers to others.
+pub(super) fn may_change(method: &MethodDescriptor) -> bool {
+    level(method) != IdempotencyLevel::NoSideEffects
+}
+
+fn level(method: &MethodDescriptor) -> IdempotencyLevel {
+    let options = method.method_descriptor_proto().options.as_ref();
+    options.map_or(IdempotencyLevel::IdempotencyUnknown, MethodOptions::idempotency_level)
 }
 
 /// A message has no schema: the files describe it.

@@ -7,12 +7,13 @@ use futures_util::{TryFutureExt as _, TryStreamExt as _, stream::try_unfold};
 use http::Request;
 use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 use qmesh::{
-    Codec, Context, Failure, Outcome, Reason, Receiver, Status,
+    ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
 };
 use tonic::body::Body;
 
 use super::{
+    description,
     exchange::{Ending, Next, Reply},
     headers,
     json::Converter,
@@ -35,6 +36,11 @@ struct ImportedMethod {
     descriptor: MethodDescriptor,
 }
 
+/// Tells watchers of the changes that a stream makes. The server works on the call after the handler has
+/// returned the stream, so each message and the end may follow a change.
+#[derive(Debug)]
+struct StreamChanges(Option<ChangeSignal>);
+
 impl ImportedService {
     pub(super) fn new(link: Arc<Link>, service: &ServiceDescriptor, check_every: Duration) -> Self {
         let method = |descriptor: MethodDescriptor| ImportedMethod {
@@ -55,16 +61,25 @@ impl ImportedService {
     ///
     /// A server may hold its headers back until it has a first message, for which it may need messages of
     /// the caller. So the stream is returned before the server has answered, and a status ends it.
-    async fn download(&self, request: Request<Body>, answers: Converter) -> Result<Receiver<Bytes>, Failure> {
+    async fn download(
+        &self,
+        request: Request<Body>,
+        answers: Converter,
+        changes: StreamChanges,
+    ) -> Result<Receiver<Bytes>, Failure> {
         self.link.connection().await?;
         let link = Arc::clone(&self.link);
-        let next = |(mut reply, answers): (Reply, Converter)| async move {
+        let next = |(mut reply, answers, changes): (Reply, Converter, StreamChanges)| async move {
             match reply.next().await? {
-                Next::Message(message) => Ok(Some((for_caller(&answers, message)?, (reply, answers)))),
+                Next::Message(message) => {
+                    changes.tell();
+                    Ok(Some((for_caller(&answers, message)?, (reply, answers, changes))))
+                }
+                Next::End(Err(status)) if status.code == Code::Unavailable => Err(unavailable(&status)),
                 Next::End(status) => status.map(|()| None).map_err(Failure::from),
             }
         };
-        let replying = async move { Ok(try_unfold((link.send(request).await?, answers), next)) };
+        let replying = async move { Ok(try_unfold((link.send(request).await?, answers, changes), next)) };
         Ok(Receiver::from_stream(replying.try_flatten_stream()))
     }
 }
@@ -99,6 +114,13 @@ fn for_caller(answers: &Converter, message: Bytes) -> Result<Bytes, Failure> {
     answers.for_caller(message).map_err(unreadable)
 }
 
+/// The server's `UNAVAILABLE`. In the mesh that code promises that the call did not run, but a proxy or a
+/// server also sends it for calls that have run.
+fn unavailable(status: &Status) -> Failure {
+    let detail = format!("the gRPC server answered UNAVAILABLE: {}", status.message);
+    Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
+}
+
 /// A status of the server, as the service's own error.
 fn own_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
     match codec.encode(&status) {
@@ -121,7 +143,8 @@ impl RawService for ImportedService {
         let request = self.link.request(path, headers, messages)?;
         let answers = Converter::new(codec, || descriptor.output());
         if has_download {
-            return Ok(RawBody::Items(self.download(request, answers).await?).into());
+            let changes = StreamChanges(description::may_change(descriptor).then(|| cx.change_signal()));
+            return Ok(RawBody::Items(self.download(request, answers, changes).await?).into());
         }
         let ending = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
             // Some servers reset a call whose time is over, and send no status.
@@ -135,7 +158,24 @@ impl RawService for ImportedService {
         let metadata = headers::of_reply(&headers, &trailers);
         match result {
             Ok(message) => Ok(RawAnswer { body: RawBody::Value(for_caller(&answers, message)?), metadata }),
+            Err(status) if status.code == Code::Unavailable => Err(unavailable(&status).into()),
             Err(status) => Err(own_error(status, codec, metadata)),
         }
+    }
+}
+
+// === impl StreamChanges ===
+
+impl StreamChanges {
+    fn tell(&self) {
+        if let Some(signal) = &self.0 {
+            signal.changed();
+        }
+    }
+}
+
+impl Drop for StreamChanges {
+    fn drop(&mut self) {
+        self.tell();
     }
 }
