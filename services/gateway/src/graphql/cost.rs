@@ -21,6 +21,11 @@ use crate::limits::Limits;
 pub(super) const NESTING_MAX: usize = 48;
 /// The most different aliases of one field in an operation.
 const ALIASES_MAX: usize = 16;
+/// The longest alias. An answer repeats the alias for each item of a list.
+const ALIAS_BYTES_MAX: usize = 128;
+/// The most aliases in all introspections of an operation. Each can repeat the whole schema, and an
+/// introspection is complete before its length is known.
+const INTROSPECTION_ALIASES_MAX: usize = 16;
 /// How deep an introspection may nest the lists that lead from a type to other types. Each such
 /// list multiplies the answer.
 const TYPE_LISTS_MAX: usize = 2;
@@ -44,6 +49,8 @@ struct Count<'a> {
     calls: BTreeSet<&'a Name>,
     /// The aliases of each field, in this operation.
     aliases: BTreeMap<&'a Name, BTreeSet<&'a Name>>,
+    /// The fields with an alias in the introspections of this operation.
+    introspection_aliases: usize,
 }
 
 /// Where a selection stands.
@@ -130,11 +137,21 @@ impl<'a> Count<'a> {
     /// Counts every operation, since validation walks them all.
     fn all(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<usize, Error> {
         let (used, calls, aliases) = Default::default();
-        let mut count =
-            Self { document, limits, selections: 0, values: 0, used, around: Vec::new(), calls, aliases };
+        let mut count = Self {
+            document,
+            limits,
+            selections: 0,
+            values: 0,
+            used,
+            around: Vec::new(),
+            calls,
+            aliases,
+            introspection_aliases: 0,
+        };
         for (_, operation) in document.operations.iter() {
             count.calls.clear();
             count.aliases.clear();
+            count.introspection_aliases = 0;
             let may_be_live = operation.node.ty == OperationType::Subscription;
             count.set(&operation.node.selection_set.node, Place { may_be_live, ..Place::default() })?;
         }
@@ -194,6 +211,9 @@ impl<'a> Count<'a> {
         let too_much = |text: String| Err(Error::too_much(text).at(field.pos));
         self.arguments(arguments)?;
         if let Some(alias) = alias {
+            if alias.node.len() > ALIAS_BYTES_MAX {
+                return too_much(format!("an alias has more than {ALIAS_BYTES_MAX} bytes"));
+            }
             let aliases = self.aliases.entry(name).or_default();
             aliases.insert(&alias.node);
             if aliases.len() > ALIASES_MAX {
@@ -211,12 +231,16 @@ impl<'a> Count<'a> {
             }
             _ => {}
         }
+        self.introspection_aliases += usize::from(alias.is_some() && inside.type_lists.is_some());
         let Limits { graphql_calls: calls, graphql_depth: depth, .. } = *self.limits;
         match inside.type_lists {
             _ if self.calls.len() > calls => too_much(format!("the operation makes more than {calls} calls")),
             None if inside.depth > depth => too_much(format!("fields nest more than {depth} levels deep")),
             Some(lists) if lists > TYPE_LISTS_MAX => too_much(format!(
                 "the introspection nests more than {TYPE_LISTS_MAX} lists of types or fields"
+            )),
+            Some(_) if self.introspection_aliases > INTROSPECTION_ALIASES_MAX => too_much(format!(
+                "the introspection has more than {INTROSPECTION_ALIASES_MAX} aliases once its fragments are expanded"
             )),
             _ => self.set(&selection_set.node, inside),
         }

@@ -79,6 +79,10 @@ impl<'a> Output<'a> {
         let error = match (answer, part.field(self.schema)) {
             (Err(status), _) => Error::from(&**status),
             (Ok(_), None) if part.target == Target::TypeName => return self.type_name(part),
+            (Ok(json), None) if length + json.len() > RESPONSE_BYTES_MAX => Error::of_answer(
+                Code::ResourceExhausted,
+                format!("the response would pass {RESPONSE_BYTES_MAX} bytes"),
+            ),
             (Ok(json), None) => return self.json.extend_from_slice(json),
             (Ok(json), Some(field)) => match serde_json::from_slice(json) {
                 Ok(value) if self.value(Some(&value), &field.ty, &part.inside).is_ok() => return,

@@ -1,6 +1,6 @@
 //! Drives `graphql-transport-ws` on one WebSocket: the clock, the operations, and the writing.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
@@ -11,6 +11,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use qmesh_services::outside::Named;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Engine,
@@ -77,9 +78,10 @@ impl Socket {
             Err(_late) => return Close::InitialisedLate.into(),
         };
         let asker = Arc::new(Asker::new(&shared, named, labels));
-        tokio::select! {
-            ended = self.converse(&asker) => ended.err().unwrap_or_else(|| Close::Stopping.into()),
-            _status = shared.lapse(&asker.named) => Close::Expired.into(),
+        match self.converse(&asker).await {
+            Ok(()) if shared.drain_begun.is_cancelled() => Close::Stopping.into(),
+            Ok(()) => Close::Expired.into(),
+            Err(end) => end,
         }
     }
 
@@ -99,27 +101,29 @@ impl Socket {
         }
     }
 
-    /// Returns when the gateway stops and no operation is left.
+    /// Returns when the gateway stops or the caller's proof has lapsed, and no operation is left. A
+    /// client sends each operation again that has not ended, so a mutation has to end before the close.
     async fn converse(&mut self, asker: &Arc<Asker>) -> Result<(), End> {
         let mut operations = Operations::new();
         let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut has_spoken = true;
+        let mut bytes_read = 0;
+        let ending = asker.shared.drain_begun.child_token();
+        let mut lapse = pin!(asker.shared.lapse(&asker.named));
         loop {
             let is_idle = operations.is_empty();
             tokio::select! {
-                message = self.socket.next() => {
-                    has_spoken = true;
-                    self.obey(message, asker, &mut operations).await?;
-                }
-                event = operations.next(), if !is_idle => self.tell(event, asker).await?,
+                message = self.socket.next() => self.obey(message, asker, &ending, &mut operations).await?,
+                event = operations.next(), if !is_idle => self.tell(event).await?,
                 _ = pings.tick() => {
-                    if !std::mem::take(&mut has_spoken) {
+                    // A pong waits behind a large frame, so every byte counts as an answer.
+                    if std::mem::replace(&mut bytes_read, self.socket.bytes_read()) == bytes_read {
                         return Err(Close::Silent.into());
                     }
                     self.send(Message::Ping(Bytes::new())).await?;
                 }
-                () = asker.shared.draining(), if is_idle => return Ok(()),
+                _status = &mut lapse, if !ending.is_cancelled() => ending.cancel(),
+                () = ending.cancelled(), if is_idle => return Ok(()),
             }
         }
     }
@@ -128,13 +132,16 @@ impl Socket {
         &mut self,
         message: Received,
         asker: &Arc<Asker>,
+        ending: &CancellationToken,
         operations: &mut Operations,
     ) -> Result<(), End> {
         match self.receive(message)? {
             Step::Send(text) => return self.send(Message::Text(text)).await,
+            // After the close, the client asks again with its next token.
+            Step::Start { .. } if asker.check_proof().is_err() => ending.cancel(),
             Step::Start { id, parameters, stop } => {
-                let events =
-                    Abortable::new(events(Arc::clone(&self.engine), Arc::clone(asker), parameters), stop);
+                let events = events(Arc::clone(&self.engine), Arc::clone(asker), parameters, ending.clone());
+                let events = Abortable::new(events, stop);
                 let id = Arc::<str>::from(id);
                 operations.push(events.map(move |event| (Arc::clone(&id), event)).boxed());
             }
@@ -143,11 +150,8 @@ impl Socket {
         Ok(())
     }
 
-    async fn tell(&mut self, event: Option<(Arc<str>, Event)>, asker: &Asker) -> Result<(), End> {
+    async fn tell(&mut self, event: Option<(Arc<str>, Event)>) -> Result<(), End> {
         let Some((id, event)) = event else { return Ok(()) };
-        // An operation that fails for this reason would be over for the client. After a close, the
-        // client asks again with its next token.
-        asker.shared.check_proof(&asker.named.caller, asker.named.until).or(Err(Close::Expired))?;
         let text = self.machine.tell(&id, event);
         self.send(Message::Text(text)).await
     }
@@ -176,6 +180,10 @@ impl Socket {
         if let End::Close(close) = end {
             let _gone =
                 self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
+            // The rest of such a message cannot be read, so the reset has to wait until `CLOSING_MAX`.
+            if close == Close::TooLong {
+                std::future::pending::<()>().await;
+            }
         }
         while let Some(Ok(_)) = self.socket.next().await {}
         // The rest of such a message cannot be read, so the client gets time to read the code.

@@ -14,6 +14,8 @@ use super::{error::Error, input::Input};
 /// The most bytes that variables may add to the arguments of an operation. A variable counts once
 /// for each place where it stands.
 const SUBSTITUTED_BYTES_MAX: usize = 8 << 20;
+/// What a value counts besides its text: even a zero takes that much memory.
+const VALUE_WEIGHT: usize = 32;
 
 /// The values of the variables that have one.
 pub(super) type Values = BTreeMap<Name, Value>;
@@ -130,13 +132,16 @@ fn fits(given: &Type, place: &Type, schema: &Schema) -> bool {
         }
 }
 
-/// About the length of a value in JSON.
+/// About the memory that a value takes in the arguments.
 fn bytes_of(value: &ConstValue) -> usize {
-    2 + match value {
-        ConstValue::String(text) => text.len(),
-        ConstValue::Enum(name) => name.len(),
-        ConstValue::List(items) => items.iter().map(bytes_of).sum(),
-        ConstValue::Object(fields) => fields.iter().map(|(name, value)| name.len() + bytes_of(value)).sum(),
-        ConstValue::Null | ConstValue::Number(_) | ConstValue::Boolean(_) | ConstValue::Binary(_) => 0,
-    }
+    VALUE_WEIGHT
+        + match value {
+            ConstValue::String(text) => text.len(),
+            ConstValue::Enum(name) => name.len(),
+            ConstValue::List(items) => items.iter().map(bytes_of).sum(),
+            ConstValue::Object(fields) => {
+                fields.iter().map(|(name, value)| name.len() + bytes_of(value)).sum()
+            }
+            ConstValue::Null | ConstValue::Number(_) | ConstValue::Boolean(_) | ConstValue::Binary(_) => 0,
+        }
 }

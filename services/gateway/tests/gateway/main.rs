@@ -11,6 +11,7 @@ mod probe;
 
 mod access;
 mod catalog;
+mod graphql;
 mod grpc;
 mod json;
 mod outcomes;

@@ -1,0 +1,9 @@
+//! GraphQL through a gateway. `tests/gateway/graphql_clients.py` tries it with clients that others wrote.
+
+mod board;
+mod limits;
+mod live;
+mod queries;
+mod schema;
+mod socket;
+mod stage;

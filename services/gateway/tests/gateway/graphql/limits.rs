@@ -1,0 +1,164 @@
+//! The limits of a request hold by default, and are counted before anything runs.
+
+use qmesh_gateway::Limits;
+use serde_json::json;
+
+use super::stage::Stage;
+
+const TOO_MUCH: &str = "RESOURCE_EXHAUSTED";
+
+fn repeated(count: usize, part: impl Fn(usize) -> String) -> String {
+    (0..count).map(part).collect::<Vec<_>>().join(" ")
+}
+
+/// A query whose deepest field has this depth.
+fn deep(depth: usize) -> String {
+    let (opened, closed) = ("inner {".repeat(depth - 2), "}".repeat(depth - 2));
+    format!("{{ testBoard_tree(texts: [], bytes: 0) {{ {opened} text {closed} }} }}")
+}
+
+/// A query with 32 calls, half of which stand in a fragment, and with more fields.
+fn calls(more: &str) -> String {
+    let own = repeated(16, |number| format!("a{number}: testBoard_total"));
+    let spread = repeated(16, |number| format!("b{number}: testOther_total"));
+    format!("{{ {own} ...Others {more} }} fragment Others on Query {{ {spread} }}")
+}
+
+#[tokio::test]
+async fn a_request_at_the_limits_runs() {
+    let stage = Stage::new().await;
+    let selections = format!("{{ {} }}", "testBoard_total ".repeat(1000));
+    let bytes = format!("{{ testBoard_total }}{}", " ".repeat((64 << 10) - 19));
+    for query in [deep(12), calls("__typename a0: testBoard_total"), selections, bytes] {
+        assert_eq!(stage.ask(&query).await.get("errors"), None);
+    }
+    assert_eq!(stage.inside.reads(), 1 + 32 + 1 + 1);
+}
+
+#[tokio::test]
+async fn a_request_past_a_limit_runs_nothing() {
+    let stage = Stage::new().await;
+    let doubling =
+        repeated(40, |number| format!("fragment F{number} on Query {{ ...F{0} ...F{0} }}", number + 1));
+    let chain = repeated(1500, |number| format!("fragment F{number} on Query{{...F{}}}", number + 1));
+    let nested = repeated(12, |number| {
+        format!("fragment F{number} on TestBoard_Tree {{ inner {{ ...F{} }} }}", number + 1)
+    });
+    let values = format!(
+        "fragment F on Query {{ testBoard_tree(bytes: 0, texts: [{}]) {{ text }} }}",
+        "\"\" ".repeat(9000)
+    );
+    for (query, named) in [
+        (deep(13), "more than 12 levels"),
+        (calls("testBoard_isLarge"), "more than 32 calls"),
+        (calls("testBoard_isLarge @skip(if: true)"), "more than 32 calls"),
+        (format!("subscription {{ live {}", calls("testBoard_isLarge }")), "more than 32 calls"),
+        (format!("{{ {} }}", repeated(17, |number| format!("a{number}: testBoard_total"))), "16 aliases"),
+        (format!("{{ {} }}", "testBoard_total ".repeat(1001)), "more than 1000 fields"),
+        (format!("{{ testBoard_total {} }}", "@a".repeat(1000)), "more than 1000 fields"),
+        (
+            format!("{{ ...F0 }} {doubling} fragment F40 on Query {{ testBoard_total }}"),
+            "more than 1000 fields",
+        ),
+        (format!("{{ testBoard_total ...F0 }} {chain}"), "more than 48 levels"),
+        (format!("{{ testBoard_tree(texts: [], bytes: 0) {{ ...F0 }} }} {nested}"), "more than 12 levels"),
+        (format!("{{ {} }} {values}", "...F ".repeat(8)), "65536 values"),
+        (format!("{{ testBoard_total }}{}", " ".repeat(64 << 10)), "the limit is 65536"),
+        (
+            "{ testBoard_total __schema { types { fields { type { fields { name } } } } } }".to_owned(),
+            "2 lists",
+        ),
+    ] {
+        stage.refuses(&query, json!({}), TOO_MUCH, named).await;
+    }
+    let multiplying = format!(
+        "query($t: String!) {{ testBoard_tree(bytes: 0, texts: [{}]) {{ text }} }}",
+        "$t ".repeat(1000)
+    );
+    stage.refuses(&multiplying, json!({"t": "x".repeat(10_000)}), TOO_MUCH, "the variables add").await;
+    assert_eq!(stage.inside.reads(), 0);
+}
+
+#[tokio::test]
+async fn aliases_cannot_multiply_an_introspection() {
+    let stage = Stage::new().await;
+    let named = |bytes| format!("{{ __schema {{ types {{ {}: name }} }} }}", "a".repeat(bytes));
+    assert_eq!(stage.ask(&named(128)).await.get("errors"), None);
+    stage.refuses(&named(129), json!({}), TOO_MUCH, "more than 128 bytes").await;
+    let multiplied = |schemas| {
+        let schemas = repeated(schemas, |number| format!("s{number}: __schema {{ ...S }}"));
+        let types = repeated(3, |number| format!("t{number}: types {{ name }}"));
+        format!("{{ {schemas} }} fragment S on __Schema {{ {types} }}")
+    };
+    assert_eq!(stage.ask(&multiplied(4)).await.get("errors"), None);
+    stage.refuses(&multiplied(5), json!({}), TOO_MUCH, "introspection has more than 16 aliases").await;
+}
+
+#[tokio::test]
+async fn small_values_of_a_variable_count_as_the_memory_that_they_take() {
+    let stage = Stage::new().await;
+    let sum = "mutation($v: [Int!]!) { testBoard_sum(items: $v) }";
+    assert_eq!(stage.ask_with(sum, json!({"v": vec![1; 1000]})).await["data"]["testBoard_sum"], 1000);
+    stage.refuses(sum, json!({"v": vec![0; 1 << 18]}), TOO_MUCH, "the variables add").await;
+}
+
+#[tokio::test]
+async fn a_live_query_counts_as_a_stream_until_it_ends() {
+    let mut limits = Limits::default();
+    limits.streams = 1;
+    let stage = Stage::with(|gateway| gateway.limits(limits)).await;
+    let (mut client, live) = (stage.client().await, "subscription { live { testBoard_total } }");
+    client.subscribe("a", live).await;
+    client.next("a").await;
+    client.subscribe("b", live).await;
+    let refusal = client.error("b").await;
+    assert_eq!(refusal["extensions"]["code"], "UNAVAILABLE", "{refusal}");
+    assert_eq!(stage.inside.reads(), 1);
+    client.send(json!({"type": "complete", "id": "a"})).await;
+    client.has_got_nothing().await;
+    client.subscribe("b", live).await;
+    client.next("b").await;
+}
+
+#[tokio::test]
+async fn no_nesting_reaches_the_end_of_the_stack() {
+    let stage = Stage::new().await;
+    for (start, step) in [("", "{a"), ("{a(b:", "["), ("{a(b:", "{c:"), ("query($a:", "["), ("{", "...{")] {
+        let query = format!("{start}{}", step.repeat(16_000));
+        stage.refuses(&query, json!({}), TOO_MUCH, "more than 48 levels").await;
+    }
+    let behind_a_false_block = format!(r#"{{a(b:["""a" {}"#, "[".repeat(60_000));
+    stage.refuses(&behind_a_false_block, json!({}), "INVALID_ARGUMENT", "block string").await;
+    let variables = format!(r#"{{"query":"{{ services }}","variables":{{"a":{}"#, "[".repeat(100_000));
+    assert_eq!(stage.post(&[], &variables).await.status.as_u16(), 400);
+
+    let deepest = format!("{}testBoard_total{}", "{ ... ".repeat(47) + "{", "}".repeat(48));
+    assert_eq!(stage.ask(&deepest).await, json!({"data": {"testBoard_total": 0}}));
+    let brackets = "[".repeat(100);
+    let in_texts = format!(
+        "# {brackets}\n{{ testBoard_tree(bytes: 0, texts: [\"\\\"{brackets}\", \"\"\"\"{brackets}\"\"\"]) {{ text }} }}"
+    );
+    assert_eq!(stage.ask(&in_texts).await.get("errors"), None);
+}
+
+#[tokio::test]
+async fn aliases_cannot_multiply_an_answer_past_the_size_of_a_response() {
+    let stage = Stage::new().await;
+    let texts = repeated(16, |number| format!("t{number}: text"));
+    let answer = stage
+        .ask(&format!("{{ testBoard_tree(texts: [], bytes: 1200000) {{ {texts} }} testBoard_total }}"))
+        .await;
+    assert_eq!(answer["data"], json!({"testBoard_tree": null, "testBoard_total": 0}));
+    assert_eq!(answer["errors"][0]["extensions"], json!({"code": TOO_MUCH}));
+}
+
+#[tokio::test]
+async fn a_program_can_set_the_limits_and_introspection_is_not_held_to_the_depth() {
+    let mut limits = Limits::default();
+    (limits.graphql_depth, limits.graphql_calls) = (2, 1);
+    let stage = Stage::with(|gateway| gateway.limits(limits)).await;
+    stage.refuses(&deep(3), json!({}), TOO_MUCH, "more than 2 levels").await;
+    stage.refuses("{ testBoard_total testOther_total }", json!({}), TOO_MUCH, "more than 1 calls").await;
+    let answer = stage.ask("{ __schema { types { fields { args { type { ofType { name } } } } } } }").await;
+    assert_eq!(answer.get("errors"), None);
+}

@@ -1,0 +1,146 @@
+//! The schema: its text, its names, and who sees what of it.
+
+use qmesh::{Describe, Rules, description::Description};
+use qmesh_schema::{Contract, Lock};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    board::BoardContract,
+    stage::{Stage, TOKEN},
+};
+use crate::fixture::eventually;
+
+fn names(fields: &Value) -> Vec<&str> {
+    fields.as_array().unwrap().iter().map(|field| field["name"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn the_sdl_has_every_method_and_type_with_its_comment() {
+    let contract = Contract::new(Description::of::<BoardContract>(), &Lock::default()).unwrap();
+    assert_eq!(qmesh_schema::graphql(&[&contract]), include_str!("board.graphql"));
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+struct Item {
+    item_id: i32,
+    #[serde(rename = "itemId")]
+    other_id: i32,
+    #[serde(rename = "__2 größe")]
+    size: i32,
+    #[serde(rename = "")]
+    nameless: Query,
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+enum Query {
+    #[serde(rename = "true")]
+    Yes,
+    True,
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+struct ItemInput {
+    nothing: Nothing,
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+struct Nothing {}
+
+/// No value has this type.
+#[derive(Serialize, Deserialize, Describe)]
+struct Circle {
+    next: Box<Self>,
+}
+
+#[qmesh::service(name = "odd")]
+trait Odd {
+    async fn echo(&self, item: Item) -> (Item, ItemInput);
+    async fn circle(&self, circle: Circle);
+}
+
+struct Oddity;
+
+impl Odd for Oddity {
+    async fn echo(&self, item: Item) -> (Item, ItemInput) {
+        (item, ItemInput { nothing: Nothing {} })
+    }
+
+    async fn circle(&self, _: Circle) {}
+}
+
+#[tokio::test]
+async fn names_that_graphql_cannot_take_are_changed_and_lead_to_the_right_fields() {
+    let stage = Stage::new().await;
+    let _odd = stage.fixture.join("odd", |node| node.serve(OddServer::new(|| Oddity))).await;
+    stage.wait_for("odd").await;
+    let query = "query($i: Odd_ItemInput2!) { odd_echo(item: $i) { _0 { itemId itemId2 _2GrE unnamed } _1 { __typename nothing } } }";
+    let item = json!({"itemId": 1, "itemId2": 2, "_2GrE": 3, "unnamed": "TRUE2"});
+    let echoed = json!({"_0": item, "_1": {"__typename": "Odd_ItemInput", "nothing": true}});
+    assert_eq!(stage.ask_with(query, json!({"i": item})).await, json!({"data": {"odd_echo": echoed}}));
+}
+
+#[tokio::test]
+async fn services_whose_names_clash_both_get_a_suffix_and_others_are_left_alone() {
+    let stage = Stage::new().await;
+    stage.ask("mutation { testOther_add(amount: 5) }").await;
+    let _twin = stage.serve("test_other").await;
+    let root = stage.ask(r#"{ __type(name: "Query") { fields { name } } }"#).await;
+    let totals = names(&root["data"]["__type"]["fields"]).into_iter().filter(|name| name.ends_with("_total"));
+    let [board, other, twin] = totals.collect::<Vec<_>>()[..] else { panic!("{root}") };
+    assert!(board == "testBoard_total" && other.starts_with("testOther_") && twin.starts_with("testOther_"));
+    let answer = stage.ask(&format!("{{ a: {board} b: {other} c: {twin} }}")).await;
+    assert_eq!(answer, json!({"data": {"a": 0, "b": 5, "c": 0}}));
+    stage.refuses("{ testOther_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
+}
+
+#[tokio::test]
+async fn a_service_that_appears_is_in_the_schema() {
+    let stage = Stage::new().await;
+    stage.refuses("{ testLate_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
+    let _late = stage.serve("test.Late").await;
+    assert_eq!(stage.ask("{ testLate_total }").await, json!({"data": {"testLate_total": 0}}));
+}
+
+#[tokio::test]
+async fn a_caller_sees_and_calls_only_what_the_rules_allow() {
+    let stage = Stage::new().await;
+    let bearer = format!("Bearer {TOKEN}");
+    let ask = async |query: &str| {
+        stage.post(&[("authorization", &bearer)], &json!({"query": query}).to_string()).await
+    };
+    let introspection = "{ services __schema { types { name fields { name } } mutationType { name } } }";
+    // The same documents are in the cache for a caller who may do everything.
+    for query in [introspection, "{ testOther_total }", "mutation { testBoard_add(amount: 0) }"] {
+        assert_eq!(stage.ask(query).await.get("errors"), None);
+    }
+    let answer = ask(introspection).await;
+    assert_eq!(answer.json()["data"]["services"], json!(["test.Board"]));
+    assert_eq!(answer.json()["data"]["__schema"]["mutationType"], Value::Null);
+    assert!(answer.text().contains("testBoard_total"));
+    for hidden in ["Other", "Sample", "testBoard_add"] {
+        assert!(!answer.text().contains(hidden), "{hidden}");
+    }
+    for query in ["{ testOther_total }", "mutation { testBoard_add(amount: 0) }", "{ testBoard_isLarg }"] {
+        let answer = ask(query).await;
+        assert!(
+            answer.json().get("data").is_none() && !answer.text().contains("isLarge"),
+            "{}",
+            answer.text()
+        );
+    }
+    assert_eq!(stage.inside.reads(), 1);
+}
+
+#[tokio::test]
+async fn new_rules_of_the_node_hold_at_once_and_soon_change_the_schema() {
+    let stage = Stage::new().await;
+    assert_eq!(stage.ask("{ testOther_total }").await.get("errors"), None);
+    stage.fixture.front.authorize_by(Rules::new().allow(["*"], ["test.Board/*"]).unwrap());
+    assert!(stage.ask("{ testOther_total }").await.get("errors").is_some());
+    eventually("the schema changes", async || {
+        stage.ask("{ services }").await["data"]["services"] == json!(["test.Board"])
+    })
+    .await;
+    assert_eq!(stage.inside.reads(), 1);
+}

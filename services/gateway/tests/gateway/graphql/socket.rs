@@ -1,0 +1,178 @@
+//! `graphql-transport-ws`: operations, bounds, and the codes with which a socket is closed.
+
+use std::{
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::stage::{Stage, TOKEN, expiring_token};
+use crate::fixture::eventually;
+
+const PROTOCOL: &str = "graphql-transport-ws";
+const LIVE: &str = "subscription { live { testBoard_total } }";
+
+fn subscribe(id: &str) -> Value {
+    json!({"type": "subscribe", "id": id, "payload": {"query": "subscription { live { __typename } }"}})
+}
+
+#[tokio::test]
+async fn a_socket_serves_streams_queries_and_mutations_and_an_id_is_free_after_its_end() {
+    let stage = Stage::new().await;
+    let mut client = stage.client().await;
+    client
+        .subscribe(
+            "a",
+            "subscription { ...F } fragment F on Subscription { n: testBoard_count(to: 2, breaks: false) }",
+        )
+        .await;
+    assert_eq!(
+        [client.next("a").await, client.next("a").await],
+        [json!({"data": {"n": 1}}), json!({"data": {"n": 2}})]
+    );
+    assert_eq!(client.receive().await, Ok(json!({"type": "complete", "id": "a"})));
+    for query in ["mutation { n: testBoard_add(amount: 4) }", "{ n: testBoard_total }"] {
+        client.subscribe("a", query).await;
+        assert_eq!(client.next("a").await, json!({"data": {"n": 4}}));
+        assert_eq!(client.receive().await, Ok(json!({"type": "complete", "id": "a"})));
+    }
+}
+
+#[tokio::test]
+async fn an_operation_that_is_refused_or_breaks_ends_with_an_error_and_the_socket_stays() {
+    let stage = Stage::new().await;
+    let mut client = stage.client().await;
+    for query in [
+        "{ nothing }",
+        "subscription { a: testBoard_flood b: testBoard_flood }",
+        "subscription { live { services } }",
+    ] {
+        client.subscribe("a", query).await;
+        assert_eq!(
+            client.error("a").await["extensions"],
+            json!({"code": "INVALID_ARGUMENT", "outcome": "not_sent"})
+        );
+    }
+    client.subscribe("a", "subscription { n: testBoard_count(to: 1, breaks: true) }").await;
+    client.next("a").await;
+    let error = client.error("a").await;
+    assert_eq!([&error["message"], &error["extensions"]["code"]], ["the rest is lost", "DATA_LOSS"]);
+    client.has_got_nothing().await;
+}
+
+#[tokio::test]
+async fn each_breach_of_the_protocol_has_its_code() {
+    let stage = Stage::new().await;
+    let init = || json!({"type": "connection_init"});
+    let with = |payload| json!({"type": "connection_init", "payload": payload});
+    for (messages, code) in [
+        (vec![json!("text")], 4400),
+        (vec![json!(["ping", null, null])], 4400),
+        (vec![with(json!("token"))], 4400),
+        (vec![init(), json!({"type": "next", "id": "a", "payload": {}})], 4400),
+        (vec![init(), json!({"type": "subscribe", "payload": {"query": LIVE}})], 4400),
+        (vec![init(), json!({"type": "subscribe", "id": "a", "payload": {"query": 1}})], 4400),
+        (vec![init(), subscribe(&"a".repeat(257))], 4400),
+        (vec![subscribe("a")], 4401),
+        (vec![with(json!({"token": "0123456789abcdef0"}))], 4403),
+        (vec![with(json!({"Authorization": TOKEN}))], 4403),
+        (vec![json!({"type": "ping"})], 4408),
+        (vec![init(), subscribe(&"ä".repeat(100)), subscribe(&"ä".repeat(100))], 4409),
+        (vec![init(), init()], 4429),
+    ] {
+        let mut client = stage.socket(PROTOCOL).await;
+        for message in &messages {
+            client.send(message.clone()).await;
+        }
+        assert_eq!(client.closed().await, code, "{messages:?}");
+    }
+    assert_eq!(stage.socket("graphql-ws").await.closed().await, 4406);
+}
+
+#[tokio::test]
+async fn the_token_of_the_first_message_names_the_caller() {
+    let stage = Stage::new().await;
+    for payload in [json!({"token": TOKEN}), json!({"authorization": format!("Bearer {TOKEN}")})] {
+        let mut client = stage.client_with(payload).await;
+        client.subscribe("a", "{ testBoard_who }").await;
+        assert_eq!(client.next("a").await, json!({"data": {"testBoard_who": "client/reader -"}}));
+    }
+}
+
+#[tokio::test]
+async fn a_socket_is_closed_when_its_token_expires() {
+    let stage = Stage::new().await;
+    let mut client = stage.client_with(json!({"token": expiring_token(Duration::from_secs(4))})).await;
+    client.subscribe("a", LIVE).await;
+    client.next("a").await;
+    assert_eq!(client.receive().await, Err(4403));
+}
+
+#[tokio::test]
+async fn a_mutation_under_way_ends_before_an_expired_token_closes_the_socket_and_no_other_begins() {
+    let stage = Stage::new().await;
+    let mut client = stage.client_with(json!({"token": expiring_token(Duration::from_secs(4))})).await;
+    client.subscribe("live", LIVE).await;
+    client.next("live").await;
+    client.subscribe("a", r#"mutation { n: testBoard_note(text: "begun", afterMillis: 7000) }"#).await;
+    sleep(Duration::from_secs(4)).await;
+    client.subscribe("b", r#"mutation { n: testBoard_note(text: "late", afterMillis: 0) }"#).await;
+    assert_eq!(client.next("a").await, json!({"data": {"n": true}}));
+    assert_eq!(client.receive().await, Ok(json!({"type": "complete", "id": "a"})));
+    assert_eq!(client.receive().await, Err(4403));
+    assert_eq!(*stage.inside.notes.lock(), ["begun"]);
+}
+
+#[tokio::test]
+async fn an_operation_past_the_hundredth_is_refused_until_another_has_ended() {
+    let stage = Stage::new().await;
+    let mut client = stage.client().await;
+    for id in (0..100).map(|id| id.to_string()) {
+        client.send(subscribe(&id)).await;
+        client.next(&id).await;
+    }
+    client.subscribe("more", LIVE).await;
+    assert_eq!(client.error("more").await["extensions"]["code"], "RESOURCE_EXHAUSTED");
+    assert_eq!(stage.inside.reads(), 0);
+    client.send(json!({"type": "complete", "id": "7"})).await;
+    client.subscribe("more", LIVE).await;
+    client.next("more").await;
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_holds_the_service_back_and_its_end_ends_the_stream() {
+    let stage = Stage::on_one_node().await;
+    let mut client = stage.client().await;
+    client.subscribe("a", "subscription { testBoard_flood }").await;
+    client.next("a").await;
+    let flooded = || stage.inside.flooded.load(SeqCst);
+    eventually("the service waits", async || {
+        let before = flooded();
+        sleep(Duration::from_millis(500)).await;
+        assert!(flooded() < 1000, "items of 64 KiB pile up");
+        flooded() == before
+    })
+    .await;
+    drop(client);
+    eventually("the stream ends", async || Arc::strong_count(&stage.inside.flooded) == 1).await;
+}
+
+#[tokio::test]
+async fn a_gateway_that_stops_answers_what_is_under_way_and_then_closes() {
+    let stage = Stage::new().await;
+    let mut client = stage.client().await;
+    client.subscribe("live", LIVE).await;
+    client.next("live").await;
+    client.subscribe("held", "{ total: testBoard_heldTotal }").await;
+    eventually("the service is read", async || stage.inside.reads() == 2).await;
+    tokio::join!(stage.fixture.front.shutdown(), async {
+        sleep(Duration::from_millis(300)).await;
+        stage.inside.gate.add_permits(1);
+        assert_eq!(client.next("held").await, json!({"data": {"total": 0}}));
+        assert_eq!(client.receive().await, Ok(json!({"type": "complete", "id": "held"})));
+        assert_eq!(client.receive().await, Err(1001));
+        drop(client);
+    });
+}
