@@ -4,6 +4,7 @@ mod dynamic;
 mod json_reader;
 mod json_to_json;
 mod json_to_protobuf;
+mod octets;
 mod protobuf_to_json;
 mod whole;
 

@@ -44,7 +44,7 @@ pub enum LockError {
     /// A number is used twice, or Protobuf does not allow it.
     #[error(
         "the number {number} of {owner:?} in {service:?} cannot be used: a number is from 1 to 536870911, \
-         is not from 19000 to 19999, and stands once in a type"
+         is not from 19000 to 19999, and a type has each number and each name once"
     )]
     Number {
         /// The contract.

@@ -1,11 +1,24 @@
 //! Protobuf's JSON, which prost-reflect reads and writes.
 
+use std::io;
+
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::{ser::Formatter, value::RawValue};
 
-use super::{Form, ValueError, excerpt, json_reader::not_json};
+use super::{Form, VALUE_DEPTH_MAX, ValueError, excerpt, json_reader::not_json, too_deep};
+
+/// Values of `google.protobuf.Any` within each other. prost-reflect decodes a copy of each one.
+const ANY_DEPTH_MAX: usize = 16;
+
+/// Writes compact JSON, and fails where objects are nested too deeply. prost bounds the depth of one
+/// message, but begins to count anew inside of each `Any`.
+#[derive(Default)]
+struct Shallow {
+    /// For each open object, whether it is an `Any`.
+    objects: Vec<bool>,
+}
 
 /// The binary form of a message in JSON. Unknown fields are ignored, as in the binary form.
 pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
@@ -43,9 +56,40 @@ pub(super) fn write(descriptor: &MessageDescriptor, bytes: &[u8], form: Form) ->
     let message = DynamicMessage::decode(descriptor.clone(), bytes)
         .map_err(|error| ValueError::new(error.to_string()))?;
     let options = SerializeOptions::new().skip_default_fields(form == Form::ProtoJson);
-    let mut writer = serde_json::Serializer::new(Vec::new());
+    let mut writer = serde_json::Serializer::with_formatter(Vec::new(), Shallow::default());
     message
         .serialize_with_options(&mut writer, &options)
         .map_err(|error| ValueError::new(error.to_string()))?;
     Ok(writer.into_inner())
+}
+
+// === impl Shallow ===
+
+impl Formatter for Shallow {
+    fn begin_object<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
+        if self.objects.len() == VALUE_DEPTH_MAX {
+            return Err(io::Error::other(too_deep()));
+        }
+        self.objects.push(false);
+        writer.write_all(b"{")
+    }
+
+    fn end_object<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.objects.pop();
+        writer.write_all(b"}")
+    }
+
+    fn write_string_fragment<W: io::Write + ?Sized>(&mut self, writer: &mut W, text: &str) -> io::Result<()> {
+        if text == "@type"
+            && let Some(is_any) = self.objects.last_mut()
+        {
+            *is_any = true;
+            if self.objects.iter().filter(|is_any| **is_any).count() > ANY_DEPTH_MAX {
+                return Err(io::Error::other(format!(
+                    "`Any` is nested more than {ANY_DEPTH_MAX} levels deep"
+                )));
+            }
+        }
+        writer.write_all(text.as_bytes())
+    }
 }

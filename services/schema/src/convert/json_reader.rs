@@ -13,7 +13,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 use super::{
-    VALUE_DEPTH_MAX, ValueError, excerpt, too_deep,
+    VALUE_DEPTH_MAX, ValueError, excerpt, octets, too_deep,
     whole::{Whole, out_of_range},
 };
 use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Type, Types, Variant};
@@ -117,8 +117,7 @@ impl<'a> Reader<'a> {
     pub(super) fn bytes(&self, json: &str) -> Result<Vec<u8>, ValueError> {
         self.spend(json.len())?;
         if self.direction == Direction::FromMesh {
-            let bytes = serde_json::from_str(json).ok();
-            return bytes.ok_or_else(|| expected("an array of bytes", json));
+            return octets::read(json).ok_or_else(|| expected("an array of bytes", json));
         }
         // data-encoding would also read several padded texts in a row.
         let text = string(json).ok().filter(|text| !text.trim_end_matches('=').contains('='));

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::{
     Content, ValueError,
     json_reader::{Direction, Reader, boolean, constant, unit},
+    octets,
 };
 use crate::types::{Record, Shape, Tagging, Type, Types, Variant};
 
@@ -43,7 +44,7 @@ fn value(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Output) -> Result
         Type::Bytes if goes_outside => {
             out.display(format_args!("\"{}\"", BASE64.encode(&reader.bytes(json)?)))
         }
-        Type::Bytes => out.json(&reader.bytes(json)?),
+        Type::Bytes => octets::write(&reader.bytes(json)?, &mut out.0),
         // A line break in valid JSON is only space.
         Type::Any => out.0.extend(json.bytes().filter(|byte| !matches!(byte, b'\n' | b'\r'))),
         Type::Optional(_) if json == "null" => out.raw(json),

@@ -14,7 +14,7 @@ use super::{
     json_reader::{check_characters, check_items, names},
     json_to_json::Output,
     json_to_protobuf::EXACT_IN_DOUBLE,
-    too_deep,
+    octets, too_deep,
     whole::{Whole, out_of_range},
 };
 use crate::{
@@ -158,7 +158,7 @@ impl Walk<'_> {
                 let value = string(entries)?;
                 check_characters(text, value).map(|()| out.json(value))?;
             }
-            Type::Bytes => out.json(last(WireType::LengthDelimited, entries)?),
+            Type::Bytes => octets::write(last(WireType::LengthDelimited, entries)?, &mut out.0),
             Type::Any => {
                 let value = prost_types::Value::decode(last(WireType::LengthDelimited, entries)?);
                 any(&value.map_err(not_protobuf)?, out)?;

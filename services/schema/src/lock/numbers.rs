@@ -1,7 +1,7 @@
 //! The numbers that Protobuf gives the fields and variants of one contract.
 //!
 //! A number is a hash of the name. So it depends on no order, and a gateway without the lock file
-//! has the same numbers as a gateway with the file, unless two hashes meet or a name comes back.
+//! has the same numbers as a gateway with the file, unless two hashes meet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,8 +32,10 @@ pub(crate) struct Numbers(BTreeMap<String, Owner>);
 #[serde(deny_unknown_fields)]
 struct Owner {
     used: BTreeMap<String, u32>,
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    reserved: BTreeSet<u32>,
+    /// The members that are gone. No other name gets their numbers. The same name gets its own
+    /// number back, since older endpoints and their callers still use it during an upgrade.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    reserved: BTreeMap<String, u32>,
 }
 
 impl Numbers {
@@ -58,14 +60,17 @@ impl Numbers {
 
     /// The numbers that an owner had once.
     pub(crate) fn reserved(&self, owner: &str) -> impl Iterator<Item = u32> {
-        self.0.get(owner).into_iter().flat_map(|owner| owner.reserved.iter().copied())
+        self.0.get(owner).into_iter().flat_map(|owner| owner.reserved.values().copied())
     }
 
     pub(super) fn validate(&self, service: &str) -> Result<(), LockError> {
         for (owner, Owner { used, reserved }) in &self.0 {
             let mut seen = BTreeSet::new();
-            let mut numbers = used.values().chain(reserved).copied();
-            if let Some(number) = numbers.find(|number| !is_allowed(*number) || !seen.insert(*number)) {
+            let mut numbers = used.values().chain(reserved.values()).copied();
+            let twice = reserved.iter().find(|(name, _)| used.contains_key(*name)).map(|(_, number)| *number);
+            if let Some(number) =
+                numbers.find(|number| !is_allowed(*number) || !seen.insert(*number)).or(twice)
+            {
                 return Err(LockError::Number { service: service.to_owned(), owner: owner.clone(), number });
             }
         }
@@ -77,9 +82,9 @@ impl Numbers {
             return;
         }
         let Owner { used, reserved } = self.0.entry(owner.to_owned()).or_default();
-        let gone = used.extract_if(.., |name, _| !members.contains_key(name.as_str()));
-        reserved.extend(gone.map(|(_, number)| number));
-        let mut taken: BTreeSet<u32> = used.values().chain(&*reserved).copied().collect();
+        reserved.extend(used.extract_if(.., |name, _| !members.contains_key(name.as_str())));
+        used.extend(reserved.extract_if(.., |name, _| members.contains_key(name.as_str())));
+        let mut taken: BTreeSet<u32> = used.values().chain(reserved.values()).copied().collect();
         for (name, number) in members {
             *number = *used.entry(name.to_owned()).or_insert_with(|| {
                 let mut candidate = hashed(name);

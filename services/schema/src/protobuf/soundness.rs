@@ -1,5 +1,7 @@
 //! Refuses descriptors from another node that prost-reflect would take and then panic over.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use prost_reflect::{DescriptorPool, Kind};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
@@ -8,6 +10,9 @@ use crate::ContractError;
 
 /// The encoded descriptors of one contract.
 const DESCRIPTOR_BYTES_MAX: usize = 16 << 20;
+
+/// The chains of public imports in them. prost-reflect follows each chain, also in a circle.
+const PUBLIC_IMPORTS_MAX: usize = 1000;
 
 /// The pool of an encoded `FileDescriptorSet`.
 pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
@@ -18,6 +23,11 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
     let set = FileDescriptorSet::decode(files).map_err(|error| invalid(&error))?;
     for file in &set.file {
         check_file(file).map_err(|problem| invalid(&format_args!("{:?} has {problem}", file.name())))?;
+    }
+    if !public_imports_end(&set) {
+        return Err(invalid(&format_args!(
+            "its public imports form a circle, or more than {PUBLIC_IMPORTS_MAX} chains"
+        )));
     }
     let pool = DescriptorPool::decode(files).map_err(|error| invalid(&error))?;
     for entry in pool.all_messages().filter(|message| message.is_map_entry()) {
@@ -33,8 +43,25 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
     Ok(pool)
 }
 
+fn public_imports_end(set: &FileDescriptorSet) -> bool {
+    let mut imports = BTreeMap::<&str, Vec<&str>>::new();
+    for file in &set.file {
+        let public = file
+            .public_dependency
+            .iter()
+            .filter_map(|index| file.dependency.get(usize::try_from(*index).ok()?));
+        imports.entry(file.name()).or_default().extend(public.map(String::as_str));
+    }
+    let mut waiting: Vec<&str> = imports.values().flatten().copied().collect();
+    for _ in 0..=PUBLIC_IMPORTS_MAX {
+        let Some(name) = waiting.pop() else { return true };
+        waiting.extend(imports.get(name).into_iter().flatten().take(PUBLIC_IMPORTS_MAX));
+    }
+    false
+}
+
 fn check_file(file: &FileDescriptorProto) -> Result<(), String> {
-    if !matches!(file.syntax(), "" | "proto2" | "proto3") {
+    if !matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
         return Err(format!("the syntax {:?}; proto2 and proto3 are known", file.syntax()));
     }
     if !file.package().is_empty() {

@@ -1,5 +1,6 @@
 //! Contracts that began as `.proto` files.
 
+use prost::Message;
 use qmesh::{
     Codec,
     description::{Description, MethodDescription, ProtobufOrigin},
@@ -153,4 +154,39 @@ fn numbers_matter_to_binary_callers_and_names_to_the_others() {
     assert_eq!(broken_by("full_name", "name"), Some(vec![Client::Json, Client::GraphQl, Client::TypeScript]));
     assert_eq!(broken_by("reserved 9,", "string note = 10; reserved 9,"), Some(Vec::new()));
     assert_eq!(broken_by("One letter", "A letter"), None);
+}
+
+#[test]
+fn files_that_would_end_the_process_are_refused() {
+    let refusal = |change: fn(&mut prost_types::FileDescriptorProto)| {
+        let mut description = description();
+        let files = &mut description.protobuf.as_mut().unwrap().files;
+        let mut set = prost_types::FileDescriptorSet::decode(&files[..]).unwrap();
+        change(set.file.iter_mut().find(|file| file.name() == "old/stamp.proto").unwrap());
+        *files = set.encode_to_vec();
+        Contract::new(description, &Lock::default()).unwrap_err().to_string()
+    };
+    assert!(refusal(|file| file.syntax = Some(String::new())).contains("syntax"));
+    let imports_itself =
+        refusal(|file| (file.dependency, file.public_dependency) = (vec![file.name().to_owned()], vec![0]));
+    assert!(imports_itself.contains("circle"));
+}
+
+#[test]
+fn an_any_inside_of_many_others_is_refused() {
+    let text = POST
+        .replace("wrappers", "any")
+        .replace("UInt64Value", "Any")
+        .replace("returns (Letter)", "returns (google.protobuf.Any)");
+    let contract = Contract::new(description_of(&text), &Lock::default()).unwrap();
+    let answer = |levels: usize| {
+        let any = |name: &str, value| {
+            prost_types::Any { type_url: format!("type.googleapis.com/{name}"), value }.encode_to_vec()
+        };
+        let nested =
+            (1..levels).fold(any("post.v1.Letter", Vec::new()), |inner, _| any("google.protobuf.Any", inner));
+        from_mesh(&contract, "send", Part::Answer, Form::Json, nested)
+    };
+    answer(16).unwrap();
+    assert!(answer(5_000).unwrap_err().problem.contains("more than 16 levels"));
 }

@@ -122,3 +122,21 @@ fn depth_and_work_are_bounded() {
     let maze = format!(r#"{{"maze":{}7{}}}"#, r#"{"next":"#.repeat(45), "}".repeat(45));
     assert!(arguments("solve", &maze).unwrap_err().contains("too much work"));
 }
+
+#[test]
+fn an_answer_with_numbers_that_are_no_bytes_is_refused() {
+    let sound = |bytes: &str| {
+        from_mesh(
+            &contract(),
+            "chat",
+            Part::UploadItem,
+            Form::Json,
+            format!(r#"{{"t":"Samples","c":{bytes}}}"#),
+        )
+    };
+    assert_eq!(parse(sound("[ 255 , 0 ]"))["c"], "/wA=");
+    assert_eq!(parse(sound("[ ]"))["c"], "");
+    for wrong in ["[256]", "[-1]", "[1.5]", "[[1]]", "[\"1\"]", "1"] {
+        assert_eq!(sound(wrong).unwrap_err().path, "c", "{wrong}");
+    }
+}

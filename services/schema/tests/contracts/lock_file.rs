@@ -84,15 +84,21 @@ fn a_lock_keeps_numbers_when_hashes_meet() {
 }
 
 #[test]
-fn a_removed_number_is_reserved_and_never_comes_again() {
-    let mut lock = locked(&[with_parameters(["a", "b"])]);
-    let removed = numbers(with_parameters(["a", "b"]), &lock)["b"];
-    lock.update(&[with_parameters(["a"])]).unwrap();
+fn a_removed_number_is_reserved_for_its_own_name() {
+    let names = |range: std::ops::Range<u32>| with_parameters(range.map(|index| format!("p{index}")));
+    let mut lock = locked(&[names(0..1500)]);
+    let removed = numbers(names(0..1500), &lock);
+    lock.update(&[names(0..0)]).unwrap();
     lock.retain(|_| false);
-    let contract =
-        Contract::new(with_parameters(["a", "b"]), &Lock::parse(&lock.to_string()).unwrap()).unwrap();
-    assert_ne!(contract.methods()[0].parameters.fields[1].number, removed);
-    assert!(proto(&contract).contains(&format!("reserved {removed};")));
+    let lock = Lock::parse(&lock.to_string()).unwrap();
+    let takes_one = |lock: &Lock| {
+        numbers(names(1500..3000), lock).values().any(|new| removed.values().any(|old| old == new))
+    };
+    assert!(takes_one(&Lock::default()) && !takes_one(&lock));
+    // An endpoint of the older version still serves, or comes back.
+    assert_eq!(numbers(names(0..1500), &lock), removed);
+    let contract = Contract::new(names(1..1500), &lock).unwrap();
+    assert!(proto(&contract).contains(&format!("reserved {};", removed["p0"])));
     assert_text_agrees(&contract);
 }
 
@@ -112,9 +118,10 @@ fn numbers_can_be_chosen_in_the_file_if_protobuf_allows_them() {
         json!({ "a": 1 << 29 }),
         json!({ "a": 1, "b": 1 }),
         json!({ "a": 7 }),
+        json!({ "c": 8 }),
     ] {
         assert!(
-            matches!(edited(json!({ "used": wrong, "reserved": [7] })), Err(LockError::Number { .. })),
+            matches!(edited(json!({ "used": wrong, "reserved": { "c": 7 } })), Err(LockError::Number { .. })),
             "{wrong}"
         );
     }
