@@ -18,7 +18,7 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format, timestamp_pb2
+from google.protobuf import any_pb2, descriptor_pb2, descriptor_pool, message_factory, text_format, timestamp_pb2
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 from servers import PATIENCE, Server, Servers, agree, free_port, servers, wait, wait_for_service
@@ -27,15 +27,17 @@ SERVICE = "orders.v1.Orders"
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 ODD_TEXT = "\tno such\r\norder ☺ 100%"
 # The exit codes of `qmesh call`.
-OWN_ERROR, NOT_SENT, NOT_EXECUTED, UNKNOWN = 4, 5, 6, 7
+WRONG_CALL, OWN_ERROR, NOT_SENT, UNKNOWN = 2, 4, 5, 7
 
 FILE = """
-name: "orders.proto" package: "orders.v1" syntax: "proto3" dependency: "google/protobuf/timestamp.proto"
+name: "orders.proto" package: "orders.v1" syntax: "proto3"
+dependency: "google/protobuf/timestamp.proto" dependency: "google/protobuf/any.proto"
 message_type {
   name: "Order"
   field { name: "order_id" number: 1 type: TYPE_UINT64 }
   field { name: "note" number: 2 type: TYPE_STRING }
   field { name: "placed" number: 3 type: TYPE_MESSAGE type_name: ".google.protobuf.Timestamp" }
+  field { name: "extra" number: 4 type: TYPE_MESSAGE type_name: ".google.protobuf.Any" }
 }
 service {
   name: "Orders"
@@ -65,6 +67,11 @@ class Orders:
             context.abort(grpc.StatusCode.NOT_FOUND, ODD_TEXT)
         if order.note == "upstream":
             context.abort(grpc.StatusCode.UNAVAILABLE, "upstream reset")
+        if order.note == "nested":
+            extra = any_pb2.Any(type_url="type.googleapis.com/orders.v1.Order")
+            for _ in range(5000):
+                extra = any_pb2.Any(type_url="type.googleapis.com/google.protobuf.Any", value=extra.SerializeToString())
+            return Order(extra=extra)
         if order.note == "about":
             metadata = {key: value.hex() if isinstance(value, bytes) else value for key, value in context.invocation_metadata()}
             return Order(note=json.dumps({**metadata, "remaining": context.time_remaining(), "events": self.events}))
@@ -183,7 +190,8 @@ def with_json(mesh: Servers) -> None:
     agree("an upload with a wrong item is not taken for whole", ids("add_orders", lines='{"order_id":1} 7'), (UNKNOWN, []))
     for method, asked, words, code, part in [
         ("get_order", {"note": "missing"}, (), OWN_ERROR, "NotFound"),
-        ("get_order", {"colour": "red"}, (), NOT_EXECUTED, "colour"),
+        ("get_order", {"colour": "red"}, (), WRONG_CALL, "colour"),
+        ("get_order", {"note": "nested"}, (), UNKNOWN, "levels deep"),
         ("get_order", {"note": "hang"}, ("--timeout", "1s"), UNKNOWN, "time"),
         ("list_orders", {"note": "missing"}, (), UNKNOWN, "order ☺ 100%"),
     ]:

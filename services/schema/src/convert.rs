@@ -13,6 +13,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
 
+pub use self::dynamic::Shallow;
 use self::json_reader::Direction;
 pub(crate) use self::json_reader::FLOAT_LIMIT;
 use crate::{

@@ -21,7 +21,7 @@ mod typescript;
 
 pub use check::{Break, Client, check};
 pub use contract::{Contract, ContractError, Method, RustOnly};
-pub use convert::{Form, Part, ValueError};
+pub use convert::{Form, Part, Shallow, ValueError};
 pub use graphql::graphql;
 pub use json_schema::json_schema;
 pub use lock::{Lock, LockError};

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use qmesh::Codec;
+use qmesh_schema::Shallow;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -60,7 +61,7 @@ impl Converter {
             .use_proto_field_name(true)
             .skip_default_fields(false)
             .stringify_64_bit_integers(false);
-        let mut json = serde_json::Serializer::new(Vec::new());
+        let mut json = serde_json::Serializer::with_formatter(Vec::new(), Shallow::default());
         read.serialize_with_options(&mut json, &options).map_err(|error| wrong(&error))?;
         Ok(json.into_inner().into())
     }

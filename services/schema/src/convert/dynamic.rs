@@ -14,8 +14,8 @@ const ANY_DEPTH_MAX: usize = 16;
 
 /// Writes compact JSON, and fails where objects are nested too deeply. prost bounds the depth of one
 /// message, but begins to count anew inside of each `Any`.
-#[derive(Default)]
-struct Shallow {
+#[derive(Debug, Default)]
+pub struct Shallow {
     /// For each open object, whether it is an `Any`.
     objects: Vec<bool>,
 }
