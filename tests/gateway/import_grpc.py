@@ -164,7 +164,7 @@ def call(mesh: Servers, method: str, order: object = None, *words: str, lines: s
 
 def is_offered(mesh: Servers, name: str) -> bool:
     listed = qmesh(mesh, "services", "-o", "json")
-    return listed.returncode == 0 and f'"{name}"' in listed.stdout
+    return listed.returncode == 0 and any(each["name"] == name and each["nodes"] for each in json.loads(listed.stdout))
 
 
 def says(what: str, text: str, part: str) -> None:
