@@ -162,7 +162,7 @@ impl Link {
             (has_answered, has_token) = (checked.is_ok(), read.is_ok());
             match checked {
                 Ok(connection) => {
-                    drop(tokio::join!(sleep(CHECK_PAUSE), timeout(check_every, connection.closed())))
+                    drop(tokio::join!(sleep(CHECK_PAUSE), timeout(check_every, connection.closed())));
                 }
                 Err(_) => sleep(RETRY_AFTER).await,
             }
