@@ -20,6 +20,7 @@ from typing import Any
 
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 from grpc_stubs import Pipe, Stub, failure, tool
 from servers import PATIENCE, agree
 
@@ -236,6 +237,13 @@ def channel_soak(server: Server) -> None:
             large(server.on(channel))
 
 
+def reflection(server: Server) -> None:
+    """No case of gRPC's. The file has further services, which nobody serves."""
+    database = ProtoReflectionDescriptorDatabase(server.channel)
+    agree("the services", [name for name in database.get_services() if name.startswith("grpc.testing.")], ["grpc.testing.TestService"])
+    large(Stub(server.channel, descriptor_pool.DescriptorPool(database).FindServiceByName("grpc.testing.TestService")))
+
+
 CASES: list[Callable[[Server], None]] = [
     *(empty_unary, large_unary, client_compressed_unary, server_compressed_unary),
     *(client_streaming, client_compressed_streaming, server_streaming, server_compressed_streaming, ping_pong, empty_stream),
@@ -252,7 +260,7 @@ def main() -> None:
         if not address:
             sys.exit("qmesh-interop has not started; its reason is above")
         server = Server(address)
-        for case in CASES:
+        for case in (*CASES, reflection):
             case(server)
             print(f"ok {case.__name__}")
         server.channel.close()

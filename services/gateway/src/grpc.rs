@@ -16,7 +16,10 @@ use bytes::Bytes;
 use connectrpc::{
     ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, envelope::HEADER_SIZE,
 };
-use http::{HeaderValue, Method, Request, Response, header::CONTENT_TYPE};
+use http::{
+    HeaderValue, Method, Request, Response,
+    header::{CACHE_CONTROL, CONTENT_TYPE},
+};
 use http_body_util::{BodyExt as _, Either, Full};
 use hyper::body::Incoming;
 use qmesh::Code;
@@ -26,7 +29,13 @@ use self::{
     dispatch::{Admitted, Dispatch},
     routes::Route,
 };
-use crate::{access::Visit, asked::Asked, body::Body, shared::Shared, status::Status};
+use crate::{
+    access::Visit,
+    asked::Asked,
+    body::{Body, discard},
+    shared::Shared,
+    status::Status,
+};
 
 /// The way in for gRPC, gRPC-Web and Connect.
 pub(crate) struct Grpc {
@@ -61,12 +70,19 @@ impl Grpc {
     pub(crate) async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let is_text = web_text::unwrap_headers(&mut head.headers);
+        let is_get = head.method == Method::GET;
         let read = async {
-            let admitted = self.admit(&visit, head.uri.path()).await?;
+            let admitted = match self.admit(&visit, head.uri.path()).await {
+                Ok(admitted) => admitted,
+                Err(refusal) => {
+                    Box::pin(discard(body)).await;
+                    return Err(refusal);
+                }
+            };
             let body = self.read(body, &admitted.route, is_text).await?;
-            Ok::<_, Status>((admitted, body))
+            Ok((admitted, body))
         };
-        let response = match read.await {
+        let mut response = match read.await {
             Ok((admitted, body)) => {
                 head.extensions.insert(admitted);
                 let request = Request::from_parts(head, body.map_err(io::Error::other));
@@ -75,12 +91,17 @@ impl Grpc {
             }
             Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
         };
+        if is_get {
+            // The answer depends on a caller whom a cache may not see.
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
         finish(response, is_text).await
     }
 
     /// The response to a request that the router refuses, in the protocol of the request.
     pub(crate) async fn refuse(status: Status, request: Request<Incoming>) -> Response<Body> {
-        let (mut head, _) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        discard(body).await;
         let is_text = web_text::unwrap_headers(&mut head.headers);
         let response = ConnectError::from(status).into_http_response(&head.headers);
         finish(response, is_text).await

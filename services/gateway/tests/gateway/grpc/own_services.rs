@@ -6,14 +6,14 @@ use prost::Message as _;
 use prost_reflect::DescriptorPool;
 use prost_types::FileDescriptorProto;
 use qmesh::{Code, Rules, Sender};
-use qmesh_gateway::{Callers, Gateway};
+use qmesh_gateway::{Callers, Gateway, Limits};
 use serde_json::{Value, json};
 
 use super::{
     client::{Call, frame},
     probe::Notes,
 };
-use crate::fixture::{Fixture, eventually};
+use crate::fixture::{Fixture, eventually, open_gateway};
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
@@ -152,9 +152,9 @@ async fn a_gateway_that_stops_tells_its_watchers_and_ends_their_streams() {
 
 #[tokio::test]
 async fn the_streams_of_the_gateways_own_services_count_against_its_bound() {
-    let mut limits = qmesh_gateway::Limits::default();
+    let mut limits = Limits::default();
     limits.streams = 1;
-    let (fixture, _) = Notes::behind(crate::fixture::open_gateway().limits(limits)).await;
+    let (fixture, _) = Notes::behind(open_gateway().limits(limits)).await;
     let watch = async || Call::with(&fixture, WATCH, &[], json!({})).await;
     let first = watch().await;
     assert_eq!(watch().await.error().await.verdict(), (Code::Unavailable, "NOT_SENT"));

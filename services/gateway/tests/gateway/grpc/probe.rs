@@ -133,7 +133,7 @@ impl Probe for Notes {
     }
 
     async fn tally(&self, mut texts: Receiver<String>) -> u32 {
-        let mut count = 0;
+        let (_held, mut count) = (self.hold(), 0);
         let end = loop {
             match texts.recv().await {
                 Ok(Some(_)) => self.note("text"),

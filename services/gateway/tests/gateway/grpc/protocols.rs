@@ -114,7 +114,8 @@ async fn grpc_web_as_text_is_the_same_in_base64() {
 async fn connect_takes_get_only_for_what_reads_and_may_be_repeated() {
     let (fixture, _) = Notes::start().await;
     let query = "?connect=v1&encoding=json&message=%7B%22text%22%3A%22hi%22%7D";
-    assert_eq!(fixture.get(&format!("{ECHO}{query}"), &[]).await.json(), json!({"value": "hi"}));
+    let answer = fixture.get(&format!("{ECHO}{query}"), &[]).await;
+    assert_eq!((answer.json(), answer.header("cache-control")), (json!({"value": "hi"}), "no-store"));
     for path in ["/shop.Cart/Clear", "/shop.Cart/Whoami", "/shop.Cart/List"] {
         assert_eq!(fixture.get(&format!("{path}{query}"), &[]).await.status, 405, "{path}");
     }

@@ -68,6 +68,19 @@ async fn a_client_that_leaves_cancels_the_handler() {
 }
 
 #[tokio::test]
+async fn an_upload_that_the_client_resets_never_looks_complete() {
+    let (fixture, notes) = Notes::start().await;
+    let (texts, body) = qmesh::stream(1);
+    texts.send(frame(&json!({"value": "a"}))).await.unwrap();
+    tokio::select! {
+        _ = Call::open(&fixture, TALLY, &[], body) => panic!("it has ended"),
+        () = notes.wait_for("text") => drop(texts),
+    }
+    notes.wait_for("dropped").await;
+    assert!(!notes.all().contains(&"complete"));
+}
+
+#[tokio::test]
 async fn an_upload_that_breaks_never_looks_complete() {
     let mut limits = Limits::default();
     limits.message_bytes_max = 1000;
