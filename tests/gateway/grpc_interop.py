@@ -28,7 +28,7 @@ PROTOS = "/usr/share/grpc-proto"
 LARGE_REQUEST, LARGE_RESPONSE = 271828, 314159
 REQUESTS, RESPONSES = [27182, 8, 1828, 45904], [31415, 9, 2653, 58979]
 INITIAL, TRAILING = ("x-grpc-test-echo-initial", "test_initial_metadata_value"), ("x-grpc-test-echo-trailing-bin", b"\xab\xab\xab")
-SOAK_CALLS = 30
+SOAK_CALLS, CONCURRENT_CALLS = 30, 1000
 GZIP = grpc.Compression.Gzip
 YES, NO = {"value": True}, {"value": False}
 
@@ -225,6 +225,13 @@ def timeout_on_sleeping_server(server: Server) -> None:
         agree("the code", failure(lambda: next(answers)).code(), grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
+def concurrent_large_unary(server: Server) -> None:
+    request = {"response_size": LARGE_RESPONSE, "payload": zeros(LARGE_REQUEST)}
+    calls = [server.stub.begin("UnaryCall", request) for _ in range(CONCURRENT_CALLS)]
+    while calls:
+        agree("the payload", calls.pop().result().payload.body, bytes(LARGE_RESPONSE))
+
+
 def rpc_soak(server: Server) -> None:
     for _ in range(SOAK_CALLS):
         large(server.stub)
@@ -248,7 +255,7 @@ CASES: list[Callable[[Server], None]] = [
     *(empty_unary, large_unary, client_compressed_unary, server_compressed_unary),
     *(client_streaming, client_compressed_streaming, server_streaming, server_compressed_streaming, ping_pong, empty_stream),
     *(custom_metadata, status_code_and_message, special_status_message, unimplemented_method, unimplemented_service),
-    *(cancel_after_begin, cancel_after_first_response, timeout_on_sleeping_server, rpc_soak, channel_soak),
+    *(cancel_after_begin, cancel_after_first_response, timeout_on_sleeping_server, concurrent_large_unary, rpc_soak, channel_soak),
 ]
 
 

@@ -17,7 +17,7 @@ use connectrpc::{
     ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, envelope::HEADER_SIZE,
 };
 use http::{
-    HeaderValue, Method, Request, Response,
+    HeaderValue, Method, Request, Response, Uri,
     header::{CACHE_CONTROL, CONTENT_TYPE},
 };
 use http_body_util::{BodyExt as _, Either, Full};
@@ -72,7 +72,7 @@ impl Grpc {
         let is_text = web_text::unwrap_headers(&mut head.headers);
         let is_get = head.method == Method::GET;
         let read = async {
-            let admitted = match self.admit(&visit, head.uri.path()).await {
+            let admitted = match self.admit(&visit, &mut head.uri).await {
                 Ok(admitted) => admitted,
                 Err(refusal) => {
                     Box::pin(discard(body)).await;
@@ -107,10 +107,11 @@ impl Grpc {
         finish(response, is_text).await
     }
 
-    /// Names the caller, finds the method, and checks the rules.
-    async fn admit(&self, visit: &Visit, path: &str) -> Result<Admitted, Status> {
+    /// Names the caller, finds the method, and checks the rules. Where services share the name in `uri`, the
+    /// name becomes that in the mesh, by which `connectrpc` finds the same method.
+    async fn admit(&self, visit: &Visit, uri: &mut Uri) -> Result<Admitted, Status> {
         let Dispatch { shared, routes } = self.protocols.dispatcher();
-        let path = path.strip_prefix('/').unwrap_or(path);
+        let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
         let route = routes.find(path);
         // The probes of Kubernetes and of load balancers have no token. They learn of no service.
         if matches!(route, Some(Route::HealthCheck)) && visit.authorization.is_none() {
@@ -121,12 +122,24 @@ impl Grpc {
         let named = shared.name(visit, None)?;
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
         let asked = Asked { shared, caller: &named.caller, service, method };
-        let route = match route {
-            Some(route) => route,
-            None => Box::pin(routes.wait_for(path)).await.map_err(|why| asked.missing(why))?,
+        let (route, exact) = match route {
+            Some(route) => (route, None),
+            None => {
+                let services = shared.catalog.snapshot();
+                let meant = routes::meant(shared, &services, &named.caller, service)?;
+                let path = format!("{}/{method}", meant.map_or(service, |meant| meant.contract.name()));
+                let route = Box::pin(routes.wait_for(&path)).await.map_err(|why| asked.missing(why))?;
+                (route, Some(path))
+            }
         };
         if let Route::Method(target) = &route {
             asked.check(&target.service, target.method())?;
+        }
+        if let Some(path) = exact {
+            let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            *uri = format!("/{path}{query}").parse().map_err(|error| {
+                Status::refusal(Code::InvalidArgument, format!("the path and query are not valid: {error}"))
+            })?;
         }
         Ok(Admitted { route, named: Some(named) })
     }
@@ -138,8 +151,9 @@ impl Grpc {
         route: &Route,
         is_text: bool,
     ) -> Result<Either<Full<Bytes>, Incoming>, Status> {
-        let (shared, bytes_max) =
-            (&self.protocols.dispatcher().shared, self.protocols.limits().max_request_body_size());
+        let shared = &self.protocols.dispatcher().shared;
+        let bytes_max =
+            route.shape().limits.as_ref().unwrap_or_else(|| self.protocols.limits()).max_request_body_size();
         let whole = match (route.takes_stream(), is_text) {
             (false, false) => shared.read_body(body, bytes_max).await?,
             (false, true) => web_text::decode(&shared.read_body(body, web_text::length(bytes_max)).await?)?,

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use connectrpc::{CodecFormat, ConnectError, EncodedResponse, EncodedStream, Payload, Response};
+use connectrpc::{
+    CodecFormat, ConnectError, EncodedResponse, EncodedStream, Limits, Payload, Response,
+    envelope::HEADER_SIZE,
+};
 use connectrpc_health::wire::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use futures_util::stream;
 use prost_types::{
@@ -12,10 +15,20 @@ use prost_types::{
 };
 use qmesh::{Caller, Code};
 
+use super::routes::meant;
 use crate::{catalog::Services, shared::Shared, status::Status};
 
 /// The full names of the methods.
 pub(super) const METHODS: [&str; 2] = ["grpc.health.v1.Health.Check", "grpc.health.v1.Health.Watch"];
+
+/// The size of a request. `Check` needs no name, so it must not fill the memory that all bodies share.
+const REQUEST_BYTES_MAX: usize = 1024;
+
+pub(super) fn limits() -> Limits {
+    Limits::default()
+        .with_max_message_size(REQUEST_BYTES_MAX)
+        .with_max_request_body_size(REQUEST_BYTES_MAX + HEADER_SIZE)
+}
 
 /// Answers `Check`. A caller without a name may ask about the gateway alone.
 pub(super) fn check(
@@ -84,7 +97,7 @@ impl Watch {
 }
 
 /// The status of a service, or of the gateway if the name is empty. A service of which the caller may call no
-/// method is unknown.
+/// method is unknown. A name that may mean several services does not serve, since its calls are refused.
 fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus {
     let serving = |is_served: bool| {
         if is_served && !shared.drain_begun.is_cancelled() {
@@ -97,11 +110,11 @@ fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus
         return serving(true);
     }
     let services = shared.catalog.snapshot();
-    let in_protobuf = || services.iter().find(|service| service.contract.protobuf().full_name() == name);
-    let visible = services.get(name).or_else(in_protobuf).zip(caller).filter(|(service, caller)| {
-        service.contract.methods().iter().any(|method| shared.allows(caller, service, method))
-    });
-    visible.map_or(ServingStatus::SERVICE_UNKNOWN, |(service, _)| serving(shared.is_offered(service)))
+    match caller.map_or(Ok(None), |caller| meant(shared, &services, caller, name)) {
+        Ok(Some(service)) => serving(shared.is_offered(service)),
+        Ok(None) => ServingStatus::SERVICE_UNKNOWN,
+        Err(_several) => ServingStatus::NOT_SERVING,
+    }
 }
 
 fn answer(status: ServingStatus, format: CodecFormat) -> Result<EncodedResponse, ConnectError> {

@@ -103,6 +103,9 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
             tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
         }
     }
-    Reflector::from_descriptor_set_bytes(&visible::files(&pool, callable).encode_to_vec())
+    let in_rust = services.iter().filter(|service| service.contract.description().protobuf.is_none());
+    let derived =
+        in_rust.map(|service| service.contract.protobuf().parent_file().name().to_owned()).collect();
+    Reflector::from_descriptor_set_bytes(&visible::files(&pool, callable, &derived).encode_to_vec())
         .map_err(|error| ConnectError::internal(format!("the services cannot be described: {error}")))
 }

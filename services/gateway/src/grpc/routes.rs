@@ -4,9 +4,10 @@ use std::{collections::HashMap, sync::Arc};
 
 use arc_swap::ArcSwapOption;
 use connectrpc::MethodDescriptor;
-use qmesh::Code;
+use qmesh::{Caller, Code};
 use qmesh_schema::Method;
 
+use super::health;
 use crate::{
     catalog::{Service, Services},
     shared::Shared,
@@ -85,11 +86,45 @@ impl Routes {
     }
 }
 
+/// The service that a caller means by a name: the one with this name in the mesh, or else one with this name in
+/// Protobuf, preferably with an endpoint. A service of which the caller may call no method does not count.
+///
+/// # Errors
+/// Several services with an endpoint have this name in Protobuf.
+pub(super) fn meant<'a>(
+    shared: &Shared,
+    services: &'a Services,
+    caller: &Caller,
+    name: &str,
+) -> Result<Option<&'a Arc<Service>>, Status> {
+    let is_visible = |service: &&Arc<Service>| {
+        service.contract.methods().iter().any(|method| shared.allows(caller, service, method))
+    };
+    if let Some(service) = services.get(name) {
+        return Ok(Some(service).filter(is_visible));
+    }
+    let named = services.iter().filter(|service| service.contract.protobuf().full_name() == name);
+    let (offered, gone): (Vec<_>, Vec<_>) =
+        named.filter(is_visible).partition(|service| shared.is_offered(service));
+    if offered.len() > 1 {
+        let names = offered.iter().map(|service| service.contract.name()).collect::<Vec<_>>().join(" and ");
+        let text = format!(
+            "{name} may mean {names}; put one of these names into the path, or let the rules allow only one"
+        );
+        return Err(Status::refusal(Code::FailedPrecondition, text));
+    }
+    Ok(offered.into_iter().chain(gone).next())
+}
+
 impl Table {
-    /// A service has its name in Protobuf and its name in the mesh. Where two services share a name, the
-    /// name in the mesh counts.
+    /// A service has its name in the mesh, and its name in Protobuf if no other service has that name.
     fn of(services: &Services) -> Self {
-        let in_protobuf = services.iter().map(|service| (service.contract.protobuf().full_name(), service));
+        let mut by_name = HashMap::<_, Vec<_>>::new();
+        for service in services.iter() {
+            by_name.entry(service.contract.protobuf().full_name()).or_default().push(service);
+        }
+        by_name.retain(|name, named| named.len() == 1 && services.get(name).is_none());
+        let in_protobuf = by_name.into_iter().map(|(name, named)| (name, named[0]));
         let in_mesh = services.iter().map(|service| (service.contract.name(), service));
         let mut by_path = HashMap::new();
         for (name, service) in in_protobuf.chain(in_mesh) {
@@ -113,8 +148,8 @@ impl Route {
                 Method { download: true, .. } => MethodDescriptor::server_streaming(),
                 method => MethodDescriptor::unary(method.reads_only && method.idempotent),
             },
-            Self::HealthCheck => MethodDescriptor::unary(false),
-            Self::HealthWatch => MethodDescriptor::server_streaming(),
+            Self::HealthCheck => MethodDescriptor::unary(false).with_limits(health::limits()),
+            Self::HealthWatch => MethodDescriptor::server_streaming().with_limits(health::limits()),
             Self::Reflection => {
                 MethodDescriptor::bidi_streaming().with_limits(connectrpc_reflection::request_limits())
             }

@@ -2,6 +2,7 @@
 
 mod client;
 mod codes;
+mod namesakes;
 mod own_services;
 mod probe;
 mod protocols;

@@ -21,30 +21,44 @@ struct Pruning<'a> {
     removed: Vec<Vec<i32>>,
 }
 
-/// The files of `pool` for a caller who may call the methods with these full names.
-pub(super) fn files(pool: &DescriptorPool, callable: &BTreeSet<String>) -> FileDescriptorSet {
-    let hidden = hidden(pool, callable);
+/// The files of `pool` for a caller who may call the methods with these full names. `derived` names the files of
+/// Rust contracts.
+pub(super) fn files(
+    pool: &DescriptorPool,
+    callable: &BTreeSet<String>,
+    derived: &BTreeSet<String>,
+) -> FileDescriptorSet {
+    let hidden = hidden(pool, callable, derived);
     let pruned =
         |file: &FileDescriptorProto| Pruning { hidden: &hidden, removed: Vec::new() }.file(file.clone());
     FileDescriptorSet { file: pool.file_descriptor_protos().map(pruned).collect() }
 }
 
 /// The full names of what the caller does not see.
-fn hidden(pool: &DescriptorPool, callable: &BTreeSet<String>) -> BTreeSet<String> {
+fn hidden(
+    pool: &DescriptorPool,
+    callable: &BTreeSet<String>,
+    derived: &BTreeSet<String>,
+) -> BTreeSet<String> {
     let is_open = |method: &MethodDescriptor| callable.contains(method.full_name());
     let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let (open, closed): (Vec<_>, Vec<_>) = methods.partition(is_open);
     let ends = |method: &MethodDescriptor| [method.input(), method.output()].map(Kind::Message);
     let of_closed = used_by(closed.iter().flat_map(ends));
 
-    let all = pool.all_messages().map(Kind::Message).chain(pool.all_enums().map(Kind::Enum));
-    let others = all.filter(|kind| name(kind).is_some_and(|name| !of_closed.contains(name)));
+    let messages = pool.all_messages().map(|message| (message.parent_file(), Kind::Message(message)));
+    let enums = pool.all_enums().map(|values| (values.parent_file(), Kind::Enum(values)));
+    let all: Vec<_> = messages.chain(enums).collect();
+    // A type that no method uses may be sent in an `Any`. In a Rust contract it belongs to the error of a method,
+    // and errors travel as JSON.
+    let written = all.iter().filter(|(file, _)| !derived.contains(file.name())).map(|(_, kind)| kind.clone());
+    let others = written.filter(|kind| name(kind).is_some_and(|name| !of_closed.contains(name)));
     let extended =
         pool.all_extensions().flat_map(|field| [field.kind(), Kind::Message(field.containing_message())]);
     let needed = used_by(open.iter().flat_map(ends).chain(others).chain(extended));
 
     let services = pool.services().filter(|service| !service.methods().any(|method| is_open(&method)));
-    (of_closed.difference(&needed).cloned())
+    (all.iter().filter_map(|(_, kind)| name(kind)).filter(|name| !needed.contains(*name)).map(str::to_owned))
         .chain(closed.iter().map(|method| method.full_name().to_owned()))
         .chain(services.map(|service| service.full_name().to_owned()))
         .collect()

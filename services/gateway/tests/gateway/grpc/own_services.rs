@@ -5,12 +5,12 @@ use data_encoding::BASE64;
 use prost::Message as _;
 use prost_reflect::DescriptorPool;
 use prost_types::FileDescriptorProto;
-use qmesh::{Code, Rules, Sender};
+use qmesh::{Code, Receiver, Rules, Sender};
 use qmesh_gateway::{Callers, Gateway, Limits};
 use serde_json::{Value, json};
 
 use super::{
-    client::{Call, frame},
+    client::{Call, frame, gzipped},
     probe::Notes,
 };
 use crate::fixture::{Fixture, eventually, open_gateway};
@@ -105,6 +105,31 @@ async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
     }
     let refused = Reflection::open(&fixture, "v1", &[]).await.answers.error().await;
     assert_eq!(refused.code, Code::Unauthenticated);
+}
+
+#[tokio::test]
+async fn reflection_shows_no_error_of_a_hidden_method() {
+    let fixture = guarded().await;
+    let pool = Reflection::open(&fixture, "v1", &[ADA]).await.pool("shop.Cart").await.unwrap();
+    let messages = pool.all_messages().map(|message| message.name().to_owned());
+    let mut types: Vec<_> = messages.chain(pool.all_enums().map(|values| values.name().to_owned())).collect();
+    types.sort();
+    assert_eq!(types, ["CartTypes", "CountRequest", "CountResponse", "TotalRequest", "TotalResponse"]);
+}
+
+#[tokio::test]
+async fn a_probe_without_a_token_cannot_hold_a_large_body() {
+    let fixture = guarded().await;
+    let large = json!({"service": "s".repeat(2000)});
+    // The body never ends, so only its size can be the reason for an answer.
+    let (parts, body) = qmesh::stream(1);
+    parts.send(frame(&large)).await.unwrap();
+    assert_eq!(Call::open(&fixture, CHECK, &[], body).await.error().await.code, Code::ResourceExhausted);
+
+    let body = Receiver::of([gzipped(&large)]);
+    let mut inflated = Call::open(&fixture, CHECK, &[("grpc-encoding", "gzip")], body).await;
+    assert_eq!(inflated.next().await, None);
+    assert_eq!(inflated.headers["grpc-status"], Code::ResourceExhausted.number().to_string());
 }
 
 #[tokio::test]
