@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::queued::QueuedRawCall;
 use crate::{
     call::{
         Failure, Method,
@@ -17,9 +16,10 @@ use crate::{
     },
     codec::{BadArguments, Codec},
     description::{Description, outline::Outline},
-    service::{Context, Contract, Ports, Responder, Serve, Server, wrong_name},
+    service::{Context, Contract, Described, Ports, Responder, Serve, Server, wrong_name},
     telemetry::Trace,
 };
+pub use queued::QueuedRawCall;
 
 /// Makes servers of services without a Rust contract.
 #[derive(Debug)]
@@ -83,13 +83,6 @@ pub enum RawServerError {
     /// This process has served too many different descriptions.
     #[error("this process has served too many different descriptions: restart it")]
     TooManyDescriptions,
-}
-
-/// What a service without a Rust contract has in place of one.
-#[derive(Debug)]
-pub(crate) struct Described {
-    pub(crate) description: Description,
-    pub(crate) methods: &'static [Method],
 }
 
 impl RawServer {
