@@ -158,8 +158,9 @@ async fn speak(
     let mut is_closing = false;
     loop {
         let driven = poll_fn(|cx| {
-            let polled = connection.as_mut().poll(cx);
             requests.drive(cx);
+            let polled = connection.as_mut().poll(cx);
+            requests.begin(cx);
             polled
         });
         let closes = tokio::select! {
