@@ -63,7 +63,11 @@ impl Shared {
                 self.access.trusts_loopback && is_anonymous(&named.caller) && !visit.peer.is_on_loopback;
             if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
         });
-        let named = named.map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()));
+        let named = named.map_err(|why| {
+            let hint =
+                if matches!(why, Unnamed::NoProof) { "; send `Authorization: Bearer TOKEN`" } else { "" };
+            Status::refusal(Code::Unauthenticated, format!("{why}{hint}"))
+        });
         let checked = named.and_then(|named| self.check_proof(&named.caller, named.until).map(|()| named));
         checked.inspect_err(|_| self.counters.count_refused_request())
     }

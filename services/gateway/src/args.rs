@@ -140,8 +140,10 @@ impl GatewayArgs {
             self.gateway_origin.iter().map(|origin| origin.trim()).fold(gateway, Gateway::allow_origin);
         let gateway = self.gateway_host.iter().map(|host| host.trim()).fold(gateway, Gateway::allow_host);
         let port = gateway.listen(node, address).await;
-        port.map(Some)
-            .map_err(|why| ProgramError::usage(format!("the gateway at {address} cannot be opened: {why}")))
+        port.map(Some).map_err(|why| {
+            let hint = if why.kind() == std::io::ErrorKind::AddrInUse { "; name another port" } else { "" };
+            ProgramError::usage(format!("the gateway at {address} cannot be opened: {why}{hint}"))
+        })
     }
 
     fn check_unused(&self) -> Result<(), ProgramError> {

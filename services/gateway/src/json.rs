@@ -126,6 +126,10 @@ impl Json {
                         "; it works from Rust only, until {} derives Describe",
                         only.lacking.join(", ")
                     ),
+                    None if name.is_empty() => {
+                        "; a path is /SERVICE/METHOD, and `qmesh forward` reaches an exposed server"
+                            .to_owned()
+                    }
                     None if allowed.is_empty() => String::new(),
                     None => format!("; it has {}", allowed.join(", ")),
                 };

@@ -228,7 +228,7 @@ export class Connection extends EventTarget {
 /** @param {string | URL | undefined} address @param {boolean} hasToken */
 function socketUrl(address = globalThis.location?.origin, hasToken) {
   if (!/^(http|ws)s?:\/\/[^@?#]+$/.test(String(address))) {
-    throw new TypeError('name the gateway without user and query: new Connection({ address: "https://HOST:PORT" })');
+    throw new TypeError('name the gateway with its scheme, and without user and query: new Connection({ address: "https://HOST:PORT" })');
   }
   const url = new URL(String(address).replace(/^http/, "ws"));
   if (hasToken && url.protocol === "ws:" && !/^(localhost|127(\.\d+){3}|\[::1\])$/.test(url.hostname)) {

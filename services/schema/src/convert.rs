@@ -102,6 +102,9 @@ impl Contract {
             Form::Json if is_one_parameter(method, part)? => {
                 dynamic::read_value(message(method, part)?, &bytes)?
             }
+            Form::Json if part == Part::Arguments => {
+                dynamic::read_parameters(message(method, part)?, &bytes)?
+            }
             Form::Json | Form::ProtoJson if takes_protobuf => dynamic::read(message(method, part)?, &bytes)?,
             Form::Json | Form::ProtoJson => read(&dynamic::read(message(method, part)?, &bytes)?)?,
         };

@@ -28,7 +28,7 @@ pub struct Lock {
 #[non_exhaustive]
 pub enum LockError {
     /// The text is not JSON, or not what the format has.
-    #[error("this is no lock file of contracts: {0}")]
+    #[error("this is no lock file of contracts: {0}; restore the file from version control")]
     Malformed(String),
     /// The text has the markers of a merge.
     #[error(

@@ -7,6 +7,10 @@ use data_encoding::BASE64_NOPAD;
 use http::{Response, header::CONTENT_TYPE};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
+use prost_types::{
+    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, MessageOptions,
+    field_descriptor_proto::{Label, Type},
+};
 use qmesh::Outcome;
 
 use crate::{
@@ -50,6 +54,44 @@ pub(super) async fn early(response: Response<ConnectRpcBody>) -> Response<Body> 
     let Ok(body) = body.collect().await;
     head.headers.extend(body.trailers().cloned().unwrap_or_default());
     Response::from_parts(head, Body::default())
+}
+
+/// The file that declares [`ErrorInfo`]. Tools ask reflection for it, to show the outcome of a call.
+pub(super) fn file() -> FileDescriptorProto {
+    let text = |text: &str| Some(text.to_owned());
+    let field = |(name, number)| FieldDescriptorProto {
+        name: text(name),
+        json_name: text(name),
+        number: Some(number),
+        label: Some(Label::Optional.into()),
+        r#type: Some(Type::String.into()),
+        ..Default::default()
+    };
+    let entry = DescriptorProto {
+        name: text("MetadataEntry"),
+        field: [("key", 1), ("value", 2)].map(field).into(),
+        options: Some(MessageOptions { map_entry: Some(true), ..Default::default() }),
+        ..Default::default()
+    };
+    let metadata = FieldDescriptorProto {
+        label: Some(Label::Repeated.into()),
+        r#type: Some(Type::Message.into()),
+        type_name: text(".google.rpc.ErrorInfo.MetadataEntry"),
+        ..field(("metadata", 3))
+    };
+    let info = DescriptorProto {
+        name: text("ErrorInfo"),
+        field: vec![field(("reason", 1)), field(("domain", 2)), metadata],
+        nested_type: vec![entry],
+        ..Default::default()
+    };
+    FileDescriptorProto {
+        name: text("google/rpc/error_details.proto"),
+        package: text("google.rpc"),
+        syntax: text("proto3"),
+        message_type: vec![info],
+        ..Default::default()
+    }
 }
 
 impl ErrorInfo {

@@ -1,13 +1,17 @@
 //! Protobuf's JSON, which prost-reflect reads and writes.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{ser::Formatter, value::RawValue};
 
-use super::{Form, VALUE_DEPTH_MAX, ValueError, excerpt, json_reader::not_json, too_deep};
+use super::{
+    Form, VALUE_DEPTH_MAX, ValueError, excerpt,
+    json_reader::{not_json, unknown_field},
+    too_deep,
+};
 
 /// Values of `google.protobuf.Any` within each other. prost-reflect decodes a copy of each one.
 const ANY_DEPTH_MAX: usize = 16;
@@ -36,6 +40,25 @@ pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8
         }
         Err(error) => Err(not_json(error)),
     }
+}
+
+/// As [`read`], for the fields of a request as parameters. An unknown parameter is refused, since the call would
+/// otherwise run with a default in place of a misspelled value.
+pub(super) fn read_parameters(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
+    let message = read(descriptor, json)?;
+    // The well-known types have forms of their own in JSON.
+    if descriptor.package_name() == "google.protobuf" {
+        return Ok(message);
+    }
+    let parameters: BTreeMap<String, IgnoredAny> = serde_json::from_slice(json).map_err(not_json)?;
+    let is_known = |name: &str| {
+        descriptor.get_field_by_json_name(name).is_some()
+            || descriptor.get_field_by_name(name).is_some()
+            || descriptor.get_extension_by_json_name(name).is_some()
+    };
+    let Some(unknown) = parameters.keys().find(|name| !is_known(name)) else { return Ok(message) };
+    let fields: Vec<_> = descriptor.fields().map(|field| field.json_name().to_owned()).collect();
+    Err(unknown_field(unknown, fields.iter()))
 }
 
 /// As [`read`], for the message under the key `value`.

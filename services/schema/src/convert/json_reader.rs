@@ -190,9 +190,7 @@ impl<'a> Reader<'a> {
             let Some(index) = (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name)
             else {
                 let is_refused = tag != Some(name) && (self.exact.get() || (record.closed && is_outside));
-                let known = || names(fields.iter().map(|field| &field.name));
-                let refusal =
-                    || ValueError::new(format!("unknown field; the fields are: {}", known())).within(name);
+                let refusal = || unknown_field(name, fields.iter().map(|field| &field.name));
                 return if is_refused { Err(refusal()) } else { Ok(()) };
             };
             if std::mem::replace(&mut seen[index], true) {
@@ -383,6 +381,13 @@ pub(super) fn check_characters(text: &Text, value: &str) -> Result<(), ValueErro
         return Ok(());
     }
     Err(ValueError::new(format!("expected {} characters, found {}", text.length, value.chars().count())))
+}
+
+pub(super) fn unknown_field<'n>(name: &str, known: impl Iterator<Item = &'n String>) -> ValueError {
+    let known = names(known);
+    let known =
+        if known.is_empty() { "there are none".to_owned() } else { format!("the fields are: {known}") };
+    ValueError::new(format!("unknown field; {known}")).within(name)
 }
 
 pub(super) fn not_json(error: serde_json::Error) -> ValueError {

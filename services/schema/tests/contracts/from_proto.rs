@@ -90,7 +90,10 @@ fn protobuf_passes_unread_and_json_is_that_of_protobuf() {
     let contract = contract();
     assert_eq!(to_mesh(&contract, "send", Part::Arguments, Form::Protobuf, b"\xff").unwrap(), &b"\xff"[..]);
     let message =
-        to_mesh(&contract, "send", Part::Arguments, Form::Json, r#"{"weight":"-1","new":1}"#).unwrap();
+        to_mesh(&contract, "send", Part::Arguments, Form::ProtoJson, r#"{"weight":"-1","new":1}"#).unwrap();
+    let parameters = |json| to_mesh(&contract, "send", Part::Arguments, Form::Json, json);
+    assert_eq!(parameters(r#"{"weight":"-1"}"#).unwrap(), message);
+    assert_eq!(parameters(r#"{"wieght":"-1"}"#).unwrap_err().path, "wieght");
     assert_eq!(message, &[0x10, 1][..]);
     let answer = |form| parse(from_mesh(&contract, "send", Part::Answer, form, &message));
     assert_eq!(answer(Form::ProtoJson), json!({ "weight": "-1" }));

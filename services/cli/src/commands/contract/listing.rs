@@ -16,7 +16,6 @@ pub(super) fn of(contract: &Contract) -> String {
     for described in &contract.description().methods {
         let mut notes = Vec::new();
         notes.extend(described.exclusive.then(|| faint("&mut self")));
-        notes.extend(described.one_way.then(|| faint("one-way")));
         notes.extend(described.idempotent.then(|| faint("idempotent")));
         if let Some(method) = contract.rust_only().iter().find(|method| method.name == described.name) {
             notes.push(shaded(
