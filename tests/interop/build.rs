@@ -1,7 +1,5 @@
 //! Makes the contract from the files of Debian's package `grpc-proto`, if they are installed.
 
-#![expect(clippy::print_stdout, reason = "cargo reads the output of a build script")]
-
 use std::path::Path;
 
 const FOLDER: &str = "/usr/share/grpc-proto";

@@ -100,6 +100,9 @@ fn depth(plan: &[Selected]) -> usize {
 }
 
 /// The header `Accept`, the query of a URL, and a body. Both ways to send a document agree.
+///
+/// # Panics
+/// They differ.
 pub fn gateway_graphql_request(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if Media::accepted([&*text].into_iter()) == Some(Media::GraphQlResponse) {
@@ -115,6 +118,9 @@ pub fn gateway_graphql_request(bytes: &[u8]) {
 
 /// The messages of a client, one on each line. Nothing starts before the caller is admitted, no
 /// two operations have one id, and all that the server sends is JSON.
+///
+/// # Panics
+/// One of these rules is broken.
 pub fn gateway_graphql_socket(bytes: &[u8]) {
     let (mut machine, mut admissions, mut running) = (Machine::default(), 0, BTreeMap::new());
     let check =

@@ -15,7 +15,7 @@ use prost::Message as _;
 use prost_reflect::DescriptorPool;
 use qmesh::{Caller, Code};
 
-use super::health;
+use super::{error, health};
 use crate::{catalog::Services, shared::Shared, status::Status};
 
 /// One stream of questions. Each answer is from the catalog of its moment.
@@ -102,6 +102,12 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
             let service = service.contract.name();
             tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
         }
+    }
+    // Last, since a service may bring the whole file of that name.
+    if pool.get_message_by_name("google.rpc.ErrorInfo").is_none()
+        && let Err(error) = pool.add_file_descriptor_proto(error::file())
+    {
+        tracing::debug!(target: "qmesh::gateway", %error, "reflection leaves out the details of errors");
     }
     let in_rust = services.iter().filter(|service| service.contract.description().protobuf.is_none());
     let derived =
