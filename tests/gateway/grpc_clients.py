@@ -42,6 +42,13 @@ def verdict(error: Any) -> tuple[grpc.StatusCode, str]:
     return error.code(), info.reason
 
 
+def reflection_has_the_details_of_errors(gateway: Server) -> None:
+    with grpc.insecure_channel(gateway.address) as channel:
+        info = descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(channel)).FindMessageTypeByName("google.rpc.ErrorInfo")
+    numbers = {field.name: field.number for field in error_details_pb2.ErrorInfo.DESCRIPTOR.fields}
+    agree("ErrorInfo by reflection", {field.name: field.number for field in info.fields}, numbers)
+
+
 def grpcio_calls_all_shapes(gateway: Server) -> None:
     with grpc.insecure_channel(gateway.address) as channel:
         listed = set(ProtoReflectionDescriptorDatabase(channel).get_services())
@@ -154,6 +161,7 @@ def main() -> None:
         shop = mesh.node("examples/gateway")
         wait_for_service(gateway, "shop.Cart")
         grpcio_calls_all_shapes(gateway)
+        reflection_has_the_details_of_errors(gateway)
         print("ok grpcio, by reflection")
         buf_curl_speaks_three_protocols(gateway)
         print("ok buf curl")

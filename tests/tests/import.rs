@@ -1,6 +1,8 @@
 //! A gRPC service as an endpoint, for a client that was generated from the same `.proto` file. The gRPC server is
 //! a gateway on loopback; tests/gateway/import_grpc.py has a server that others wrote.
 
+#![expect(clippy::unwrap_used, reason = "in a test, what fails should panic where it fails")]
+
 use qmesh::{CallError, Code, Context, Identity, Node, Outcome, Reason, Receiver, Status, stream};
 use qmesh_gateway::{
     Callers, Gateway,

@@ -1,6 +1,8 @@
 //! Calls with bytes, and services without a Rust contract. Each test calls from the serving node and from
 //! another one.
 
+#![expect(clippy::unwrap_used, reason = "in a test, what fails should panic where it fails")]
+
 use std::sync::{
     Arc,
     atomic::{AtomicU32, Ordering::Relaxed},
