@@ -9,17 +9,20 @@ client are compiled by buf from the files of Debian's package grpc-proto; NODE_P
 grpcio does not tell whether a message was compressed, so those cases go through a relay that reads the flags of the messages.
 """
 
+import base64
 import contextlib
 import os
 import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import grpc
-from google.protobuf import descriptor_pb2, descriptor_pool
+import hpack
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 from grpc_stubs import Pipe, Stub, failure, tool
 from servers import PATIENCE, agree
@@ -29,6 +32,7 @@ LARGE_REQUEST, LARGE_RESPONSE = 271828, 314159
 REQUESTS, RESPONSES = [27182, 8, 1828, 45904], [31415, 9, 2653, 58979]
 INITIAL, TRAILING = ("x-grpc-test-echo-initial", "test_initial_metadata_value"), ("x-grpc-test-echo-trailing-bin", b"\xab\xab\xab")
 SOAK_CALLS, CONCURRENT_CALLS = 30, 1000
+DATA, HEADERS = 0, 1
 GZIP = grpc.Compression.Gzip
 YES, NO = {"value": True}, {"value": False}
 
@@ -55,13 +59,19 @@ class Relay:
                 sink.sendall(data)
 
 
-def compressed(connection: bytearray) -> list[bool]:
-    """For each message in one direction of an HTTP/2 connection whose calls follow each other: whether it is compressed."""
-    frames, data = bytes(connection).removeprefix(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), b""
+def payloads(connection: bytearray, kind: int) -> Iterator[bytes]:
+    """The frames of one kind in one direction of an HTTP/2 connection."""
+    frames = bytes(connection).removeprefix(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
     while len(frames) >= 9:
         end = 9 + int.from_bytes(frames[:3])
-        data, frames = data + (frames[9:end] if frames[3] == 0 else b""), frames[end:]
-    flags = []
+        if frames[3] == kind:
+            yield frames[9:end]
+        frames = frames[end:]
+
+
+def compressed(connection: bytearray) -> list[bool]:
+    """For each message of calls that follow each other: whether it is compressed."""
+    data, flags = b"".join(payloads(connection, DATA)), []
     while data:
         flags.append(data[0] == 1)
         data = data[5 + int.from_bytes(data[1:5]) :]
@@ -146,13 +156,12 @@ def server_streaming(server: Server) -> None:
 
 
 def server_compressed_streaming(server: Server) -> None:
-    """A handler chooses for a whole call. So the second message of the first call is compressed, though the case asks that it is not."""
     wishes = [{"size": 31415, "compressed": YES}, {"size": 92653, "compressed": NO}]
     with server.observed() as (stub, relay):
-        for wished, sizes in ((wishes, [31415, 92653]), (wishes[1:], [92653])):
+        for wished, sizes in ((wishes, [31415, 92653]), (wishes[::-1], [92653, 31415])):
             answers = stub.call("StreamingOutputCall", {"response_parameters": wished})
             agree("the payloads", [answer.payload.body for answer in answers], [bytes(size) for size in sizes])
-        agree("compressed responses", compressed(relay.received), [True, True, False])
+        agree("compressed responses", compressed(relay.received), [True, False, False, True])
 
 
 def ping_pong(server: Server) -> None:
@@ -244,6 +253,46 @@ def channel_soak(server: Server) -> None:
             large(server.on(channel))
 
 
+def long_lived_channel(server: Server) -> None:
+    """In short: the pauses between the calls are a second. The relay takes one connection only."""
+    with server.observed() as (stub, _):
+        for _call in range(3):
+            large(stub)
+            time.sleep(1)
+
+
+def orca(server: Server) -> Any:
+    """The service of load reports. grpcio has no balancer that reads them, so the cases read them."""
+    return descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(server.channel)).FindServiceByName("xds.service.orca.v3.OpenRcaService")
+
+
+def load_of(report: Any) -> tuple[float, float, dict[str, float], dict[str, float]]:
+    return report.cpu_utilization, report.mem_utilization, dict(report.request_cost), dict(report.utilization)
+
+
+def orca_per_rpc(server: Server) -> None:
+    wish = {"cpu_utilization": 0.821, "memory_utilization": 0.5847, "request_cost": {"cost": 3456.32}, "utilization": {"util": 0.30499}}
+    # grpcio keeps this trailer to itself.
+    with server.observed() as (stub, relay):
+        stub.call("UnaryCall", {"orca_per_query_report": wish})
+        trailer = dict(hpack.Decoder().decode(b"".join(payloads(relay.received, HEADERS)), raw=True))[b"endpoint-load-metrics-bin"]
+    report = message_factory.GetMessageClass(orca(server).methods[0].output_type).FromString(base64.b64decode(trailer + b"=="))
+    agree("the report", load_of(report), tuple(wish.values()))
+
+
+def orca_oob(server: Server) -> None:
+    reports = Stub(server.channel, orca(server)).call("StreamCoreMetrics", {})
+    agree("the first report", load_of(next(reports)), (0, 0, {}, {}))
+    with Pipe() as pipe:
+        answers = server.stub.call("FullDuplexCall", pipe)
+        for cpu, memory, used in ((0.821, 0.5847, 0.30499), (0.29309, 0.2, 0.2039)):
+            wish = {"cpu_utilization": cpu, "memory_utilization": memory, "utilization": {"util": used}}
+            pipe.requests.put({"orca_oob_report": wish, "response_parameters": [{"size": 1}]})
+            next(answers)
+            agree("the report", load_of(next(reports)), (cpu, memory, {}, {"util": used}))
+    reports.cancel()
+
+
 def reflection(server: Server) -> None:
     """No case of gRPC's. The file has further services, which nobody serves."""
     database = ProtoReflectionDescriptorDatabase(server.channel)
@@ -256,6 +305,7 @@ CASES: list[Callable[[Server], None]] = [
     *(client_streaming, client_compressed_streaming, server_streaming, server_compressed_streaming, ping_pong, empty_stream),
     *(custom_metadata, status_code_and_message, special_status_message, unimplemented_method, unimplemented_service),
     *(cancel_after_begin, cancel_after_first_response, timeout_on_sleeping_server, concurrent_large_unary, rpc_soak, channel_soak),
+    *(long_lived_channel, orca_per_rpc, orca_oob),
 ]
 
 

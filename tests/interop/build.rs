@@ -14,5 +14,9 @@ fn main() -> Result<(), qmesh_build::BuildError> {
         return Ok(());
     }
     println!("cargo::rustc-cfg=has_protos");
+    qmesh_build::Protos::new("proto")
+        .file("orca.proto")
+        .shared("xds.service.orca.v3.OpenRcaService")
+        .write("orca")?;
     qmesh_build::Protos::new(FOLDER).file(FILE).shared("grpc.testing.TestService").write("interop")
 }

@@ -8,6 +8,7 @@ mod error;
 mod health;
 mod reflection;
 mod routes;
+mod uncompressed;
 mod web_text;
 
 use std::{io, sync::Arc};
@@ -175,8 +176,7 @@ async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Respon
         // nginx would keep the items until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
-    if is_text {
-        return web_text::wrap(response);
-    }
-    response.map(|body| body.map_err(|never| match never {}).boxed_unsync())
+    let response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());
+    let response = uncompressed::compress_others(response);
+    if is_text { web_text::wrap(response) } else { response }
 }

@@ -2,6 +2,8 @@
 //! and ends with its standard input.
 
 #[cfg(has_protos)]
+mod orca;
+#[cfg(has_protos)]
 mod service;
 
 #[cfg(not(has_protos))]
@@ -20,7 +22,10 @@ async fn main() -> anyhow::Result<()> {
 
     let (authority, network) = (Authority::ephemeral("interop")?, MemoryNetwork::new(1));
     let node = |name| Node::builder(name).identity(Identity::issued_by(&authority)).memory(&network);
-    let server = node("server").serve(service::TestServiceServer::new(|| service::Interop)).start().await?;
+    let load = orca::Load::default();
+    let interop = service::Interop(load.clone());
+    let server = node("server").serve(service::TestServiceServer::new(move || interop.clone()));
+    let server = server.serve(orca::OpenRcaServiceServer::new(move || load.clone())).start().await?;
     let edge = node("edge").seed(server.addresses()[0].clone()).start().await?;
     edge.describe("grpc.testing.TestService").await?;
 

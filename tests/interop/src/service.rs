@@ -8,8 +8,9 @@ pub(crate) use self::protos::grpc::testing::TestServiceServer;
 use self::protos::grpc::testing::{
     BoolValue, EchoStatus, Empty, Payload, ResponseParameters, SimpleRequest, SimpleResponse,
     StreamingInputCallRequest, StreamingInputCallResponse, StreamingOutputCallRequest,
-    StreamingOutputCallResponse, TestService,
+    StreamingOutputCallResponse, TestOrcaReport, TestService,
 };
+use crate::orca::{self, Load, Report};
 
 mod protos {
     qmesh::include_protos!("interop");
@@ -21,8 +22,9 @@ const ENCODING: &str = "grpc-encoding";
 
 type Responses = Result<Receiver<StreamingOutputCallResponse>, Status>;
 
-/// The service has no state.
-pub(crate) struct Interop;
+/// The only state is the report of the load.
+#[derive(Clone)]
+pub(crate) struct Interop(pub(crate) Load);
 
 impl TestService for Interop {
     async fn empty_call(&self, _: &Context, _: Empty) -> Result<Empty, Status> {
@@ -34,6 +36,9 @@ impl TestService for Interop {
         echo_status(request.response_status)?;
         check_compression(cx, request.expect_compressed)?;
         compress_if(cx, is_set(request.response_compressed))?;
+        if let Some(wish) = request.orca_per_query_report {
+            orca::add_trailer(cx, &report(wish))?;
+        }
         Ok(SimpleResponse { payload: Some(zeros(request.response_size)?), ..SimpleResponse::default() })
     }
 
@@ -46,7 +51,13 @@ impl TestService for Interop {
     }
 
     async fn streaming_output_call(&self, cx: &Context, request: StreamingOutputCallRequest) -> Responses {
-        compress_if(cx, request.response_parameters.iter().any(|wish| is_set(wish.compressed)))?;
+        let wishes = request.response_parameters.iter().map(|wish| is_set(wish.compressed));
+        let plain = wishes.enumerate().filter(|(_, is_wished)| !is_wished);
+        let plain: Vec<_> = plain.map(|(position, _)| position.to_string()).collect();
+        compress_if(cx, true)?;
+        if !plain.is_empty() {
+            cx.add_header("qmesh-uncompressed", plain.join(",")).map_err(internal)?;
+        }
         self.full_duplex_call(cx, Receiver::of([request])).await
     }
 
@@ -69,9 +80,9 @@ impl TestService for Interop {
         requests: Receiver<StreamingOutputCallRequest>,
     ) -> Responses {
         echo_metadata(cx)?;
-        let (sender, responses) = qmesh::stream(1);
+        let (load, (sender, responses)) = (self.0.clone(), qmesh::stream(1));
         cx.spawn(async move {
-            match respond(requests, &sender).await {
+            match respond(requests, &sender, &load).await {
                 Ok(()) => sender.finish(),
                 Err(failure) => sender.fail(failure),
             }
@@ -95,15 +106,24 @@ impl TestService for Interop {
 async fn respond(
     mut requests: Receiver<StreamingOutputCallRequest>,
     responses: &Sender<StreamingOutputCallResponse>,
+    load: &Load,
 ) -> Result<(), Failure> {
     while let Some(request) = requests.recv().await? {
         echo_status(request.response_status)?;
+        if let Some(wish) = request.orca_oob_report {
+            load.0.send_replace(report(wish));
+        }
         for ResponseParameters { size, interval_us, .. } in request.response_parameters {
             tokio::time::sleep(Duration::from_micros(interval_us.unsigned_abs().into())).await;
             responses.send(StreamingOutputCallResponse { payload: Some(zeros(size)?) }).await?;
         }
     }
     Ok(())
+}
+
+fn report(wish: TestOrcaReport) -> Report {
+    let TestOrcaReport { cpu_utilization, memory_utilization, request_cost, utilization } = wish;
+    Report { cpu_utilization, mem_utilization: memory_utilization, request_cost, utilization }
 }
 
 fn echo_metadata(cx: &Context) -> Result<(), Status> {

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::{
     health, reflection,
     routes::{Route, Routes, Target},
+    uncompressed,
 };
 use crate::{call::OutsideCall, metadata, shared::Shared, status::Status};
 
@@ -225,6 +226,14 @@ impl Call {
             None if !is_gzip && self.context.protocol() == Some(Protocol::Grpc) => Some(false),
             None => None,
         };
+        if let RawBody::Items(_) = body
+            && let Some((_, list)) = metadata.headers.iter().find(|(name, _)| name == uncompressed::HEADER)
+        {
+            response.compress = Some(false);
+            if let Ok(list) = list.parse() {
+                response.headers.insert(uncompressed::HEADER, list);
+            }
+        }
         metadata::add_to(&mut response.headers, "", &metadata.headers);
         metadata::add_to(&mut response.trailers, "", &metadata.trailers);
         Ok((body, response))

@@ -1,7 +1,6 @@
 //! gRPC-Web as text: the same frames in base64. The generated clients of `grpc-web` send it by default.
 
 use bytes::Bytes;
-use connectrpc::ConnectRpcBody;
 use data_encoding::BASE64;
 use http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
 use http_body_util::BodyExt as _;
@@ -22,11 +21,11 @@ pub(super) fn unwrap_headers(headers: &mut HeaderMap) -> bool {
 }
 
 /// The response in text. Each piece has its own padding, so that no item waits for the next.
-pub(super) fn wrap(mut response: Response<ConnectRpcBody>) -> Response<Body> {
+pub(super) fn wrap(mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc-web-text+proto"));
     response.map(|body| {
         let text = body.map_frame(|frame| frame.map_data(|bytes| Bytes::from(BASE64.encode(&bytes))));
-        text.map_err(|never| match never {}).boxed_unsync()
+        text.boxed_unsync()
     })
 }
 
