@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Finds the text and the code of an error. If the type lacks the trait for one of the methods, the
-/// compiler takes the method of [`Unexplained`].
+/// compiler takes the method of `Unexplained`.
 #[derive(Debug)]
 pub struct ErrorProbe<'a, E>(pub &'a E);
 
