@@ -278,9 +278,9 @@ where
     }
 }
 
-/// Awaits a call on this node. Its first poll brings the call to the service's queue or layers. Then the next
+/// Awaits a call or a send on this node. Its first poll brings the call to the service's queue or layers. Then the next
 /// call has its turn.
-async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
+pub(super) async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
     let mut call = pin!(call);
     let first = task::poll_once(call.as_mut()).await;
     drop(turn);

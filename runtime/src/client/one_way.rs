@@ -3,7 +3,7 @@
 
 use std::{
     fmt,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
 };
@@ -18,7 +18,7 @@ use crate::{
     client::{
         CallOptions, Client, EncodedArguments, Remote,
         attempts::{CallAttempts, ReachedEndpoint},
-        call::downcast,
+        call::{downcast, in_turn},
         invocation::Invocation,
         outgoing_calls::{ChannelCaller, SendRoom, TrySend},
         pinning::{PinnedTurn, Pinning},
@@ -26,7 +26,6 @@ use crate::{
     },
     codec::Role,
     service::{Conditions, Contract, Envelope, LayeredSend, LocalEndpoint, one_way_timed_out},
-    task,
     wire::head::Head,
 };
 
@@ -281,16 +280,7 @@ where
                     attempts.terms.set_destination(attempts.node.name());
                     wait_for_slot(&local, attempts.deadline()).await?;
                     let envelope = Envelope::new(make(arguments), method, Conditions::one_way(head));
-                    let sent = send_local(&local, envelope, attempts.deadline());
-                    let mut sent = pin!(sent);
-                    // The first poll brings the send to the service's layers, if it has some. Then
-                    // the next call has its turn.
-                    let first = task::poll_once(sent.as_mut()).await;
-                    drop(turn);
-                    match first {
-                        Poll::Ready(sent) => sent,
-                        Poll::Pending => sent.await,
-                    }
+                    in_turn(turn, send_local(&local, envelope, attempts.deadline())).await
                 }
                 ReachedEndpoint::Remote { remote, channel } => {
                     let encoded = channel.codec().encode_arguments(&arguments)?;
