@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_build::Module;
 use protox::prost_reflect::FileDescriptor;
 
-/// Nobody can mend what a lint finds in generated code.
+/// Users cannot mend what a lint finds in generated code.
 const ALLOW: &str = "#[allow(\
     missing_docs, dead_code, deprecated, unreachable_pub, unused_imports, unused_qualifications, \
     clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, rustdoc::all, \

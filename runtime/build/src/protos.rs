@@ -114,7 +114,7 @@ impl Protos {
         });
         let packages = Config::new()
             .prost_path("::qmesh::__private::prost")
-            // Those of prost-types lack serde's traits.
+            // The types of prost-types lack serde's traits.
             .compile_well_known_types()
             .bytes(["."])
             .type_attribute(".", "#[::qmesh::__private::protobuf_type]")

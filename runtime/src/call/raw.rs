@@ -19,7 +19,7 @@ pub struct RawAnswer {
 /// What a method returns, in the codec of the call.
 #[derive(Debug)]
 pub enum RawBody {
-    /// A single value. A one-way method has that of `()`, which is `null` in JSON.
+    /// A single value. A one-way method answers with `()`, which is `null` in JSON.
     Value(Bytes),
     /// The stream that the service sends. Dropping it cancels the call.
     Items(Receiver<Bytes>),
