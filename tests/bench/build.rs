@@ -6,7 +6,6 @@ fn main() -> Result<(), qmesh_build::BuildError> {
 }
 
 #[cfg(not(feature = "peers"))]
-#[expect(clippy::print_stdout, reason = "cargo reads the output of a build script")]
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
 }
