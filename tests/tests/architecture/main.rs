@@ -103,15 +103,19 @@ const LIBRARIES: [&str; 5] =
 fn packages_depend_in_one_direction() {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("qmesh-transport", &[][..]),
+        ("qmesh-qtalk", &["qmesh-transport"]),
         ("qmesh-discovery", &["qmesh-transport"]),
         ("qmesh-macros", &[]),
         ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
         ("qmesh-services", &["qmesh"]),
         ("qmesh-build", &[]),
         ("qmesh-schema", &["qmesh"]),
-        ("qmesh-gateway", &["qmesh", "qmesh-services", "qmesh-schema"]),
-        ("qmesh-cli", &["qmesh", "qmesh-services", "qmesh-schema", "qmesh-gateway"]),
-        ("qmesh-examples", &["qmesh", "qmesh-services", "qmesh-schema", "qmesh-gateway", "qmesh-build"]),
+        ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema"]),
+        ("qmesh-cli", &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema", "qmesh-gateway"]),
+        (
+            "qmesh-examples",
+            &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema", "qmesh-gateway", "qmesh-build"],
+        ),
         (
             "qmesh-tests",
             &["qmesh", "qmesh-services", "qmesh-transport", "qmesh-discovery", "qmesh-build", "qmesh-trial"],

@@ -1,0 +1,1 @@
+//! qtalk's qmux and qtalk's calls, byte for byte.
