@@ -1,0 +1,72 @@
+#!/usr/bin/env python3
+"""The functions of `qtalk_interop`, served by Python.
+
+    functions.py CODEC DIALECT
+
+As a program, it serves them on its standard input and output.
+"""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from carriers import of_this_process
+from manners import PLAIN
+from peer import Call, Function, RemoteError, talking
+from qmux import ClosedError
+from spelling import DIALECTS, Spelling
+
+
+async def error(_: Call, arguments: Any) -> None:
+    raise RemoteError(arguments[0] if isinstance(arguments, list) else arguments)
+
+
+async def unary(selector: str, call: Call, arguments: object) -> None:
+    await call.answer(await call.peer.call(selector, arguments))
+
+
+async def relay(copy: Callable[[Call, Call], Awaitable[None]], selector: str, call: Call, arguments: object) -> None:
+    async def direction(source: Call, target: Call) -> None:
+        try:
+            await copy(source, target)
+            target.channel.close_write()
+        except ClosedError:
+            source.channel.close()
+
+    first, back = await call.peer.stream(selector, arguments)
+    try:
+        await call.answer(first, continues=True)
+        await asyncio.gather(direction(call, back), direction(back, call))
+    finally:
+        back.channel.close()
+
+
+async def copy_frames(source: Call, target: Call) -> None:
+    async for value in source.values():
+        await target.send(value)
+
+
+async def copy_bytes(source: Call, target: Call) -> None:
+    while data := await source.channel.read():
+        await target.channel.write(data)
+
+
+def interop(callback_suffix: str) -> dict[str, Function]:
+    """The functions. Each calls back its own name with the suffix."""
+    return {
+        "Error": error,
+        "Unary": partial(unary, f"Unary{callback_suffix}"),
+        "Stream": partial(relay, copy_frames, f"Stream{callback_suffix}"),
+        "Bytes": partial(relay, copy_bytes, f"Bytes{callback_suffix}"),
+    }
+
+
+async def main(codec: str, dialect: str) -> None:
+    async with talking(await of_this_process(), Spelling(codec, DIALECTS[dialect], PLAIN), interop(DIALECTS[dialect].callback_suffix)) as peer:
+        await peer.session.ended.wait()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

@@ -1,0 +1,46 @@
+"""Runs the programs that the Python peer talks to, without blocking the peer."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from checks import PATIENCE
+
+PIPE = asyncio.subprocess.PIPE
+
+
+@dataclass(frozen=True)
+class Finished:
+    code: int
+    output: bytes
+    errors: str
+
+    def success(self) -> bytes:
+        assert self.code == 0, f"the program failed with {self.code}: {self.errors}"
+        return self.output
+
+    def check_failure(self, words: str) -> None:
+        assert self.code != 0 and words in self.errors, f"no failure with {words!r}, but {self.code}: {self.errors}"
+
+
+@contextlib.asynccontextmanager
+async def running(*command: str | Path, folder: str | Path | None = None, errors: int | None = None) -> AsyncIterator[asyncio.subprocess.Process]:
+    """A process that is killed at the end of the block."""
+    process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=errors, cwd=folder)
+    try:
+        yield process
+    except Exception as failure:
+        failure.add_note(f"while this ran: {' '.join(map(str, command)):.300}")
+        raise
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+async def run(*command: str | Path, folder: str | Path | None = None, stdin: bytes = b"", patience: int = PATIENCE) -> Finished:
+    async with running(*command, folder=folder, errors=PIPE) as process, asyncio.timeout(patience):
+        output, errors = await process.communicate(stdin)
+        return Finished(await process.wait(), output, errors.decode(errors="replace"))
