@@ -1,0 +1,3 @@
+module example.com/qmesh-qtalk
+
+go 1.19
