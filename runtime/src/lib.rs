@@ -283,7 +283,8 @@ pub mod outside {
     #[cfg(feature = "websocket")]
     pub use qmesh_transport::outside::WebConnector;
     pub use qmesh_transport::outside::{
-        PortCertificate, QuicArrival, QuicPort, QuicStream, QuicVisitor, SecuredStream, accept_https,
+        PortCertificate, PortTls, QuicArrival, QuicConnection, QuicEnd, QuicPort, QuicReader, QuicStream,
+        QuicVisitor, QuicWriter, SecuredStream, accept_https, gopher_pipe,
     };
     #[cfg(feature = "websocket")]
     pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};

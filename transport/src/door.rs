@@ -12,7 +12,7 @@
 
 mod byte_stream;
 mod first_bytes;
-mod gopher_pipe;
+pub(crate) mod gopher_pipe;
 mod http;
 mod protocols;
 mod reception;

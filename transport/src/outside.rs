@@ -6,14 +6,30 @@
 pub(crate) mod certificate;
 #[cfg(feature = "websocket")]
 mod connector;
+mod port_tls;
+#[cfg(feature = "websocket")]
+pub(crate) mod unchecked;
+#[cfg(unix)]
+mod unix;
 mod web;
+
+/// The frames of GopherPipe (`TCP_LITE`).
+pub mod gopher_pipe {
+    pub use crate::door::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX};
+}
 
 #[cfg(feature = "websocket")]
 pub use self::connector::WebConnector;
+#[cfg(unix)]
+pub use self::unix::UnixPort;
 pub use self::{
     certificate::{PortCertificate, SecuredStream},
+    port_tls::PortTls,
     web::accept_https,
 };
-pub use crate::quic::port::{QuicArrival, QuicPort, QuicStream, QuicVisitor};
+pub use crate::quic::{
+    outsider::{QuicConnection, QuicEnd, QuicReader, QuicWriter},
+    port::{QuicArrival, QuicPort, QuicStream, QuicVisitor},
+};
 #[cfg(feature = "websocket")]
 pub use crate::websocket::server::{WebSocket, WebSocketMessage};

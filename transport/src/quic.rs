@@ -30,6 +30,7 @@ mod heap;
 mod knock;
 mod listen;
 mod newcomer;
+pub(crate) mod outsider;
 pub(crate) mod port;
 mod reason;
 mod session;

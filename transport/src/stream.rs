@@ -30,7 +30,7 @@ mod sessions;
 mod side;
 mod tcp;
 #[cfg(unix)]
-mod unix;
+pub(crate) mod unix;
 #[cfg(unix)]
 mod unix_stream;
 mod visit;

@@ -12,9 +12,9 @@ use tokio::{
 use super::ByteStream;
 
 /// The type and the length of a frame.
-const HEADER_BYTES: usize = 5;
+pub const HEADER_BYTES: usize = 5;
 /// The longest payload. GopherPipe has the same limit.
-const PAYLOAD_BYTES_MAX: u32 = 10 << 20;
+pub const PAYLOAD_BYTES_MAX: u32 = 10 << 20;
 /// How long the next frame may take, with its payload and our answer.
 const FRAME_TIME: Duration = Duration::from_secs(5);
 /// What a caller hears.
@@ -23,20 +23,28 @@ const NO_CALLS: &str = "this port serves no GopherPipe calls";
 /// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// A call or its answer.
     Data = 1,
+    /// A sign of life.
     Heartbeat = 2,
+    /// A failure, as a text.
     Error = 3,
+    /// The last frame.
     Close = 4,
+    /// Reserved for the registration of a service.
     Register = 5,
+    /// Reserved for the search for a service.
     LookUp = 6,
 }
 
 /// The first bytes of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(crate) kind: Kind,
-    pub(crate) payload_bytes: u32,
+pub struct Header {
+    /// The type of the frame.
+    pub kind: Kind,
+    /// How many bytes follow.
+    pub payload_bytes: u32,
 }
 
 const KINDS: [Kind; 6] =
@@ -70,13 +78,16 @@ async fn serve_one(stream: &mut impl ByteStream) -> io::Result<bool> {
 
 impl Header {
     /// Reads a header, unless its type is unknown or its payload too long.
-    pub(crate) fn decode([kind, length @ ..]: [u8; HEADER_BYTES]) -> Option<Self> {
+    #[must_use]
+    pub fn decode([kind, length @ ..]: [u8; HEADER_BYTES]) -> Option<Self> {
         let payload_bytes = u32::from_be_bytes(length);
         let kind = KINDS.into_iter().find(|known| *known as u8 == kind)?;
         (payload_bytes <= PAYLOAD_BYTES_MAX).then_some(Self { kind, payload_bytes })
     }
 
-    pub(crate) fn encode(self) -> [u8; HEADER_BYTES] {
+    /// Writes the header.
+    #[must_use]
+    pub fn encode(self) -> [u8; HEADER_BYTES] {
         let [a, b, c, d] = self.payload_bytes.to_be_bytes();
         [self.kind as u8, a, b, c, d]
     }

@@ -8,19 +8,16 @@ use std::{
     sync::Arc,
 };
 
-use rustls::{
-    ServerConfig,
-    sign::{CertifiedKey, SingleCertAndKey},
-};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 
+use super::PortTls;
 use crate::{
     Credentials, PeerIdentity, VisitorStream,
     crypto::default_provider,
     identity::{pem_certificates, pem_private_key},
-    tls::{HandshakeSetup, Tls, Verdict},
+    tls::Verdict,
 };
 
 /// A certificate with its key. Cheap to clone.
@@ -67,6 +64,16 @@ impl PortCertificate {
         Self::new(vec![fs::read(certificate)?.into()], key)
     }
 
+    /// A new self-signed certificate for the name `localhost`, for clients that check no certificate.
+    ///
+    /// # Errors
+    /// The system gives no random numbers.
+    pub fn throwaway() -> io::Result<Self> {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
+        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(invalid)?;
+        Self::new(vec![made.cert.der().clone()], key)
+    }
+
     /// Makes the handshake of TLS 1.3 as a server. `mesh` verifies the client's certificate, if the client
     /// has one. There is no time limit.
     ///
@@ -76,18 +83,7 @@ impl PortCertificate {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn accept(&self, stream: TcpStream, mesh: Credentials) -> io::Result<SecuredStream> {
-        let HandshakeSetup { config, verdict } = self.setup(mesh, None)?;
-        let stream = Box::pin(TlsAcceptor::from(Arc::new(config)).accept(stream)).await?;
-        Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: proven(&verdict) })
-    }
-
-    /// The configuration for one handshake.
-    pub(crate) fn setup(
-        &self,
-        mesh: Credentials,
-        protocol: Option<&[u8]>,
-    ) -> io::Result<HandshakeSetup<ServerConfig>> {
-        Tls::new(mesh).acceptor_with(Arc::clone(&self.0), protocol).map_err(invalid)
+        PortTls::Own(self.clone(), mesh).accept(stream).await
     }
 
     pub(super) fn presented(&self) -> Arc<SingleCertAndKey> {

@@ -4,10 +4,16 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig, TransportConfig};
 
-use super::crypto;
+use super::{
+    crypto,
+    outsider::{self, QuicConnection},
+};
 use crate::{
     Credentials, PeerIdentity,
-    outside::certificate::{PortCertificate, proven},
+    outside::{
+        PortTls,
+        certificate::{PortCertificate, proven},
+    },
     tls::{HandshakeSetup, Verdict},
 };
 
@@ -30,6 +36,7 @@ pub struct QuicPort {
 struct Offer {
     protocol: Vec<u8>,
     certificate: PortCertificate,
+    transport: Arc<TransportConfig>,
 }
 
 /// A visitor before its handshake. Dropping it refuses the visitor.
@@ -64,8 +71,30 @@ impl QuicPort {
         certificate: PortCertificate,
         mesh: Credentials,
     ) -> io::Result<Self> {
-        let offer = Arc::new(Offer { protocol: protocol.into(), certificate });
-        Ok(Self { endpoint: Endpoint::server(offer.setup(mesh)?.config, address)?, offer })
+        let mut transport = TransportConfig::default();
+        transport.max_concurrent_bidi_streams(STREAMS.into()).max_concurrent_uni_streams(0_u8.into());
+        transport.receive_window(WINDOW.into()).send_window(WINDOW.into()).datagram_receive_buffer_size(None);
+        let tls = PortTls::Own(certificate.clone(), mesh);
+        Self::open(
+            address,
+            Offer { protocol: protocol.into(), certificate, transport: transport.into() },
+            tls,
+        )
+    }
+
+    /// Opens a port for lasting connections, on which both sides open streams: see
+    /// [`QuicArrival::connect`]. A visitor may have `streams` streams open.
+    ///
+    /// # Errors
+    /// The system refuses the address.
+    pub fn bind_lasting(address: SocketAddr, protocol: &str, streams: u32) -> io::Result<Self> {
+        let (certificate, transport) = (PortCertificate::throwaway()?, outsider::transport(streams).into());
+        let tls = PortTls::Alone(certificate.clone());
+        Self::open(address, Offer { protocol: protocol.into(), certificate, transport }, tls)
+    }
+
+    fn open(address: SocketAddr, offer: Offer, tls: PortTls) -> io::Result<Self> {
+        Ok(Self { endpoint: Endpoint::server(offer.setup(tls)?.config, address)?, offer: Arc::new(offer) })
     }
 
     /// The address of the port.
@@ -93,13 +122,10 @@ impl QuicPort {
 }
 
 impl Offer {
-    fn setup(&self, mesh: Credentials) -> io::Result<HandshakeSetup<ServerConfig>> {
-        let HandshakeSetup { config, verdict } = self.certificate.setup(mesh, Some(&self.protocol))?;
-        let mut transport = TransportConfig::default();
-        transport.max_concurrent_bidi_streams(STREAMS.into()).max_concurrent_uni_streams(0_u8.into());
-        transport.receive_window(WINDOW.into()).send_window(WINDOW.into()).datagram_receive_buffer_size(None);
+    fn setup(&self, tls: PortTls) -> io::Result<HandshakeSetup<ServerConfig>> {
+        let HandshakeSetup { config, verdict } = tls.setup(Some(&self.protocol))?;
         let mut config = ServerConfig::with_crypto(crypto::server(config).map_err(io::Error::other)?);
-        config.transport_config(Arc::new(transport)).max_incoming(WAITING);
+        config.transport_config(Arc::clone(&self.transport)).max_incoming(WAITING);
         Ok(HandshakeSetup { config, verdict })
     }
 }
@@ -113,8 +139,23 @@ impl QuicArrival {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn handshake(self, mesh: Credentials) -> io::Result<QuicVisitor> {
-        let HandshakeSetup { config, verdict } = self.offer.setup(mesh)?;
+        let tls = PortTls::Own(self.offer.certificate.clone(), mesh);
+        self.connect(tls).await
+    }
+
+    /// As [`handshake`](Self::handshake), with `tls` in place of the port's certificate.
+    ///
+    /// # Errors
+    /// The handshake failed.
+    pub async fn connect(self, tls: PortTls) -> io::Result<QuicVisitor> {
+        let HandshakeSetup { config, verdict } = self.offer.setup(tls)?;
         Ok(QuicVisitor::new(self.incoming.accept_with(Arc::new(config))?.await?, &verdict))
+    }
+
+    /// The address of the visitor.
+    #[must_use]
+    pub fn remote_address(&self) -> SocketAddr {
+        self.incoming.remote_address()
     }
 }
 
@@ -127,6 +168,12 @@ impl QuicVisitor {
     #[must_use]
     pub const fn peer(&self) -> Option<&PeerIdentity> {
         self.peer.as_ref()
+    }
+
+    /// The connection, for streams in both directions.
+    #[must_use]
+    pub fn into_connection(self) -> QuicConnection {
+        QuicConnection(self.connection)
     }
 
     /// The next stream. `None` if the connection has ended.

@@ -39,14 +39,14 @@ struct FileNumber {
 
 /// A listener, and the file of its socket.
 #[derive(Debug)]
-pub(super) struct ListeningSocket {
-    pub(super) listener: UnixListener,
+pub(crate) struct ListeningSocket {
+    pub(crate) listener: UnixListener,
     pub(super) file: SocketFile,
 }
 
 /// Listens on the socket `path`. A file that a dead process has left there is replaced; the socket of
 /// a living one is [`ErrorKind::AddrInUse`].
-pub(super) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSocket> {
+pub(crate) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSocket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     for attempt in 1.. {

@@ -1,6 +1,7 @@
-//! The server's end of a WebSocket connection with a program outside of the mesh.
+//! A WebSocket connection with a program outside of the mesh.
 
 mod metered;
+mod upgrade;
 
 use std::{
     fmt, io,
@@ -32,7 +33,7 @@ const REASON_BYTES: usize = 123;
 /// The code for a close that has none.
 const NO_CODE: u16 = 1005;
 
-/// The server's end of a WebSocket connection: a [`Stream`] and a [`Sink`] of messages. It answers pings and
+/// One end of a WebSocket connection: a [`Stream`] and a [`Sink`] of messages. It answers pings and
 /// closes by itself, while it is read.
 ///
 /// A message that is too long is an error of the kind [`FileTooLarge`](io::ErrorKind::FileTooLarge).
@@ -74,13 +75,7 @@ impl WebSocket {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         message_bytes_max: usize,
     ) -> Self {
-        // The buffer for writing needs no bound: the sink takes no message while a large one waits.
-        let config = WebSocketConfig::default()
-            .read_buffer_size(BUFFER_BYTES)
-            .write_buffer_size(BUFFER_BYTES)
-            .max_message_size(Some(message_bytes_max))
-            .max_frame_size(Some(message_bytes_max));
-        let stream = Metered { stream: Box::new(stream), bytes_read: 0, bytes_max: None };
+        let (stream, config) = (Metered::new(stream), config(message_bytes_max));
         let messages = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
         Self { messages, waiting_pongs: 0 }
     }
@@ -106,6 +101,15 @@ impl WebSocket {
             Poll::Pending => Err(io::Error::other("the client sends pings, and does not read the answers")),
         }
     }
+}
+
+fn config(message_bytes_max: usize) -> WebSocketConfig {
+    // The buffer for writing needs no bound: the sink takes no message while a large one waits.
+    WebSocketConfig::default()
+        .read_buffer_size(BUFFER_BYTES)
+        .write_buffer_size(BUFFER_BYTES)
+        .max_message_size(Some(message_bytes_max))
+        .max_frame_size(Some(message_bytes_max))
 }
 
 // === impl WebSocket ===

@@ -17,6 +17,12 @@ pub(super) struct Metered {
     pub(super) bytes_max: Option<u64>,
 }
 
+impl Metered {
+    pub(super) fn new(stream: impl ByteStream) -> Self {
+        Self { stream: Box::new(stream), bytes_read: 0, bytes_max: None }
+    }
+}
+
 // === impl Metered ===
 
 impl AsyncRead for Metered {

@@ -1,0 +1,68 @@
+//! What a port presents in a handshake, and whose certificates it takes.
+
+use std::{io, sync::Arc};
+
+use rustls::{ServerConfig, server::NoServerSessionStorage, version::TLS13};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use super::certificate::{PortCertificate, SecuredStream, invalid, proven};
+use crate::{
+    Credentials, VisitorStream,
+    crypto::default_provider,
+    tls::{HandshakeSetup, Tls, Verdict},
+};
+
+/// The TLS 1.3 of a port.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum PortTls {
+    /// The port presents the node's certificate. A client may present a certificate of the mesh.
+    Mesh(Credentials),
+    /// The port presents a certificate of its own. A client may present a certificate of the mesh.
+    Own(PortCertificate, Credentials),
+    /// The port belongs to no mesh, and asks for no certificate.
+    Alone(PortCertificate),
+}
+
+impl PortTls {
+    /// Makes the handshake as a server. There is no time limit.
+    ///
+    /// # Errors
+    /// The handshake failed.
+    ///
+    /// # Cancel safety
+    /// Cancelling closes the connection.
+    pub async fn accept(self, stream: TcpStream) -> io::Result<SecuredStream> {
+        let HandshakeSetup { config, verdict } = self.setup(None)?;
+        let stream = Box::pin(TlsAcceptor::from(Arc::new(config)).accept(stream)).await?;
+        Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: proven(&verdict) })
+    }
+
+    /// The configuration for one handshake.
+    pub(crate) fn setup(self, protocol: Option<&[u8]>) -> io::Result<HandshakeSetup<ServerConfig>> {
+        let setup = match self {
+            Self::Mesh(mesh) => {
+                let presented = Arc::new(Arc::clone(mesh.certified()).into());
+                Tls::new(mesh).acceptor_with(presented, protocol)
+            }
+            Self::Own(certificate, mesh) => Tls::new(mesh).acceptor_with(certificate.presented(), protocol),
+            Self::Alone(certificate) => alone(&certificate, protocol),
+        };
+        setup.map_err(invalid)
+    }
+}
+
+fn alone(
+    certificate: &PortCertificate,
+    protocol: Option<&[u8]>,
+) -> Result<HandshakeSetup<ServerConfig>, rustls::Error> {
+    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_protocol_versions(&[&TLS13])?
+        .with_no_client_auth()
+        .with_cert_resolver(certificate.presented());
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.alpn_protocols = protocol.map(<[u8]>::to_vec).into_iter().collect();
+    Ok(HandshakeSetup { config, verdict: Verdict::default() })
+}

@@ -1,0 +1,68 @@
+//! The two ends of an upgrade, for connections that no HTTP server has looked at.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_tungstenite::{
+    accept_hdr_async_with_config, client_async_with_config,
+    tungstenite::{
+        client::IntoClientRequest as _,
+        handshake::server::{ErrorResponse, Response},
+        http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE},
+    },
+};
+
+use super::{Metered, WebSocket, config};
+use crate::websocket::refused;
+
+impl WebSocket {
+    /// Reads the request for an upgrade, and answers it. If `check` returns a text, the client gets that text
+    /// with the status 403. There is no time limit.
+    ///
+    /// # Errors
+    /// The request is no upgrade, or `check` has refused it.
+    pub async fn accept(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        message_bytes_max: usize,
+        check: impl FnOnce(&Request<()>) -> Result<(), String> + Unpin,
+    ) -> io::Result<Self> {
+        #[expect(clippy::result_large_err, reason = "the library names the type")]
+        let answer = |request: &Request<()>, response: Response| {
+            check(request).map(|()| response).map_err(|why| {
+                let mut refusal = ErrorResponse::new(Some(why));
+                *refusal.status_mut() = StatusCode::FORBIDDEN;
+                refusal.headers_mut().insert(CONTENT_TYPE, "text/plain".try_into().expect("it is ASCII"));
+                refusal
+            })
+        };
+        let accepted =
+            accept_hdr_async_with_config(Metered::new(stream), answer, Some(config(message_bytes_max)));
+        let messages = Box::pin(accepted).await.map_err(|error| match error {
+            tokio_tungstenite::tungstenite::Error::Http(refusal) => {
+                let why = String::from_utf8_lossy(refusal.body().as_deref().unwrap_or_default());
+                io::Error::new(io::ErrorKind::PermissionDenied, why)
+            }
+            other => refused(other),
+        })?;
+        Ok(Self { messages, waiting_pongs: 0 })
+    }
+
+    /// Asks a server for the upgrade to `url`, with further `headers`, and returns the client's end. There is
+    /// no time limit.
+    ///
+    /// # Errors
+    /// The server has not agreed.
+    pub async fn connect(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        url: &str,
+        headers: HeaderMap,
+        message_bytes_max: usize,
+    ) -> io::Result<Self> {
+        let mut request = url.into_client_request().map_err(refused)?;
+        request.headers_mut().extend(headers);
+        let upgraded =
+            client_async_with_config(request, Metered::new(stream), Some(config(message_bytes_max)));
+        let (messages, _response) = Box::pin(upgraded).await.map_err(refused)?;
+        Ok(Self { messages, waiting_pongs: 0 })
+    }
+}
