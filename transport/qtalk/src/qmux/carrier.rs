@@ -1,0 +1,108 @@
+//! What carries the messages of a session: a byte stream, or a stream of items such as WebSocket.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::{Buf, Bytes};
+use futures_util::{Sink, Stream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::Message;
+
+/// The most bytes that the machine receives in one step.
+const READ_BYTES: usize = 64 << 10;
+
+pub(crate) trait Carrier: Send + 'static {
+    /// Returns the next bytes of the peer, and `None` at their end.
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<&[u8]>>>;
+
+    /// Sends and flushes `batch`, which has whole messages. Removes from it what was sent.
+    fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Bytes) -> Poll<io::Result<()>>;
+
+    /// Ends this side's direction.
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+}
+
+/// Offers all messages of a batch in one write.
+pub(crate) struct ByteStream<T> {
+    io: Pin<Box<T>>,
+    buffer: Box<[u8]>,
+}
+
+/// Sends each message as one item. The peer may cut its items anywhere.
+pub(crate) struct Items<T> {
+    io: Pin<Box<T>>,
+    /// What is left of the last item.
+    rest: Bytes,
+    received: Bytes,
+}
+
+// === impl ByteStream ===
+
+impl<T> ByteStream<T> {
+    pub(crate) fn new(io: T) -> Self {
+        Self { io: Box::pin(io), buffer: vec![0; READ_BYTES].into() }
+    }
+}
+
+impl<T: AsyncRead + AsyncWrite + Send + 'static> Carrier for ByteStream<T> {
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<&[u8]>>> {
+        let mut buffer = ReadBuf::new(&mut self.buffer);
+        ready!(self.io.as_mut().poll_read(cx, &mut buffer))?;
+        let length = buffer.filled().len();
+        Poll::Ready(Ok((length > 0).then(|| &self.buffer[..length])))
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Bytes) -> Poll<io::Result<()>> {
+        while !batch.is_empty() {
+            match ready!(self.io.as_mut().poll_write(cx, batch))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => batch.advance(written),
+            }
+        }
+        self.io.as_mut().poll_flush(cx)
+    }
+
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io.as_mut().poll_shutdown(cx)
+    }
+}
+
+// === impl Items ===
+
+impl<T> Items<T> {
+    pub(crate) fn new(io: T) -> Self {
+        Self { io: Box::pin(io), rest: Bytes::new(), received: Bytes::new() }
+    }
+}
+
+impl<T> Carrier for Items<T>
+where
+    T: Stream<Item = io::Result<Bytes>> + Sink<Bytes, Error = io::Error> + Send + 'static,
+{
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<&[u8]>>> {
+        self.received = Bytes::new();
+        if self.rest.is_empty() {
+            let Some(item) = ready!(self.io.as_mut().poll_next(cx)) else { return Poll::Ready(Ok(None)) };
+            self.rest = item?;
+        }
+        self.received = self.rest.split_to(self.rest.len().min(READ_BYTES));
+        Poll::Ready(Ok(Some(&self.received)))
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Bytes) -> Poll<io::Result<()>> {
+        while !batch.is_empty() {
+            ready!(self.io.as_mut().poll_ready(cx))?;
+            let message = Message::decode(batch).ok().flatten().expect("the machine makes whole messages");
+            self.io.as_mut().start_send(batch.split_to(message.header_bytes() + message.payload_bytes()))?;
+        }
+        self.io.as_mut().poll_flush(cx)
+    }
+
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io.as_mut().poll_close(cx)
+    }
+}

@@ -1,0 +1,66 @@
+//! Cuts a byte stream into messages, without holding any payload.
+
+use super::{Message, Violation};
+
+/// The length of OPEN_CONFIRMATION, the longest header.
+const HEADER_BYTES: usize = 17;
+
+/// Cuts a byte stream into messages. It allocates nothing: a payload passes through in the pieces
+/// in which it arrives, so an announced length costs no memory.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    header: [u8; HEADER_BYTES],
+    header_filled: usize,
+    /// The channel of the last DATA.
+    recipient: u32,
+    payload_missing: usize,
+}
+
+/// What a [`Decoder`] found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Piece<'a> {
+    /// A message. After DATA, the next pieces are its payload.
+    Message(Message),
+    /// A part of the payload of the last DATA.
+    Payload {
+        /// The channel of that DATA.
+        recipient: u32,
+        /// At least one byte.
+        bytes: &'a [u8],
+    },
+}
+
+// === impl Decoder ===
+
+impl Decoder {
+    /// Takes the next piece from the front of `input`. Returns `None` when `input` is used up.
+    ///
+    /// # Errors
+    /// A message has an unknown type. The byte stream cannot be read any further.
+    pub fn decode<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Piece<'a>>, Violation> {
+        if input.is_empty() {
+            return Ok(None);
+        }
+        if self.payload_missing > 0 {
+            let (bytes, rest) = input.split_at(self.payload_missing.min(input.len()));
+            *input = rest;
+            self.payload_missing -= bytes.len();
+            return Ok(Some(Piece::Payload { recipient: self.recipient, bytes }));
+        }
+        let before = self.header_filled;
+        let filled = HEADER_BYTES.min(before + input.len());
+        self.header[before..filled].copy_from_slice(&input[..filled - before]);
+        let Some(message) = Message::decode(&self.header[..filled])? else {
+            self.header_filled = filled;
+            *input = &[];
+            return Ok(None);
+        };
+        *input = &input[message.header_bytes() - before..];
+        self.header_filled = 0;
+        if let Message::Data { recipient, length } = message {
+            self.recipient = recipient;
+            self.payload_missing = length as usize;
+        }
+        Ok(Some(Piece::Message(message)))
+    }
+}

@@ -1,0 +1,230 @@
+//! The one task of a session: it moves bytes between the carrier and the machine, and keeps the time.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+
+use super::{Machine, SessionError, carrier::Carrier, shared::Shared};
+
+/// How often the machine hears of time, while it needs to.
+const TICK: Duration = Duration::from_millis(250);
+/// How long one direction of the byte stream goes on after the other has ended.
+const PARTING_TIME_MAX: Duration = Duration::from_secs(1);
+/// After this many reads, other tasks get a turn.
+const READS_PER_TURN: usize = 64;
+
+struct Driver<C> {
+    carrier: C,
+    shared: Arc<Shared>,
+    has_input_ended: bool,
+    sending: Sending,
+    tick: Pin<Box<Sleep>>,
+    is_ticking: bool,
+}
+
+enum Sending {
+    Idle,
+    /// The machine has output. The driver first lets the other tasks run, so that their messages
+    /// share one write.
+    Gathering,
+    Batch(Bytes),
+    /// This side's direction has ended, by a failure or not. Further output is thrown away.
+    Ended(Result<(), SessionError>),
+}
+
+/// Ends the session for all handles, also if the runtime drops the task.
+struct Finish {
+    shared: Arc<Shared>,
+    outcome: SessionError,
+}
+
+/// Returns the task of a session.
+pub(super) fn drive(
+    carrier: impl Carrier,
+    shared: Arc<Shared>,
+    close_timeout: Duration,
+) -> impl Future<Output = ()> {
+    let finish = Finish { shared: Arc::clone(&shared), outcome: SessionError::Closed };
+    let tick = Box::pin(sleep(TICK));
+    let driver =
+        Driver { carrier, shared, has_input_ended: false, sending: Sending::Idle, tick, is_ticking: false };
+    async move { finish.with(driver.run(close_timeout).await) }
+}
+
+// === impl Driver ===
+
+impl<C: Carrier> Driver<C> {
+    async fn run(mut self, close_timeout: Duration) -> SessionError {
+        self.until(|driver, machine| machine.reason().is_some() || driver.failure().is_some()).await;
+        if let Some(failure) = self.failure() {
+            // A peer that answers and leaves makes a write fail while its answer is still unread.
+            self.linger(|driver, _| driver.has_input_ended).await;
+            return self.end(failure);
+        }
+        match self.reason() {
+            SessionError::Closed => match timeout(close_timeout, self.flush()).await {
+                Ok(Ok(())) => {
+                    // A message that arrives at a closed TCP socket resets the connection, and the
+                    // system then drops the data that it has not sent.
+                    self.linger(|driver, machine| driver.has_input_ended || machine.is_settled()).await;
+                    self.reason()
+                }
+                Ok(Err(failure)) => failure,
+                Err(_) => SessionError::Stalled,
+            },
+            SessionError::PeerClosed => {
+                if !matches!(timeout(PARTING_TIME_MAX, self.flush()).await, Ok(Ok(()))) {
+                    tracing::trace!("a peer of qtalk's qmux left without reading the last messages");
+                }
+                SessionError::PeerClosed
+            }
+            failure => failure,
+        }
+    }
+
+    /// Sends all queued data, and ends this side's direction.
+    async fn flush(&mut self) -> Result<(), SessionError> {
+        self.until(|driver, machine| match driver.sending {
+            Sending::Idle => machine.is_flushed(),
+            Sending::Gathering | Sending::Batch(_) => false,
+            Sending::Ended(_) => true,
+        })
+        .await;
+        self.failure().map_or(Ok(()), Err)?;
+        self.sending = Sending::Ended(Ok(()));
+        Ok(poll_fn(|cx| self.carrier.poll_close(cx)).await?)
+    }
+
+    async fn linger(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
+        if timeout(PARTING_TIME_MAX, self.until(is_done)).await.is_err() {
+            tracing::trace!("a peer of qtalk's qmux did not end its direction in time");
+        }
+    }
+
+    /// Drives the session until a condition holds.
+    async fn until(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
+        poll_fn(move |cx| {
+            let wanted_input = self.shared.change(|state| {
+                state.driver = None;
+                state.machine.wants_input()
+            });
+            self.send(cx);
+            if wanted_input {
+                self.receive(cx);
+            }
+            self.keep_time(cx);
+            let (is_done, has_output, has_other_work) =
+                self.shared.park(cx.waker(), self.is_ticking, |machine| {
+                    let has_other_work = (machine.wants_input() && !wanted_input)
+                        || (machine.needs_time() && !self.is_ticking);
+                    (is_done(self, machine), machine.has_output(), has_other_work)
+                });
+            if has_output && matches!(self.sending, Sending::Idle) {
+                self.sending = Sending::Gathering;
+            }
+            if is_done {
+                return Poll::Ready(());
+            }
+            if has_other_work || (has_output && !matches!(self.sending, Sending::Batch(_))) {
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    fn send(&mut self, cx: &mut Context<'_>) {
+        let take_output = || self.shared.change(|state| state.machine.take_output());
+        match self.sending {
+            Sending::Gathering => self.sending = Sending::Batch(take_output()),
+            Sending::Ended(_) => drop(take_output()),
+            Sending::Idle | Sending::Batch(_) => {}
+        }
+        let Sending::Batch(batch) = &mut self.sending else { return };
+        match self.carrier.poll_send(cx, batch) {
+            Poll::Ready(Ok(())) => self.sending = Sending::Idle,
+            Poll::Ready(Err(error)) => self.sending = Sending::Ended(Err(error.into())),
+            Poll::Pending => {}
+        }
+    }
+
+    fn receive(&mut self, cx: &mut Context<'_>) {
+        for _ in 0..READS_PER_TURN {
+            let reason = match self.carrier.poll_receive(cx) {
+                Poll::Pending => return,
+                Poll::Ready(Ok(None)) => SessionError::PeerClosed,
+                Poll::Ready(Err(error)) => error.into(),
+                Poll::Ready(Ok(Some(bytes))) => {
+                    let wants_input = self.shared.change(|state| {
+                        state.machine.receive(bytes);
+                        state.machine.wants_input()
+                    });
+                    if wants_input {
+                        continue;
+                    }
+                    break;
+                }
+            };
+            self.has_input_ended = true;
+            self.end(reason);
+            return;
+        }
+        // The carrier has not promised to wake this task.
+        cx.waker().wake_by_ref();
+    }
+
+    fn keep_time(&mut self, cx: &mut Context<'_>) {
+        if self.is_ticking && self.tick.as_mut().poll(cx).is_ready() {
+            self.is_ticking = false;
+            self.shared.change(|state| state.machine.elapse(TICK));
+        }
+        if !self.is_ticking && self.shared.look(|state| state.machine.needs_time()) {
+            self.is_ticking = true;
+            self.tick.as_mut().reset(Instant::now() + TICK);
+            if self.tick.as_mut().poll(cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+        }
+    }
+
+    fn failure(&self) -> Option<SessionError> {
+        if let Sending::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
+    }
+
+    /// Returns the reason that counts, which may be an earlier one.
+    fn end(&self, reason: SessionError) -> SessionError {
+        self.shared.change(|state| state.machine.end(reason));
+        self.reason()
+    }
+
+    fn reason(&self) -> SessionError {
+        self.shared.look(|state| state.machine.reason().cloned()).expect("the session has ended")
+    }
+}
+
+// === impl Finish ===
+
+impl Finish {
+    fn with(mut self, outcome: SessionError) {
+        self.outcome = outcome;
+    }
+}
+
+impl Drop for Finish {
+    fn drop(&mut self) {
+        tracing::debug!(reason = %self.outcome, "a session of qtalk's qmux ended");
+        self.shared.change(|state| {
+            state.driver = None;
+            state.machine.end(self.outcome.clone());
+            state.outcome = Some(self.outcome.clone());
+        });
+        self.shared.finished.cancel();
+    }
+}

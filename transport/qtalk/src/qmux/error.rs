@@ -1,0 +1,106 @@
+//! How sessions and channels fail.
+
+use std::{io, sync::Arc};
+
+/// Why a session ended, or why it did not open a channel.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SessionError {
+    /// This side closed the session.
+    #[error("the session was closed on this side")]
+    Closed,
+    /// The byte stream of the peer ended.
+    #[error("the peer closed the connection")]
+    PeerClosed,
+    /// The byte stream failed.
+    #[error("the connection failed: {0}")]
+    Io(Arc<io::Error>),
+    /// The peer broke a rule, so this side closed the byte stream.
+    #[error("the peer broke a rule of qtalk's qmux: {0}")]
+    Protocol(#[from] Violation),
+    /// The peer did not read in time, so this side closed the byte stream. Queued data is lost.
+    #[error("the peer did not read in time, so the connection was closed with data unsent")]
+    Stalled,
+    /// The peer answered OPEN_FAILURE. The session goes on.
+    #[error("the peer refused the channel: it has too many channels, or it accepts none")]
+    Refused,
+    /// This side has too many channels, or too many messages that the peer has not read. Nothing
+    /// was sent, and the session goes on.
+    #[error("the session has too many channels; retry when some have closed, or raise `channels_max`")]
+    TooManyChannels,
+}
+
+/// Why a read or a write of a channel failed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChannelError {
+    /// The peer closed the channel. A part of the write may have been sent.
+    #[error("the peer closed the channel")]
+    Closed,
+    /// This side has sent end-of-file. Nothing of the write was sent.
+    #[error("the channel was closed for writing on this side")]
+    WriteClosed,
+    /// The session ended. A part of the write may have been sent.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+}
+
+/// A message that ends the session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Violation {
+    /// The first byte of a message is not between 100 and 106.
+    #[error("no message begins with the byte {0}; check that the peer speaks qtalk's qmux")]
+    UnknownType(u8),
+    /// A message names a channel that this side never had.
+    #[error("there never was a channel {0}")]
+    UnknownChannel(u32),
+    /// DATA is longer than the packet size that this side advertised.
+    #[error("DATA has {length} bytes, but the packet size is {packet_max}")]
+    PacketExceeded {
+        /// The length that DATA announced.
+        length: u32,
+        /// The packet size.
+        packet_max: u32,
+    },
+    /// DATA is longer than the rest of the window.
+    #[error("DATA has {length} bytes, but the window has only {window} left")]
+    WindowExceeded {
+        /// The length that DATA announced.
+        length: u32,
+        /// The rest of the window.
+        window: u32,
+    },
+    /// A window grew past 2^32 - 1.
+    #[error("a window grew past 2^32 - 1")]
+    WindowOverflow,
+    /// OPEN_CONFIRMATION has a packet size that is not between 9 and 2^31.
+    #[error("the packet size {0} is not between 9 and 2^31")]
+    PacketSize(u32),
+    /// OPEN_CONFIRMATION or OPEN_FAILURE names a channel that waits for neither.
+    #[error("channel {0} got an answer to OPEN, but waits for none")]
+    UnaskedAnswer(u32),
+}
+
+// === impl SessionError ===
+
+impl From<io::Error> for SessionError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(Arc::new(error))
+    }
+}
+
+// === impl ChannelError ===
+
+impl From<ChannelError> for io::Error {
+    fn from(error: ChannelError) -> Self {
+        let kind = match &error {
+            ChannelError::Closed | ChannelError::WriteClosed => io::ErrorKind::BrokenPipe,
+            ChannelError::Session(SessionError::Io(error)) => error.kind(),
+            ChannelError::Session(SessionError::Protocol(_)) => io::ErrorKind::InvalidData,
+            ChannelError::Session(SessionError::Stalled) => io::ErrorKind::TimedOut,
+            ChannelError::Session(_) => io::ErrorKind::ConnectionAborted,
+        };
+        Self::new(kind, error)
+    }
+}

@@ -1,0 +1,74 @@
+//! Numbers this side's channels.
+
+use std::{
+    collections::HashMap,
+    hash::{BuildHasherDefault, Hasher},
+};
+
+/// The number of a channel on this side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ChannelId(pub u32);
+
+/// Gives out ids in a circle. So a freed id is in quarantine until 2^32 channels have been opened,
+/// and the quarantine needs no memory.
+#[derive(Debug, Default)]
+pub(super) struct Ids {
+    /// How many ids were given out or skipped.
+    passed: u64,
+}
+
+pub(super) type IdMap<T> = HashMap<ChannelId, T, BuildHasherDefault<IdHasher>>;
+
+/// A multiplication is enough, because this side chooses the ids.
+#[derive(Debug, Default)]
+pub(super) struct IdHasher(u64);
+
+// === impl Ids ===
+
+impl Ids {
+    pub(super) fn next(&mut self, is_in_use: impl Fn(ChannelId) -> bool) -> ChannelId {
+        loop {
+            #[expect(clippy::cast_possible_truncation, reason = "ids go in a circle")]
+            let id = ChannelId(self.passed as u32);
+            self.passed += 1;
+            if !is_in_use(id) {
+                return id;
+            }
+        }
+    }
+
+    pub(super) fn was_given(&self, id: ChannelId) -> bool {
+        u64::from(id.0) < self.passed
+    }
+}
+
+// === impl IdHasher ===
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
+    }
+
+    fn write_u32(&mut self, number: u32) {
+        let product = (self.0 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = product ^ (product >> 32);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_go_in_a_circle_and_skip_those_in_use() {
+        let mut ids = Ids { passed: u32::MAX.into() };
+        assert!(!ids.was_given(ChannelId(u32::MAX)));
+        assert_eq!(ids.next(|id| id.0 < 2), ChannelId(u32::MAX));
+        assert_eq!(ids.next(|id| id.0 < 2), ChannelId(2));
+        assert!(ids.was_given(ChannelId(u32::MAX)) && ids.was_given(ChannelId(7)));
+    }
+}

@@ -1,0 +1,193 @@
+//! What the machine does with each message of the peer.
+
+use super::{
+    Event, Machine,
+    entry::{Entry, Stage},
+};
+use crate::qmux::{ChannelId, Message, Piece, Violation, window::PACKET_SIZES};
+
+impl Machine {
+    /// Takes bytes of the peer, cut anywhere. A [`Violation`] ends the session.
+    pub fn receive(&mut self, bytes: &[u8]) {
+        if !self.is_over
+            && let Err(violation) = self.receive_pieces(bytes)
+        {
+            self.end(violation.into());
+        }
+    }
+
+    /// Whether the owner should read from the byte stream. The answer is no while the peer leaves
+    /// too many replies unread. It never depends on what the program reads or accepts.
+    pub const fn wants_input(&self) -> bool {
+        !self.is_over && self.output.has_room_for_control()
+    }
+
+    fn receive_pieces(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
+        while let Some(piece) = self.decoder.decode(&mut bytes)? {
+            match piece {
+                Piece::Message(message) => self.on_message(message)?,
+                Piece::Payload { recipient, bytes } => self.on_payload(ChannelId(recipient), bytes),
+            }
+        }
+        Ok(())
+    }
+
+    fn on_message(&mut self, message: Message) -> Result<(), Violation> {
+        match message {
+            Message::Open { sender, window, packet_max } => self.on_open(sender, window, packet_max),
+            Message::OpenConfirmation { recipient, sender, window, packet_max } => {
+                self.on_confirmation(ChannelId(recipient), sender, window, packet_max)
+            }
+            Message::OpenFailure { recipient } => self.on_failure(ChannelId(recipient)),
+            Message::WindowAdjust { recipient, bytes } => self.on_adjust(ChannelId(recipient), bytes),
+            Message::Data { recipient, length } => self.on_data(ChannelId(recipient), length),
+            Message::Eof { recipient } => self.on_eof(ChannelId(recipient)),
+            Message::Close { recipient } => self.on_close(ChannelId(recipient)),
+        }
+    }
+
+    fn on_open(&mut self, remote: u32, window: u32, packet_max: u32) -> Result<(), Violation> {
+        let has_room = self.channels.len() - self.opened_here < self.config.channels_max
+            && self.unaccepted.len() < self.config.accept_queue_max;
+        if !has_room
+            || self.is_accept_overdue()
+            || self.reason.is_some()
+            || !PACKET_SIZES.contains(&packet_max)
+        {
+            self.output.control(Message::OpenFailure { recipient: remote });
+            return Ok(());
+        }
+        let id = self.ids.next(|id| self.channels.contains_key(&id));
+        let mut entry = Entry::new(Stage::Open { remote }, self.pool.lend(self.channels.len()));
+        entry.send_window.begin(window, packet_max)?;
+        self.output.control(Message::OpenConfirmation {
+            recipient: remote,
+            sender: id.0,
+            window: entry.receive_window.size(),
+            packet_max: entry.receive_window.packet_max(),
+        });
+        self.channels.insert(id, entry);
+        self.unclosed += 1;
+        if self.unaccepted.is_empty() {
+            self.events.push_back(Event::Incoming);
+        }
+        self.unaccepted.push_back(id);
+        self.has_waits = true;
+        Ok(())
+    }
+
+    fn on_confirmation(
+        &mut self,
+        id: ChannelId,
+        remote: u32,
+        window: u32,
+        packet_max: u32,
+    ) -> Result<(), Violation> {
+        if !PACKET_SIZES.contains(&packet_max) {
+            return Err(Violation::PacketSize(packet_max));
+        }
+        let Some(entry) = self.find(id)? else {
+            // The program gave up waiting. Only this message tells which channel to close.
+            self.output.control(Message::Eof { recipient: remote });
+            self.output.control(Message::Close { recipient: remote });
+            self.unclosed += 1;
+            return Ok(());
+        };
+        let Stage::Opening { has_peer_closed } = entry.stage else {
+            return Err(Violation::UnaskedAnswer(id.0));
+        };
+        entry.send_window.begin(window, packet_max)?;
+        entry.stage = Stage::Open { remote };
+        self.unclosed += 1;
+        self.events.push_back(Event::Writable(id));
+        if has_peer_closed {
+            return self.on_close(id);
+        }
+        self.consumed(id, 0);
+        self.send(id);
+        Ok(())
+    }
+
+    fn on_failure(&mut self, id: ChannelId) -> Result<(), Violation> {
+        let Some(entry) = self.find(id)? else { return Ok(()) };
+        if !matches!(entry.stage, Stage::Opening { .. }) {
+            return Err(Violation::UnaskedAnswer(id.0));
+        }
+        entry.stage = Stage::Refused;
+        self.events.push_back(Event::Closed(id));
+        Ok(())
+    }
+
+    fn on_adjust(&mut self, id: ChannelId, bytes: u32) -> Result<(), Violation> {
+        let Some(entry) = self.find_listening(id)? else { return Ok(()) };
+        entry.send_window.add(bytes)?;
+        self.send(id);
+        Ok(())
+    }
+
+    fn on_data(&mut self, id: ChannelId, length: u32) -> Result<(), Violation> {
+        let packet_max = self.pool.packet_max();
+        match self.find_listening(id)? {
+            Some(entry) => entry.receive_window.announce(length),
+            None if length > packet_max => Err(Violation::PacketExceeded { length, packet_max }),
+            None => Ok(()),
+        }
+    }
+
+    fn on_payload(&mut self, id: ChannelId, bytes: &[u8]) {
+        let Some(entry) = self.channels.get_mut(&id).filter(|entry| entry.listens()) else { return };
+        if entry.discards {
+            return self.consumed(id, bytes.len());
+        }
+        if entry.unread.is_empty() {
+            self.events.push_back(Event::Readable(id));
+        }
+        entry.store(bytes);
+    }
+
+    fn on_eof(&mut self, id: ChannelId) -> Result<(), Violation> {
+        if let Some(entry) = self.find_listening(id)?.filter(|entry| !entry.has_peer_ended) {
+            entry.has_peer_ended = true;
+            self.events.push_back(Event::Readable(id));
+        }
+        Ok(())
+    }
+
+    fn on_close(&mut self, id: ChannelId) -> Result<(), Violation> {
+        let Some(entry) = self.find(id)? else {
+            self.unclosed = self.unclosed.saturating_sub(1);
+            return Ok(());
+        };
+        match entry.stage {
+            Stage::Opening { .. } => entry.stage = Stage::Opening { has_peer_closed: true },
+            Stage::Refused | Stage::Closed => {}
+            // The answer does not wait for the program: a call of qtalk-js returns only after it.
+            Stage::Open { remote } => {
+                entry.stage = Stage::Closed;
+                entry.has_peer_ended = true;
+                entry.lose_unsent();
+                if entry.is_released {
+                    self.forget(id);
+                }
+                self.output.control(Message::Close { recipient: remote });
+                self.unclosed = self.unclosed.saturating_sub(1);
+                self.events.push_back(Event::Closed(id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for an id in quarantine. Honest peers send late messages for such ids.
+    fn find(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
+        if self.ids.was_given(id) {
+            Ok(self.channels.get_mut(&id))
+        } else {
+            Err(Violation::UnknownChannel(id.0))
+        }
+    }
+
+    /// Go can send DATA after its own CLOSE.
+    fn find_listening(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
+        Ok(self.find(id)?.filter(|entry| entry.listens()))
+    }
+}

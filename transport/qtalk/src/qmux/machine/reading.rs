@@ -1,0 +1,86 @@
+//! How the program reads from a channel, and how the peer gets its window back.
+
+use std::{
+    mem,
+    task::{Poll, ready},
+};
+
+use bytes::{BufMut, Bytes};
+
+use super::{
+    Machine,
+    entry::{Entry, Stage},
+};
+use crate::qmux::{ChannelError, ChannelId, Message};
+
+impl Machine {
+    /// Takes all data that has arrived. Returns `None` after the peer's EOF or CLOSE.
+    ///
+    /// # Errors
+    /// All data has been read, and the session ended before the channel did.
+    pub fn read(&mut self, id: ChannelId) -> Poll<Result<Option<Bytes>, ChannelError>> {
+        let Some(entry) = ready!(self.readable(id))? else { return Poll::Ready(Ok(None)) };
+        let bytes = Bytes::from(Vec::from(mem::take(&mut entry.unread)));
+        self.consumed(id, bytes.len());
+        Poll::Ready(Ok(Some(bytes)))
+    }
+
+    /// Copies data into `buffer`. Copies nothing after the peer's EOF or CLOSE.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub fn read_into(&mut self, id: ChannelId, buffer: &mut impl BufMut) -> Poll<Result<(), ChannelError>> {
+        let Some(entry) = ready!(self.readable(id))? else { return Poll::Ready(Ok(())) };
+        let (front, _) = entry.unread.as_slices();
+        let length = front.len().min(buffer.remaining_mut());
+        buffer.put_slice(&front[..length]);
+        entry.unread.drain(..length);
+        self.consumed(id, length);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Throws away what has arrived and what will arrive. The peer is not told, and it keeps
+    /// getting window, so that it can finish its write and read the answer.
+    pub fn close_read(&mut self, id: ChannelId) {
+        let Some(entry) = self.channels.get_mut(&id) else { return };
+        entry.discards = true;
+        let length = mem::take(&mut entry.unread).len();
+        self.consumed(id, length);
+    }
+
+    /// Returns the channel if it has data, and `None` at its end.
+    fn readable(&mut self, id: ChannelId) -> Poll<Result<Option<&mut Entry>, ChannelError>> {
+        match self.channels.get_mut(&id) {
+            Some(entry) if !entry.unread.is_empty() => Poll::Ready(Ok(Some(entry))),
+            Some(entry) if entry.has_peer_ended || entry.discards => Poll::Ready(Ok(None)),
+            Some(entry) if entry.stage != Stage::Refused => match &self.reason {
+                Some(reason) => Poll::Ready(Err(reason.clone().into())),
+                None => Poll::Pending,
+            },
+            _ => Poll::Ready(Err(ChannelError::Closed)),
+        }
+    }
+
+    /// Gives window back if the peer may be waiting for it. Smaller amounts wait for `elapse`, so a
+    /// short call needs no WINDOW_ADJUST at all.
+    pub(super) fn consumed(&mut self, id: ChannelId, bytes: usize) {
+        let Some(entry) = self.channels.get_mut(&id) else { return };
+        entry.receive_window.consume(bytes);
+        if entry.receive_window.is_due() {
+            self.give_window_back(id);
+        } else {
+            self.has_waits |= entry.receive_window.owed() > 0;
+        }
+    }
+
+    pub(super) fn give_window_back(&mut self, id: ChannelId) {
+        if let Some(entry) = self.channels.get_mut(&id)
+            && let Stage::Open { remote } = entry.stage
+            && entry.receive_window.owed() > 0
+            && !self.is_over
+        {
+            let bytes = entry.receive_window.refill(&mut self.pool);
+            self.output.control(Message::WindowAdjust { recipient: remote, bytes });
+        }
+    }
+}

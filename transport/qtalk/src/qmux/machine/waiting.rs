@@ -1,0 +1,57 @@
+//! What the machine does when time passes.
+
+use std::time::Duration;
+
+use super::Machine;
+use crate::qmux::{ChannelId, SessionError};
+
+impl Machine {
+    /// Whether something waits for [`elapse`](Self::elapse). An idle session needs no timer.
+    pub const fn needs_time(&self) -> bool {
+        !self.is_over && (self.has_waits || !self.output.has_room_for_control())
+    }
+
+    /// Tells the machine that time has passed. The owner calls this a few times a second while the
+    /// machine [`needs_time`](Self::needs_time).
+    pub fn elapse(&mut self, time: Duration) {
+        if self.is_over {
+            return;
+        }
+        if !self.output.has_room_for_control() {
+            self.unread_for += time;
+            if self.unread_for >= self.config.stall_timeout {
+                return self.end(SessionError::Stalled);
+            }
+        }
+        if !self.unaccepted.is_empty() {
+            self.unaccepted_for += time;
+            if self.is_accept_overdue() {
+                self.close_unaccepted();
+            }
+        }
+        self.has_waits = !self.unaccepted.is_empty();
+        let ids: Vec<_> = self.channels.keys().copied().collect();
+        for id in ids {
+            self.give_window_back(id);
+            self.wait_for_window(id, time);
+        }
+    }
+
+    /// The session then refuses channels, until the program asks for one again.
+    pub(super) fn is_accept_overdue(&self) -> bool {
+        self.unaccepted_for > self.config.stall_timeout
+    }
+
+    fn wait_for_window(&mut self, id: ChannelId, time: Duration) {
+        let Some(entry) = self.channels.get_mut(&id) else { return };
+        if entry.unsent.is_empty() || entry.is_queued {
+            return;
+        }
+        entry.waited += time;
+        entry.send_window.has_waited(entry.waited);
+        if entry.is_released && entry.waited >= self.config.stall_timeout {
+            entry.lose_unsent();
+        }
+        self.send(id);
+    }
+}

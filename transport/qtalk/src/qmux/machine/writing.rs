@@ -1,0 +1,159 @@
+//! How the program writes to a channel, and how channels take turns in the output.
+
+use std::{
+    mem,
+    task::{Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{
+    Event, Machine,
+    entry::{Entry, Eof, Stage},
+};
+use crate::qmux::{ChannelError, ChannelId, Message};
+
+impl Machine {
+    /// Takes all of `data`, unless the last write is not [`flushed`](Self::flushed) yet. The data
+    /// becomes one DATA if the peer's packet size and first window allow that.
+    ///
+    /// # Errors
+    /// The channel is closed for writing, or the session has ended.
+    pub fn write(&mut self, id: ChannelId, data: &mut Bytes) -> Poll<Result<(), ChannelError>> {
+        let entry = ready!(self.writable(id))?;
+        entry.is_whole = entry.send_window.keeps_whole(data.len());
+        entry.unsent = mem::take(data);
+        self.send(id);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Does what [`write`](Self::write) does, with a copy of at most one packet. Returns its length.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write).
+    pub fn write_from(&mut self, id: ChannelId, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
+        let entry = ready!(self.writable(id))?;
+        let length = data.len().min(entry.send_window.packet_max());
+        entry.is_whole = entry.send_window.keeps_whole(data.len());
+        entry.unsent = Bytes::copy_from_slice(&data[..length]);
+        self.send(id);
+        Poll::Ready(Ok(length))
+    }
+
+    /// Says whether all that was written to a channel is in the output.
+    ///
+    /// # Errors
+    /// The channel or the session ended first.
+    pub fn flushed(&self, id: ChannelId) -> Poll<Result<(), ChannelError>> {
+        match self.channels.get(&id) {
+            Some(entry) if !entry.unsent.is_empty() => self.pending(),
+            Some(entry) if !entry.has_lost_data => Poll::Ready(Ok(())),
+            Some(entry) if entry.stage != Stage::Closed => {
+                Poll::Ready(Err(self.reason.clone().map_or(ChannelError::WriteClosed, ChannelError::from)))
+            }
+            _ => Poll::Ready(Err(ChannelError::Closed)),
+        }
+    }
+
+    /// Sends EOF after the rest of the last write.
+    pub fn close_write(&mut self, id: ChannelId) {
+        let Some(entry) = self.channels.get_mut(&id) else { return };
+        if entry.eof == Eof::Unasked && self.reason.is_none() {
+            entry.eof = Eof::AfterUnsent;
+        }
+        self.send(id);
+    }
+
+    /// Throws away the rest of the last write, and sends EOF.
+    pub fn abort_write(&mut self, id: ChannelId) {
+        let Some(entry) = self.channels.get_mut(&id) else { return };
+        entry.lose_unsent();
+        self.close_write(id);
+    }
+
+    /// Takes the bytes for the peer: whole messages, or nothing. The owner should take them only
+    /// when it has sent the last ones, because writers wait while the output is full.
+    pub fn take_output(&mut self) -> Bytes {
+        let bytes = self.output.take();
+        self.unread_for = Duration::ZERO;
+        while self.output.has_room_for_data()
+            && let Some(id) = self.turns.pop_front()
+        {
+            if let Some(entry) = self.channels.get_mut(&id) {
+                entry.is_queued = false;
+                self.send_packet(id);
+                self.send(id);
+            }
+        }
+        bytes
+    }
+
+    /// Whether [`take_output`](Self::take_output) has bytes.
+    pub fn has_output(&self) -> bool {
+        !self.output.is_empty()
+    }
+
+    /// Whether the owner has taken everything that was written to any channel.
+    pub fn is_flushed(&self) -> bool {
+        !self.has_output() && !self.has_unsent()
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.channels.values().any(|entry| !entry.unsent.is_empty())
+    }
+
+    fn writable(&mut self, id: ChannelId) -> Poll<Result<&mut Entry, ChannelError>> {
+        let entry = self.channels.get_mut(&id).ok_or(ChannelError::Closed)?;
+        Poll::Ready(match (entry.stage, &self.reason) {
+            _ if entry.eof != Eof::Unasked => Err(ChannelError::WriteClosed),
+            (Stage::Closed | Stage::Refused, _) => Err(ChannelError::Closed),
+            (_, Some(reason)) => Err(reason.clone().into()),
+            (Stage::Open { .. }, None) if entry.unsent.is_empty() => Ok(entry),
+            (Stage::Open { .. } | Stage::Opening { .. }, None) => return Poll::Pending,
+        })
+    }
+
+    /// Sends what a channel may send now: data, then EOF, then CLOSE.
+    pub(super) fn send(&mut self, id: ChannelId) {
+        while self.turns.is_empty() && self.output.has_room_for_data() && self.send_packet(id) {}
+        let Some(entry) = self.channels.get_mut(&id).filter(|_| !self.is_over) else { return };
+        let Stage::Open { remote } = entry.stage else { return };
+        if !entry.unsent.is_empty() {
+            if entry.send_window.allows(entry.unsent.len(), entry.is_whole) == 0 {
+                self.has_waits = true;
+            } else if !mem::replace(&mut entry.is_queued, true) {
+                self.turns.push_back(id);
+            }
+            return;
+        }
+        // A reader of qtalk-js waits for ever if CLOSE comes without EOF.
+        if entry.eof == Eof::AfterUnsent {
+            entry.eof = Eof::Sent;
+            self.output.control(Message::Eof { recipient: remote });
+        }
+        if entry.is_released {
+            if entry.eof == Eof::Sent {
+                self.output.control(Message::Close { recipient: remote });
+            }
+            self.forget(id);
+        }
+    }
+
+    /// Sends one DATA if the window allows it. Returns whether it did, and more data is left.
+    fn send_packet(&mut self, id: ChannelId) -> bool {
+        let Some(entry) = self.channels.get_mut(&id) else { return false };
+        let Stage::Open { remote } = entry.stage else { return false };
+        let length = entry.send_window.allows(entry.unsent.len(), entry.is_whole);
+        if length == 0 {
+            return false;
+        }
+        entry.send_window.spend(length);
+        entry.waited = Duration::ZERO;
+        self.output.data(remote, &entry.unsent.split_to(length as usize));
+        if entry.unsent.is_empty() {
+            self.events.push_back(Event::Writable(id));
+        }
+        !entry.unsent.is_empty()
+    }
+}

@@ -1,0 +1,145 @@
+//! The machine behind one lock, and the tasks that wait for its events.
+
+use std::task::Waker;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{ChannelId, Event, Machine, SessionError, ids::IdMap};
+use crate::Config;
+
+/// What the driver and the handles of a session share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    state: Mutex<State>,
+    /// A channel waits for `accept`, or the session has ended.
+    pub(super) incoming: Notify,
+    /// The driver has dropped the byte stream.
+    pub(super) finished: CancellationToken,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) machine: Machine,
+    /// One for each channel that the program holds.
+    pub(super) waiters: IdMap<Waiters>,
+    pub(super) driver: Option<ParkedDriver>,
+    /// Set before `finished` is.
+    pub(super) outcome: Option<SessionError>,
+}
+
+/// The tasks that wait on one channel.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    pub(super) reader: Option<Waker>,
+    pub(super) writer: Option<Waker>,
+    pub(super) closed: Option<CancellationToken>,
+    pub(super) is_half_dropped: bool,
+}
+
+/// A driver that sleeps, and what it need not be woken for.
+#[derive(Debug)]
+pub(super) struct ParkedDriver {
+    pub(super) waker: Waker,
+    pub(super) knows_of_output: bool,
+    pub(super) is_ticking: bool,
+}
+
+/// What is woken once the lock is free.
+#[derive(Default)]
+struct Woken {
+    tasks: Vec<Waker>,
+    tokens: Vec<CancellationToken>,
+    acceptors: bool,
+}
+
+// === impl Shared ===
+
+impl Shared {
+    pub(super) fn new(config: Config) -> Self {
+        let state =
+            State { machine: Machine::new(config), waiters: IdMap::default(), driver: None, outcome: None };
+        Self { state: Mutex::new(state), incoming: Notify::new(), finished: CancellationToken::new() }
+    }
+
+    /// Reads the state.
+    pub(super) fn look<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        look(&self.state.lock())
+    }
+
+    /// Changes the state, and wakes the tasks that the change concerns.
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let result = change(state);
+        let woken = state.take_events();
+        let driver = state.driver.take_if(|driver| driver.has_work(&state.machine));
+        drop(guard);
+        woken.tasks.into_iter().for_each(Waker::wake);
+        woken.tokens.iter().for_each(CancellationToken::cancel);
+        if woken.acceptors {
+            self.incoming.notify_waiters();
+        }
+        if let Some(driver) = driver {
+            driver.waker.wake();
+        }
+        result
+    }
+
+    /// Lets the driver sleep until a handle has work for it. `decide` sees the machine under the
+    /// same lock, so no change is missed.
+    pub(super) fn park<T>(&self, waker: &Waker, is_ticking: bool, decide: impl FnOnce(&Machine) -> T) -> T {
+        let mut state = self.state.lock();
+        let knows_of_output = state.machine.has_output();
+        state.driver = Some(ParkedDriver { waker: waker.clone(), knows_of_output, is_ticking });
+        decide(&state.machine)
+    }
+}
+
+// === impl State ===
+
+impl State {
+    pub(super) fn waiters(&mut self, id: ChannelId) -> &mut Waiters {
+        self.waiters.entry(id).or_default()
+    }
+
+    fn take_events(&mut self) -> Woken {
+        let mut woken = Woken::default();
+        while let Some(event) = self.machine.next_event() {
+            let mut wake = |id, take: fn(&mut Waiters) -> Option<Waker>| {
+                woken.tasks.extend(self.waiters.get_mut(&id).and_then(take));
+            };
+            match event {
+                Event::Incoming => woken.acceptors = true,
+                Event::Readable(id) => wake(id, |waiters| waiters.reader.take()),
+                Event::Writable(id) => wake(id, |waiters| waiters.writer.take()),
+                Event::Closed(id) => self.waiters.get_mut(&id).into_iter().for_each(|each| woken.add(each)),
+                Event::Ended => {
+                    woken.acceptors = true;
+                    self.waiters.values_mut().for_each(|each| woken.add(each));
+                }
+            }
+        }
+        woken
+    }
+}
+
+// === impl ParkedDriver ===
+
+impl ParkedDriver {
+    fn has_work(&self, machine: &Machine) -> bool {
+        (machine.has_output() && !self.knows_of_output)
+            || (machine.needs_time() && !self.is_ticking)
+            || machine.reason().is_some()
+    }
+}
+
+// === impl Woken ===
+
+impl Woken {
+    fn add(&mut self, waiters: &mut Waiters) {
+        self.tasks.extend(waiters.reader.take().into_iter().chain(waiters.writer.take()));
+        self.tokens.extend(waiters.closed.take());
+    }
+}

@@ -1,0 +1,185 @@
+//! Flow control: how much the peer may send, and how much this side may send.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use super::Violation;
+use crate::Config;
+
+/// The packet sizes that a peer may advertise.
+pub(super) const PACKET_SIZES: RangeInclusive<u32> = 9..=1 << 31;
+/// The longest DATA in either direction, whatever is advertised.
+const PACKET_BYTES_MAX: u32 = 16 << 20;
+/// The window that a channel has without the shared bytes.
+const OWN_WINDOW_BYTES: u32 = 8 << 10;
+/// How long a write waits for a window that holds all of it.
+const WHOLE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The first window of qtalk-js, which cannot read a frame that was split.
+const JS_WINDOW_BYTES: u32 = 1 << 30;
+
+/// The bytes that the receive windows of a session share.
+#[derive(Debug)]
+pub(super) struct Pool {
+    total: u32,
+    free: u32,
+    own: u32,
+    window_max: u32,
+    packet_max: u32,
+}
+
+/// What the peer may send on one channel. `size` is the sum of `open`, `unread` and the bytes that
+/// were read but not yet given back to the peer.
+#[derive(Debug)]
+pub(super) struct ReceiveWindow {
+    size: u32,
+    packet_max: u32,
+    open: u32,
+    /// Announced by DATA, whether it has arrived or not.
+    unread: u32,
+    /// The peer may have cut a write short. qtalk-js then waits for WINDOW_ADJUST, even if it has
+    /// window left.
+    is_awaited: bool,
+}
+
+/// What this side may send on one channel.
+#[derive(Debug, Default)]
+pub(super) struct SendWindow {
+    first: u32,
+    packet_max: u32,
+    open: u32,
+    /// The peer once kept a write waiting too long, so writes no longer wait to stay whole.
+    splits: bool,
+}
+
+// === impl Pool ===
+
+impl Pool {
+    pub(super) fn new(config: &Config) -> Self {
+        let window_max = config.window_bytes_max.max(2 * PACKET_SIZES.start());
+        Self {
+            total: config.shared_window_bytes,
+            free: config.shared_window_bytes,
+            own: OWN_WINDOW_BYTES.min(window_max),
+            window_max,
+            packet_max: config.packet_bytes_max.clamp(*PACKET_SIZES.start(), PACKET_BYTES_MAX),
+        }
+    }
+
+    pub(super) const fn packet_max(&self) -> u32 {
+        self.packet_max
+    }
+
+    /// The window of a new channel beside `others`. A window cannot be taken back, so the nth
+    /// channel gets an nth of the share of the first, and idle channels never empty the pool.
+    pub(super) fn lend(&mut self, others: usize) -> ReceiveWindow {
+        let rank = u32::try_from(others + 1).unwrap_or(u32::MAX);
+        let wanted = (self.total / 16 / rank).clamp(self.own, self.window_max);
+        let size = self.own + self.take(wanted - self.own);
+        // Less than half of a window is ever held back. So a peer that waits until a whole packet
+        // fits does not wait in vain.
+        let packet_max = self.packet_max.min(size / 2);
+        ReceiveWindow { size, packet_max, open: size, unread: 0, is_awaited: false }
+    }
+
+    pub(super) const fn take_back(&mut self, window: &ReceiveWindow) {
+        self.free += window.size - self.own;
+    }
+
+    fn take(&mut self, wanted: u32) -> u32 {
+        let taken = wanted.min(self.free);
+        self.free -= taken;
+        taken
+    }
+}
+
+// === impl ReceiveWindow ===
+
+impl ReceiveWindow {
+    pub(super) const fn size(&self) -> u32 {
+        self.size
+    }
+
+    pub(super) const fn packet_max(&self) -> u32 {
+        self.packet_max
+    }
+
+    /// Checks the header of DATA, before any of its payload is stored.
+    pub(super) const fn announce(&mut self, length: u32) -> Result<(), Violation> {
+        if length > self.packet_max {
+            return Err(Violation::PacketExceeded { length, packet_max: self.packet_max });
+        }
+        if length > self.open {
+            return Err(Violation::WindowExceeded { length, window: self.open });
+        }
+        self.open -= length;
+        self.unread += length;
+        self.is_awaited |= length == self.packet_max || self.open == 0;
+        Ok(())
+    }
+
+    pub(super) fn consume(&mut self, bytes: usize) {
+        self.unread -= u32::try_from(bytes).expect("only announced bytes are read");
+    }
+
+    /// The bytes that were read, and that the peer has not got back.
+    pub(super) const fn owed(&self) -> u32 {
+        self.size - self.open - self.unread
+    }
+
+    /// Whether the peer may be waiting for the owed bytes.
+    pub(super) const fn is_due(&self) -> bool {
+        self.owed() >= self.size / 2 || (self.is_awaited && self.unread == 0 && self.owed() > 0)
+    }
+
+    /// Returns the number for WINDOW_ADJUST. A window that was in the peer's way grows.
+    pub(super) fn refill(&mut self, pool: &mut Pool) -> u32 {
+        if self.is_due() {
+            let wanted = (pool.free / 8).min(pool.window_max);
+            self.size += pool.take(wanted.saturating_sub(self.size));
+        }
+        let bytes = self.owed();
+        self.open += bytes;
+        self.is_awaited &= self.unread > 0;
+        bytes
+    }
+}
+
+// === impl SendWindow ===
+
+impl SendWindow {
+    /// Takes the sizes of the peer's OPEN or OPEN_CONFIRMATION.
+    pub(super) fn begin(&mut self, window: u32, packet_max: u32) -> Result<(), Violation> {
+        self.first = window;
+        self.packet_max = packet_max.min(PACKET_BYTES_MAX);
+        self.add(window)
+    }
+
+    pub(super) fn add(&mut self, bytes: u32) -> Result<(), Violation> {
+        self.open = self.open.checked_add(bytes).ok_or(Violation::WindowOverflow)?;
+        Ok(())
+    }
+
+    pub(super) const fn packet_max(&self) -> usize {
+        self.packet_max as usize
+    }
+
+    /// Whether a write should wait until it can be one DATA.
+    pub(super) fn keeps_whole(&self, bytes: usize) -> bool {
+        !self.splits && bytes <= self.packet_max.min(self.first) as usize
+    }
+
+    /// The length of the next DATA for `bytes` that are unsent. It is 0 if they have to wait.
+    pub(super) fn allows(&self, bytes: usize, is_whole: bool) -> u32 {
+        let length = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.packet_max);
+        if is_whole && !self.splits && length > self.open { 0 } else { length.min(self.open) }
+    }
+
+    pub(super) const fn spend(&mut self, length: u32) {
+        self.open -= length;
+    }
+
+    /// A write has waited for window. A peer may give back nothing until its window is used up, so
+    /// the write is split in the end. The window of qtalk-js holds 64 packets and needs no such help.
+    pub(super) fn has_waited(&mut self, time: Duration) {
+        self.splits |= time >= WHOLE_WAIT_MAX && self.open > 0 && self.first < JS_WINDOW_BYTES;
+    }
+}
