@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::{ChannelError, qmux};
+use crate::{ChannelError, seam};
 
 /// A byte stream in both directions, within a [`Session`](crate::Session) of
 /// [qtalk's qmux](crate::qmux).
@@ -26,7 +26,7 @@ pub struct Channel {
 /// The half of a [`Channel`] that reads. After it is dropped, the peer's data is thrown away.
 #[derive(Debug)]
 pub struct ChannelReader {
-    half: qmux::Reader,
+    half: seam::Reader,
 }
 
 /// The half of a [`Channel`] that writes. Dropping it sends the queued data, then EOF.
@@ -35,13 +35,13 @@ pub struct ChannelReader {
 /// window. After a drop, such a packet waits for at most [`Config::stall_timeout`](crate::Config).
 #[derive(Debug)]
 pub struct ChannelWriter {
-    half: qmux::Writer,
+    half: seam::Writer,
 }
 
 // === impl Channel ===
 
 impl Channel {
-    pub(crate) const fn new(reader: qmux::Reader, writer: qmux::Writer) -> Self {
+    pub(crate) const fn new(reader: seam::Reader, writer: seam::Writer) -> Self {
         Self { reader: ChannelReader { half: reader }, writer: ChannelWriter { half: writer } }
     }
 

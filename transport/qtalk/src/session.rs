@@ -8,10 +8,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
     Channel, Config, SessionError,
-    qmux::{ByteStream, Handle, Items},
+    qmux::{self, ByteStream, Items},
+    seam::Handle,
 };
 
 /// A session of [qtalk's qmux](crate::qmux): one connection on which both sides open [`Channel`]s.
+///
+/// A session over QUIC has the same methods, and its channels are the streams of QUIC.
 ///
 /// Clones share the session. It closes when the last clone and the last channel are dropped.
 ///
@@ -59,7 +62,7 @@ impl Session {
     /// # Panics
     /// Outside of a tokio runtime with a timer.
     pub fn new(io: impl AsyncRead + AsyncWrite + Send + 'static, config: Config) -> Self {
-        Self { handle: Handle::spawn(ByteStream::new(io), config) }
+        Self::of(Handle::Qmux(qmux::Handle::spawn(ByteStream::new(io), config)))
     }
 
     /// Begins a session on a carrier of items, such as the binary messages of a WebSocket. Each
@@ -71,7 +74,11 @@ impl Session {
         io: impl Stream<Item = io::Result<Bytes>> + Sink<Bytes, Error = io::Error> + Send + 'static,
         config: Config,
     ) -> Self {
-        Self { handle: Handle::spawn(Items::new(io), config) }
+        Self::of(Handle::Qmux(qmux::Handle::spawn(Items::new(io), config)))
+    }
+
+    pub(crate) const fn of(handle: Handle) -> Self {
+        Self { handle }
     }
 
     /// Opens a channel, and waits for the peer's confirmation. This wait has no time limit.

@@ -1,0 +1,43 @@
+//! What carries a session: addresses, and how a session begins at each of them.
+//!
+//! - `address`: addresses as people type them
+//! - `dialer`, `listener`: the two sides
+//! - `tcp`, `websocket`, `child`, `stdio`: byte streams and messages, which carry qtalk's qmux
+//! - `quic`: qtalk's binding to QUIC, whose streams are the channels
+
+mod address;
+mod child;
+mod dialer;
+mod listener;
+pub(crate) mod quic;
+mod stdio;
+mod tcp;
+mod websocket;
+
+use std::{io, time::Duration};
+
+pub use qmesh_transport::{Credentials, PeerIdentity, outside::PortCertificate};
+
+pub use self::{
+    address::{Address, AddressError, HostPort, Target},
+    dialer::Dialer,
+    listener::{Arrival, ListenOptions, Listener, Visitor},
+    websocket::UpgradeCheck,
+};
+
+/// How long a connection and its handshakes may take.
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Gives a handshake its time limit.
+async fn in_time<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_elapsed| {
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("no handshake within {} s", HANDSHAKE_TIME_MAX.as_secs()),
+        )
+    };
+    tokio::time::timeout(HANDSHAKE_TIME_MAX, Box::pin(handshake)).await.map_err(late)?
+}
+
+#[cfg(test)]
+mod tests;

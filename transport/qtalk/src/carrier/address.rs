@@ -1,0 +1,195 @@
+//! The address of a qtalk peer, as people type it.
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    str::FromStr,
+};
+
+use qmesh_transport::Address as NodeAddress;
+
+/// What an error shows as examples.
+const EXAMPLES: &str = "tcp://127.0.0.1:7000, tls://HOST:PORT, ws://HOST:PORT, wss://HOST:PORT, quic://HOST:PORT, unix:///PATH or stdio:";
+
+/// Where a qtalk peer listens. `tcp` and `ws` are plaintext, so they work on loopback alone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Address {
+    /// `tcp://host:port`
+    Tcp(HostPort),
+    /// `tls://host:port`: TLS over TCP.
+    Tls(HostPort),
+    /// `ws://host:port/path`: WebSocket. A listener takes every path.
+    Ws(HostPort, String),
+    /// `wss://host:port/path`: WebSocket over TLS.
+    Wss(HostPort, String),
+    /// `quic://host:port`: QUIC with the protocol `qtalk-quic`.
+    Quic(HostPort),
+    /// `unix:///path`
+    Unix(PathBuf),
+    /// `stdio:`: the standard input and output of this process.
+    Stdio,
+}
+
+/// A host with a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostPort {
+    /// An IP address (IPv6 without brackets) or a DNS name.
+    pub host: String,
+    /// The port. For a listener, 0 lets the system choose.
+    pub port: u16,
+}
+
+/// A function of a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// Where the peer listens.
+    pub address: Address,
+    /// The selector, as it was typed.
+    pub selector: String,
+}
+
+/// A text that is no address of a qtalk peer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AddressError {
+    /// The text has no known scheme, or what follows the scheme is wrong.
+    #[error("`{0}` is no address of a qtalk peer; write {EXAMPLES}")]
+    Malformed(String),
+    /// The text names no function.
+    #[error("`{0}` names no function; write tcp://127.0.0.1:7000/svc/Upper, or unix:///PATH#svc/Upper")]
+    NoSelector(String),
+}
+
+impl Address {
+    /// Reads an address with a selector: `tcp://host:port/svc/Upper`. Where the address has a path of its own, the
+    /// selector follows `#`: `unix:///run/a.sock#svc/Upper`.
+    ///
+    /// # Errors
+    /// The text is no address, or has no selector.
+    pub fn parse_with_selector(text: &str) -> Result<Target, AddressError> {
+        let text = text.trim();
+        let after_host = || {
+            let (scheme, rest) =
+                text.split_once("://").filter(|(scheme, _)| !scheme.eq_ignore_ascii_case("unix"))?;
+            Some(text.split_at(scheme.len() + "://".len() + rest.find('/')?))
+        };
+        let (address, selector) = text.split_once('#').or_else(after_host).unwrap_or((text, ""));
+        let (address, selector) = (address.parse()?, selector.strip_prefix('/').unwrap_or(selector));
+        if selector.is_empty() {
+            return Err(AddressError::NoSelector(text.to_owned()));
+        }
+        Ok(Target { address, selector: selector.to_owned() })
+    }
+
+    /// The scheme, without the colon.
+    #[must_use]
+    pub const fn scheme(&self) -> &'static str {
+        match self {
+            Self::Tcp(_) => "tcp",
+            Self::Tls(_) => "tls",
+            Self::Ws(..) => "ws",
+            Self::Wss(..) => "wss",
+            Self::Quic(_) => "quic",
+            Self::Unix(_) => "unix",
+            Self::Stdio => "stdio",
+        }
+    }
+
+    /// Whether only programs of this host can reach the address.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        self.host_port().is_none_or(|place| is_loopback(&place.host))
+    }
+
+    /// The host and the port, if the address has them.
+    #[must_use]
+    pub const fn host_port(&self) -> Option<&HostPort> {
+        match self {
+            Self::Tcp(place)
+            | Self::Tls(place)
+            | Self::Quic(place)
+            | Self::Ws(place, _)
+            | Self::Wss(place, _) => Some(place),
+            Self::Unix(_) | Self::Stdio => None,
+        }
+    }
+
+    /// The same address at the socket that a listener has got.
+    pub(super) fn at(mut self, socket: SocketAddr) -> Self {
+        if let Self::Tcp(place)
+        | Self::Tls(place)
+        | Self::Quic(place)
+        | Self::Ws(place, _)
+        | Self::Wss(place, _) = &mut self
+        {
+            *place = socket.into();
+        }
+        self
+    }
+}
+
+/// Whether a host name or an IP address means this host.
+pub(super) fn is_loopback(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+// === impl Address, HostPort ===
+
+impl FromStr for Address {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let malformed = || AddressError::Malformed(text.to_owned());
+        let (scheme, rest) = text.trim().split_once(':').ok_or_else(malformed)?;
+        let scheme = scheme.to_ascii_lowercase();
+        // The addresses of nodes have the same parts, but their `tcp` has TLS.
+        let as_node = format!("{}:{rest}", if scheme == "tls" { "tcp" } else { &scheme });
+        Ok(match (scheme.as_str(), as_node.parse().map_err(|_no_address| malformed())?) {
+            ("tcp", NodeAddress::Tcp { host, port }) => Self::Tcp(HostPort { host, port }),
+            ("tls", NodeAddress::Tcp { host, port }) => Self::Tls(HostPort { host, port }),
+            ("quic", NodeAddress::Quic { host, port }) => Self::Quic(HostPort { host, port }),
+            ("ws", NodeAddress::Ws { host, port, path }) => Self::Ws(HostPort { host, port }, path),
+            ("wss", NodeAddress::Wss { host, port, path }) => Self::Wss(HostPort { host, port }, path),
+            ("unix", NodeAddress::Unix(path)) => Self::Unix(path.into()),
+            ("stdio", NodeAddress::Stdio) => Self::Stdio,
+            _ => return Err(malformed()),
+        })
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = self.scheme();
+        match self {
+            Self::Ws(place, path) | Self::Wss(place, path) if path != "/" => {
+                write!(f, "{scheme}://{place}{path}")
+            }
+            Self::Tcp(place)
+            | Self::Tls(place)
+            | Self::Quic(place)
+            | Self::Ws(place, _)
+            | Self::Wss(place, _) => {
+                write!(f, "{scheme}://{place}")
+            }
+            Self::Unix(path) => write!(f, "{scheme}://{}", path.display()),
+            Self::Stdio => write!(f, "{scheme}:"),
+        }
+    }
+}
+
+impl From<SocketAddr> for HostPort {
+    fn from(socket: SocketAddr) -> Self {
+        Self { host: socket.ip().to_string(), port: socket.port() }
+    }
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+    }
+}

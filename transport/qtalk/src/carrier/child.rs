@@ -1,0 +1,46 @@
+//! The standard input and output of a child process, as one byte stream.
+
+use std::{
+    io,
+    pin::{Pin, pin},
+    process::Stdio,
+    task::{Context, Poll, ready},
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf, join},
+    process::{Child, ChildStdout, Command},
+};
+
+/// The output of a child. It ends with the child, and dropping it kills the child.
+struct Output {
+    child: Child,
+    pipe: ChildStdout,
+}
+
+/// Starts a child. Its standard error stays as the command has it.
+pub(super) fn spawn(mut command: Command) -> io::Result<impl AsyncRead + AsyncWrite + Send + 'static> {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let (input, pipe) = child.stdin.take().zip(child.stdout.take()).expect("both pipes were asked for");
+    Ok(join(Output { child, pipe }, input))
+}
+
+// === impl Output ===
+
+impl AsyncRead for Output {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Poll::Ready(read) = Pin::new(&mut self.pipe).poll_read(cx, buffer) {
+            return Poll::Ready(read);
+        }
+        // Children of the child may hold the pipe open after its end.
+        let _status = ready!(pin!(self.child.wait()).poll(cx))?;
+        match Pin::new(&mut self.pipe).poll_read(cx, buffer) {
+            Poll::Ready(read) => Poll::Ready(read),
+            Poll::Pending => Poll::Ready(Ok(())),
+        }
+    }
+}

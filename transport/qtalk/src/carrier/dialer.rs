@@ -1,0 +1,107 @@
+//! Begins sessions with peers that listen, and with child processes.
+
+use std::{fmt, io};
+
+use qmesh_transport::outside::WebConnector;
+use tokio::{net::TcpStream, process::Command};
+
+use super::{Address, HostPort, child, in_time, quic, stdio, tcp, websocket};
+use crate::{Config, Session};
+
+/// Begins sessions. It never dials again by itself.
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Dialer {
+    config: Config,
+    authorities: Option<String>,
+    token: Option<String>,
+}
+
+impl Dialer {
+    /// A dialer with the default settings, which trusts the public authorities.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the bounds of its sessions.
+    pub fn config(mut self, config: Config) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Trusts these certificates, as PEM, in place of the public authorities. Without them, the certificate of a
+    /// QUIC peer on loopback is not checked, since QUIC has no plaintext.
+    pub fn authorities(mut self, pem: impl Into<String>) -> Self {
+        self.authorities = Some(pem.into());
+        self
+    }
+
+    /// Sends a bearer token with the request for a WebSocket. The other carriers have no place for a token.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token = Some(token.into());
+        self
+    }
+
+    /// Begins a session with the peer at `address`. `stdio:` means the parent of this process.
+    ///
+    /// # Errors
+    /// The peer cannot be reached within 10 s, a handshake fails, or the address would send plaintext to another
+    /// host.
+    ///
+    /// # Cancel safety
+    /// Cancelling closes the connection.
+    pub async fn dial(&self, address: &Address) -> io::Result<Session> {
+        in_time(self.begin(address)).await
+    }
+
+    /// Starts a child, and begins a session over its standard input and output. The child is killed when the
+    /// session has ended.
+    ///
+    /// # Errors
+    /// The child cannot be started.
+    pub fn spawn(&self, command: Command) -> io::Result<Session> {
+        Ok(Session::new(child::spawn(command)?, self.config.clone()))
+    }
+
+    async fn begin(&self, address: &Address) -> io::Result<Session> {
+        let (config, token, authorities) =
+            (self.config.clone(), self.token.as_deref(), self.authorities.as_deref());
+        match address {
+            Address::Tcp(place) => Ok(Session::new(connect(address, place).await?, config)),
+            Address::Tls(place) => {
+                let tls = WebConnector::new(authorities, "qtalk")?;
+                Ok(Session::new(tls.connect(&place.host, connect(address, place).await?).await?, config))
+            }
+            Address::Ws(place, _) => {
+                websocket::connect(connect(address, place).await?, address, place, token, config).await
+            }
+            Address::Wss(place, _) => {
+                let tls = WebConnector::new(authorities, "http/1.1")?;
+                let stream = tls.connect(&place.host, connect(address, place).await?).await?;
+                websocket::connect(stream, address, place, token, config).await
+            }
+            Address::Quic(place) => {
+                quic::dial(tcp::resolve(address, place).await?[0], &place.host, authorities, &config).await
+            }
+            #[cfg(unix)]
+            Address::Unix(path) => Ok(Session::new(tokio::net::UnixStream::connect(path).await?, config)),
+            #[cfg(not(unix))]
+            Address::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
+            Address::Stdio => Ok(Session::new(stdio::take()?, config)),
+        }
+    }
+}
+
+async fn connect(address: &Address, place: &HostPort) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(&tcp::resolve(address, place).await?[..]).await?;
+    tcp::prepare(&stream, stream.peer_addr()?)?;
+    Ok(stream)
+}
+
+// === impl Dialer ===
+
+impl fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dialer").field("config", &self.config).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,253 @@
+//! Takes the sessions that peers begin.
+
+use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+
+#[cfg(unix)]
+use qmesh_transport::outside::UnixPort;
+use qmesh_transport::outside::{PortTls, QuicArrival, QuicPort, SecuredStream};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::sleep,
+};
+
+use super::{
+    Address, Credentials, PeerIdentity, PortCertificate, UpgradeCheck, in_time, quic, stdio, tcp,
+    websocket::{self, Upgraded},
+};
+use crate::{Config, Session};
+
+/// The pause after the system has refused to accept, most often for lack of files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The settings of a [`Listener`].
+#[derive(Clone, Default)]
+pub struct ListenOptions {
+    /// The bounds of each session.
+    pub config: Config,
+    /// What `tls`, `wss` and `quic` present. Without it, they present the certificate of the mesh. Without a
+    /// mesh, they present a new self-signed certificate, which only suits clients that check none.
+    pub certificate: Option<PortCertificate>,
+    /// Which requests may become a WebSocket. Without it, the pages of other hosts are refused.
+    pub check_upgrade: Option<UpgradeCheck>,
+}
+
+/// An open port for qtalk peers. Dropping it closes the port; with QUIC, also its sessions.
+pub struct Listener {
+    port: Port,
+    setup: Arc<Setup>,
+}
+
+/// What all handshakes of a listener need.
+struct Setup {
+    address: Address,
+    options: ListenOptions,
+}
+
+enum Port {
+    Tcp(TcpListener),
+    Quic(QuicPort),
+    #[cfg(unix)]
+    Unix(UnixPort),
+    Stdio(Option<stdio::Streams>),
+}
+
+/// A peer before its handshake. Dropping it refuses the peer.
+pub struct Arrival {
+    connection: Connection,
+    certificate: Option<PortCertificate>,
+    setup: Arc<Setup>,
+}
+
+enum Connection {
+    Tcp(TcpStream, SocketAddr),
+    Quic(Box<QuicArrival>),
+    #[cfg(unix)]
+    Unix(tokio::net::UnixStream),
+    Stdio(stdio::Streams),
+}
+
+/// A peer with its session, and what it has shown of itself.
+#[non_exhaustive]
+pub struct Visitor {
+    /// The session.
+    pub session: Session,
+    /// Who the peer is, if it has presented a certificate of the mesh.
+    pub certificate: Option<PeerIdentity>,
+    /// The bearer token of its request for a WebSocket. Nothing has checked the token.
+    pub token: Option<String>,
+    /// Where the peer is. `None` for a Unix socket and for standard input.
+    pub address: Option<SocketAddr>,
+}
+
+impl Listener {
+    /// Opens a port. A Unix socket admits the processes of our own user alone. `stdio:` takes the standard input and
+    /// output at once; what the process prints afterwards goes to standard error.
+    ///
+    /// # Errors
+    /// The system refuses the address, or the address would take plaintext from other hosts.
+    pub async fn bind(address: &Address, options: ListenOptions) -> io::Result<Self> {
+        let (port, socket) = match address {
+            Address::Tcp(place) | Address::Tls(place) | Address::Ws(place, _) | Address::Wss(place, _) => {
+                let listener = TcpListener::bind(tcp::resolve(address, place).await?[0]).await?;
+                let socket = listener.local_addr()?;
+                (Port::Tcp(listener), Some(socket))
+            }
+            Address::Quic(place) => {
+                let port = quic::bind(tcp::resolve(address, place).await?[0], &options.config)?;
+                let socket = port.address()?;
+                (Port::Quic(port), Some(socket))
+            }
+            #[cfg(unix)]
+            Address::Unix(path) => (Port::Unix(UnixPort::bind(path)?), None),
+            #[cfg(not(unix))]
+            Address::Unix(_) => return Err(io::ErrorKind::Unsupported.into()),
+            Address::Stdio => (Port::Stdio(Some(stdio::take()?)), None),
+        };
+        let address = socket.map_or_else(|| address.clone(), |socket| address.clone().at(socket));
+        Ok(Self { port, setup: Arc::new(Setup { address, options }) })
+    }
+
+    /// The address, with the port that the system has chosen.
+    #[must_use]
+    pub fn address(&self) -> &Address {
+        &self.setup.address
+    }
+
+    /// The next peer. `stdio:` has one peer, and then returns `None`. The listener does not bound the number of
+    /// sessions: its owner drops the arrivals that are too many.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn accept(&mut self) -> Option<Arrival> {
+        loop {
+            let accepted = match &mut self.port {
+                Port::Tcp(listener) => {
+                    listener.accept().await.map(|(stream, remote)| Connection::Tcp(stream, remote))
+                }
+                Port::Quic(port) => Ok(Connection::Quic(Box::new(port.accept().await?))),
+                #[cfg(unix)]
+                Port::Unix(port) => port.accept().await.map(Connection::Unix),
+                Port::Stdio(streams) => Ok(Connection::Stdio(streams.take()?)),
+            };
+            match accepted {
+                Ok(connection) => {
+                    let certificate = self.setup.options.certificate.clone();
+                    return Some(Arrival { connection, certificate, setup: Arc::clone(&self.setup) });
+                }
+                Err(error) => {
+                    tracing::debug!(target: "qmesh::qtalk", %error, "a connection could not be accepted");
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+impl Arrival {
+    /// Where the peer is. `None` for a Unix socket and for standard input.
+    #[must_use]
+    pub fn remote_address(&self) -> Option<SocketAddr> {
+        match &self.connection {
+            Connection::Tcp(_, remote) => Some(*remote),
+            Connection::Quic(arrival) => Some(arrival.remote_address()),
+            _ => None,
+        }
+    }
+
+    /// Presents this certificate in place of [`ListenOptions::certificate`], for example a renewed one.
+    #[must_use]
+    pub fn present(mut self, certificate: Option<PortCertificate>) -> Self {
+        self.certificate = certificate;
+        self
+    }
+
+    /// Makes the handshakes of TLS, WebSocket or QUIC, within 10 s. A peer decides how long they take, so each
+    /// needs a task of its own. `mesh` verifies the peer's certificate, if the peer has one.
+    ///
+    /// # Errors
+    /// A handshake failed, or was refused.
+    ///
+    /// # Cancel safety
+    /// Cancelling closes the connection.
+    pub async fn handshake(self, mesh: Option<Credentials>) -> io::Result<Visitor> {
+        in_time(self.begin(mesh)).await
+    }
+
+    async fn begin(self, mesh: Option<Credentials>) -> io::Result<Visitor> {
+        let address = self.remote_address();
+        let Self { connection, certificate: own, setup } = self;
+        let (config, check) = (setup.options.config.clone(), setup.options.check_upgrade.as_ref());
+        let (mut certificate, mut token) = (None, None);
+        let mut upgraded = |upgraded: Upgraded| {
+            token = upgraded.token;
+            upgraded.session
+        };
+        let session = match connection {
+            Connection::Tcp(stream, remote) => {
+                tcp::prepare(&stream, remote)?;
+                match &setup.address {
+                    Address::Tcp(_) => Session::new(stream, config),
+                    Address::Ws(..) => upgraded(websocket::accept(stream, check, true, config).await?),
+                    secure => {
+                        let SecuredStream { stream, peer, .. } = tls(own, mesh)?.accept(stream).await?;
+                        certificate = peer;
+                        if matches!(secure, Address::Wss(..)) {
+                            upgraded(websocket::accept(stream, check, false, config).await?)
+                        } else {
+                            Session::new(stream, config)
+                        }
+                    }
+                }
+            }
+            Connection::Quic(arrival) => {
+                let visitor = arrival.connect(tls(own, mesh)?).await?;
+                certificate = visitor.peer().cloned();
+                quic::session(visitor.into_connection(), &config)
+            }
+            #[cfg(unix)]
+            Connection::Unix(stream) => Session::new(stream, config),
+            Connection::Stdio(streams) => Session::new(streams, config),
+        };
+        Ok(Visitor { session, certificate, token, address })
+    }
+}
+
+fn tls(certificate: Option<PortCertificate>, mesh: Option<Credentials>) -> io::Result<PortTls> {
+    Ok(match (certificate, mesh) {
+        (Some(certificate), Some(mesh)) => PortTls::Own(certificate, mesh),
+        (None, Some(mesh)) => PortTls::Mesh(mesh),
+        (Some(certificate), None) => PortTls::Alone(certificate),
+        (None, None) => PortTls::Alone(PortCertificate::throwaway()?),
+    })
+}
+
+// === impl ListenOptions, Listener, Arrival, Visitor ===
+
+impl fmt::Debug for ListenOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ListenOptions").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Listener").field("address", self.address()).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Arrival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Arrival").field("remote_address", &self.remote_address()).finish_non_exhaustive()
+    }
+}
+
+/// Leaves the token out.
+impl fmt::Debug for Visitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { certificate, address, .. } = self;
+        f.debug_struct("Visitor")
+            .field("certificate", certificate)
+            .field("address", address)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,154 @@
+//! qtalk's binding to QUIC: a channel is a stream, whose opener first writes one byte.
+
+mod halves;
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use qmesh_transport::outside::{QuicConnection, QuicEnd, QuicPort};
+use tokio::{
+    runtime,
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+pub(crate) use self::halves::{Reader, Writer};
+use crate::{ChannelError, Config, Session, SessionError, seam};
+
+/// The name of the protocol (ALPN).
+const PROTOCOL: &str = "qtalk-quic";
+/// The code with which a stream or the connection is closed.
+const CLOSE_CODE: u32 = 42;
+/// Go's peers know an orderly end by this text.
+const CLOSE_REASON: &str = "close connection";
+/// The time in which the packet that closes the connection leaves, before the program may exit.
+const FAREWELL: Duration = Duration::from_millis(10);
+
+/// A session. It closes when the last handle and the last channel are dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct Handle(Arc<Link>);
+
+#[derive(Debug)]
+struct Link {
+    connection: QuicConnection,
+    /// The channels that the peer may open are bounded by QUIC; those of this side by this.
+    own_channels: Arc<Semaphore>,
+    closing: CancellationToken,
+    /// The dropped channels whose last bytes are on their way.
+    finishing: TaskTracker,
+    /// Set if some of those bytes may be lost.
+    stalled: Arc<OnceLock<()>>,
+    stall_timeout: Duration,
+    runtime: runtime::Handle,
+}
+
+pub(super) fn bind(address: SocketAddr, config: &Config) -> io::Result<QuicPort> {
+    QuicPort::bind_lasting(address, PROTOCOL, streams(config))
+}
+
+pub(super) async fn dial(
+    address: SocketAddr,
+    host: &str,
+    authorities: Option<&str>,
+    config: &Config,
+) -> io::Result<Session> {
+    Ok(session(QuicConnection::dial(address, host, PROTOCOL, authorities, streams(config)).await?, config))
+}
+
+/// Begins a session, and spawns the task that closes it.
+pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
+    let link = Link {
+        connection,
+        own_channels: Arc::new(Semaphore::new(config.channels_max.min(Semaphore::MAX_PERMITS))),
+        closing: CancellationToken::new(),
+        finishing: TaskTracker::new(),
+        stalled: Arc::default(),
+        stall_timeout: config.stall_timeout,
+        runtime: runtime::Handle::current(),
+    };
+    let (connection, closing, finishing) =
+        (link.connection.clone(), link.closing.clone(), link.finishing.clone());
+    let (stalled, close_timeout) = (Arc::clone(&link.stalled), config.close_timeout);
+    link.runtime.spawn(async move {
+        if closing.run_until_cancelled(connection.closed()).await.is_none() {
+            finishing.close();
+            if timeout(close_timeout, finishing.wait()).await.is_err() {
+                stalled.get_or_init(|| ());
+            }
+            connection.close(CLOSE_CODE, CLOSE_REASON);
+        }
+    });
+    Session::of(seam::Handle::Quic(Handle(Arc::new(link))))
+}
+
+fn streams(config: &Config) -> u32 {
+    u32::try_from(config.channels_max.min(config.accept_queue_max)).unwrap_or(u32::MAX)
+}
+
+// === impl Handle, Link ===
+
+impl Handle {
+    pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
+        let link = &self.0;
+        let place = Arc::clone(&link.own_channels).try_acquire_owned();
+        let place = place.map_err(|_full| SessionError::TooManyChannels)?;
+        let opened = link.closing.run_until_cancelled(link.connection.open()).await;
+        let (reader, writer) = opened.and_then(Result::ok).ok_or_else(|| link.end())?;
+        let (reader, mut writer) = halves::split(link, reader, writer, Some(place));
+        match writer.write(b"!"[..].into()).await {
+            Ok(()) => Ok((reader, writer)),
+            Err(ChannelError::Session(end)) => Err(end),
+            Err(_) => Err(SessionError::Refused),
+        }
+    }
+
+    pub(crate) async fn accept(&self) -> Result<(Reader, Writer), SessionError> {
+        let link = &self.0;
+        let accepted = link.closing.run_until_cancelled(link.connection.accept()).await;
+        let (reader, writer) = accepted.and_then(Result::ok).ok_or_else(|| link.end())?;
+        Ok(halves::split(link, reader, writer, None))
+    }
+
+    pub(crate) fn close(&self) {
+        self.0.closing.cancel();
+    }
+
+    pub(crate) async fn closed(&self) -> SessionError {
+        self.0.connection.closed().await;
+        if self.0.closing.is_cancelled() {
+            sleep(FAREWELL).await;
+        }
+        self.0.end()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+impl Link {
+    fn is_closed(&self) -> bool {
+        self.closing.is_cancelled() || self.connection.end().is_some()
+    }
+
+    /// Why the session has ended.
+    fn end(&self) -> SessionError {
+        match self.connection.end() {
+            Some(QuicEnd::There) => SessionError::PeerClosed,
+            Some(QuicEnd::Broken(error)) => error.into(),
+            _ if self.stalled.get().is_some() => SessionError::Stalled,
+            Some(QuicEnd::Here) | None => SessionError::Closed,
+        }
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.closing.cancel();
+    }
+}

@@ -1,0 +1,221 @@
+use std::{io::ErrorKind, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
+use http::{HeaderMap, header::ORIGIN};
+use qmesh_transport::outside::{QuicConnection, QuicEnd, WebSocket, WebSocketMessage};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, ReadBuf},
+    net::TcpStream,
+    process::Command,
+};
+
+use super::*;
+use crate::Session;
+
+async fn listen(address: &str, options: ListenOptions) -> Listener {
+    Listener::bind(&address.parse().unwrap(), options).await.unwrap()
+}
+
+async fn next(listener: &mut Listener) -> io::Result<Visitor> {
+    listener.accept().await.unwrap().handshake(None).await
+}
+
+/// A certificate for 127.0.0.1, and its text as PEM.
+fn certificate() -> (ListenOptions, String) {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let certificate = PortCertificate::from_pem(&made.cert.pem(), &made.signing_key.serialize_pem()).unwrap();
+    (ListenOptions { certificate: Some(certificate), ..ListenOptions::default() }, made.cert.pem())
+}
+
+/// Sends more than a window from `opener`, and gets it back after a half-close.
+async fn echo(opener: &Session, acceptor: &Session) {
+    let sent: Vec<u8> = (0..3_000_000_u32).map(|number| number.to_le_bytes()[1]).collect();
+    let open = async {
+        let mut channel = opener.open().await.unwrap();
+        channel.write_all(&sent).await.unwrap();
+        channel.shutdown().await.unwrap();
+        let mut back = Vec::new();
+        channel.read_to_end(&mut back).await.unwrap();
+        assert!(back == sent, "{} bytes came back", back.len());
+    };
+    let accept = async {
+        let (mut channel, mut got) = (acceptor.accept().await.unwrap(), Vec::new());
+        channel.read_to_end(&mut got).await.unwrap();
+        channel.write_all(&got).await.unwrap();
+    };
+    tokio::join!(open, accept);
+}
+
+#[tokio::test]
+async fn every_carrier_has_channels_in_both_directions_and_an_end() {
+    let folder = tempfile::tempdir().unwrap();
+    let unix = format!("unix://{}", folder.path().join("peer").display());
+    let with_ports = ["tcp", "tls", "ws", "wss", "quic"].map(|scheme| format!("{scheme}://127.0.0.1:0"));
+    for address in with_ports.iter().chain([&unix]) {
+        let (options, pem) = certificate();
+        let mut listener = listen(address, options).await;
+        let (dialer, address) = (Dialer::new().authorities(pem).token("sesame"), listener.address().clone());
+        let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
+        let (ours, theirs) = (ours.unwrap(), theirs.unwrap());
+        assert_eq!(theirs.token.as_deref(), address.scheme().starts_with("ws").then_some("sesame"));
+        assert!(!format!("{theirs:?} {dialer:?}").contains("sesame"));
+        echo(&ours, &theirs.session).await;
+        echo(&theirs.session, &ours).await;
+
+        // The peer sees the close of a channel, and gets what was written before the end of the session.
+        let (opened, accepted) = tokio::join!(ours.open(), theirs.session.accept());
+        let (_reader, writer) = accepted.unwrap().split();
+        drop(opened.unwrap());
+        writer.closed().await;
+        let (opened, accepted) = tokio::join!(ours.open(), theirs.session.accept());
+        let (mut opened, mut last) = (opened.unwrap(), [0; 4]);
+        opened.write_all(b"last").await.unwrap();
+        drop((opened, ours));
+        accepted.unwrap().read_exact(&mut last).await.unwrap();
+        assert_eq!(&last, b"last", "{address}");
+        theirs.session.closed().await;
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_of_another_authority_is_refused() {
+    for scheme in ["tls", "wss", "quic"] {
+        let mut listener = listen(&format!("{scheme}://127.0.0.1:0"), certificate().0).await;
+        let (dialer, address) = (Dialer::new().authorities(certificate().1), listener.address().clone());
+        let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
+        assert!(ours.is_err() && theirs.is_err(), "{scheme}");
+    }
+}
+
+#[tokio::test]
+async fn plaintext_stays_on_this_host() {
+    for (address, remedy) in [("tcp://0.0.0.0:0", "tls://"), ("ws://[::]:0", "wss://")] {
+        let address = address.parse().unwrap();
+        let refusal = Listener::bind(&address, ListenOptions::default()).await.unwrap_err();
+        assert!(refusal.to_string().contains(remedy), "{refusal}");
+        assert_eq!(Dialer::new().dial(&address).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+    }
+}
+
+#[tokio::test]
+async fn quic_has_the_bytes_of_qtalks_binding() {
+    let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
+    let socket = listener.address().host_port().unwrap().to_string().parse().unwrap();
+    let dial = QuicConnection::dial(socket, "localhost", "qtalk-quic", None, 4);
+    let (raw, visitor) = tokio::join!(dial, next(&mut listener));
+    let (raw, session) = (raw.unwrap(), visitor.unwrap().session);
+
+    // A stream without its first byte holds up no other, and the value of that byte does not matter.
+    let (_silent, (_reader, mut writer)) = (raw.open().await.unwrap(), raw.open().await.unwrap());
+    std::future::poll_fn(|cx| writer.poll_write(cx, b"?hi")).await.unwrap();
+    writer.finish();
+    let (_first, mut second, mut got) = (session.accept().await, session.accept().await.unwrap(), Vec::new());
+    second.read_to_end(&mut got).await.unwrap();
+    assert_eq!(got, b"hi");
+
+    let (_opened, (mut reader, _writer)) = (session.open().await.unwrap(), raw.accept().await.unwrap());
+    let mut first = [0; 8];
+    let mut first = ReadBuf::new(&mut first);
+    std::future::poll_fn(|cx| reader.poll_read(cx, &mut first)).await.unwrap();
+    assert_eq!(first.filled(), b"!");
+    session.close();
+    raw.closed().await;
+    assert!(matches!(raw.end(), Some(QuicEnd::There)));
+}
+
+async fn upgrade(listener: &mut Listener, origin: &str) -> (io::Result<WebSocket>, io::Result<Visitor>) {
+    let address = listener.address().clone();
+    let connect = async {
+        let stream = TcpStream::connect(address.host_port().unwrap().to_string()).await?;
+        let headers = HeaderMap::from_iter([(ORIGIN, origin.parse().unwrap())]);
+        WebSocket::connect(stream, &address.to_string(), headers, 1 << 20).await
+    };
+    tokio::join!(connect, next(listener))
+}
+
+#[tokio::test]
+async fn pages_of_other_hosts_get_no_websocket() {
+    let mut listener = listen("ws://127.0.0.1:0", ListenOptions::default()).await;
+    for (origin, gets_in) in [
+        ("http://localhost:8000", true),
+        ("http://127.0.0.1/", true),
+        ("http://[::1]:80", true),
+        ("https://shop.example", false),
+        ("http://localhost.shop.example", false),
+        ("null", false),
+    ] {
+        let (client, server) = upgrade(&mut listener, origin).await;
+        assert_eq!((client.is_ok(), server.is_ok()), (gets_in, gets_in), "{origin}");
+    }
+    let check_upgrade: Option<UpgradeCheck> = Some(Arc::new(|_, _| Err("not today".to_owned())));
+    let mut listener =
+        listen("ws://127.0.0.1:0", ListenOptions { check_upgrade, ..Default::default() }).await;
+    assert_eq!(upgrade(&mut listener, "http://localhost").await.1.unwrap_err().to_string(), "not today");
+}
+
+#[tokio::test]
+async fn each_message_is_one_websocket_message_and_text_ends_the_session() {
+    let mut listener = listen("ws://127.0.0.1:0", ListenOptions::default()).await;
+    let (client, server) = upgrade(&mut listener, "http://localhost").await;
+    let (mut client, session) = (client.unwrap(), server.unwrap().session);
+    let open = Bytes::from_static(b"\x64\0\0\0\x07\x40\0\0\0\x01\0\0\0");
+    client.send(WebSocketMessage::Binary(open)).await.unwrap();
+    session.accept().await.unwrap().write_all(b"hi").await.unwrap();
+    for (kind, length) in [(101, 17), (104, 11), (105, 5), (106, 5)] {
+        let Some(Ok(WebSocketMessage::Binary(message))) = client.next().await else { panic!("no message") };
+        assert_eq!((message[0], message.len()), (kind, length));
+    }
+    client.send(WebSocketMessage::Text("hello".to_owned())).await.unwrap();
+    let end = session.closed().await.to_string();
+    assert!(end.contains("binary messages"), "{end}");
+}
+
+#[tokio::test]
+async fn a_silent_peer_loses_its_handshake() {
+    for scheme in ["ws", "tls"] {
+        let mut listener = listen(&format!("{scheme}://127.0.0.1:0"), certificate().0).await;
+        let _silent = TcpStream::connect(listener.address().host_port().unwrap().to_string()).await.unwrap();
+        let arrival = listener.accept().await.unwrap();
+        tokio::time::pause();
+        let began = tokio::time::Instant::now();
+        assert_eq!(arrival.handshake(None).await.unwrap_err().kind(), ErrorKind::TimedOut);
+        assert!(began.elapsed() < HANDSHAKE_TIME_MAX + Duration::from_secs(1));
+        tokio::time::resume();
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_child_carries_a_session_until_it_ends() {
+    // `cat` sends each message back, so the session is its own peer.
+    let session = Dialer::new().spawn(Command::new("cat")).unwrap();
+    echo(&session, &session).await;
+    Dialer::new().spawn(Command::new("true")).unwrap().closed().await;
+}
+
+#[test]
+fn addresses_are_read_and_written() {
+    for text in
+        ["tcp://127.0.0.1:7", "tls://a.example:7", "ws://[::1]:7", "wss://a.example:443/rpc", "stdio:"]
+    {
+        assert_eq!(text.parse::<Address>().unwrap().to_string(), text);
+    }
+    for (text, address, selector) in [
+        ("tcp://localhost:7/svc/Upper", "tcp://localhost:7", "svc/Upper"),
+        (" QUIC://[::1]:7/svc.Upper ", "quic://[::1]:7", "svc.Upper"),
+        ("ws://localhost:7/rpc#/Upper", "ws://localhost:7/rpc", "Upper"),
+        ("unix:///run/a.sock#svc/Upper", "unix:///run/a.sock", "svc/Upper"),
+    ] {
+        let target = Address::parse_with_selector(text).unwrap();
+        assert_eq!((target.address.to_string().as_str(), target.selector.as_str()), (address, selector));
+    }
+    for text in ["tcp://localhost:7", "tcp://localhost:7/", "unix:///run/a.sock"] {
+        assert!(matches!(Address::parse_with_selector(text), Err(AddressError::NoSelector(_))), "{text}");
+    }
+    for text in
+        ["", "7000", "localhost:7000", "tcp://localhost", "memory://a", "http://localhost:7", "tcp://é:x"]
+    {
+        assert!(matches!(text.parse::<Address>(), Err(AddressError::Malformed(_))), "{text}");
+    }
+}

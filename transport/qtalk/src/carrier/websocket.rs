@@ -1,0 +1,112 @@
+//! qtalk's qmux over WebSocket: each of its messages is one binary message.
+
+use std::{future::ready, io, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{SinkExt as _, TryStreamExt as _};
+use http::{
+    HeaderMap, HeaderValue, Request, Uri,
+    header::{AUTHORIZATION, ORIGIN},
+};
+use qmesh_transport::outside::{WebSocket, WebSocketMessage};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{Address, HostPort, address::is_loopback};
+use crate::{Config, Session};
+
+/// Room for the header of a packet, and for the small messages that a peer may put beside it.
+const EXTRA_BYTES: usize = 4 << 10;
+
+/// Decides whether a request may become a WebSocket. The second argument says whether the request came as
+/// plaintext. The client gets the text of a refusal.
+pub type UpgradeCheck = Arc<dyn Fn(&Request<()>, bool) -> Result<(), String> + Send + Sync>;
+
+/// A WebSocket that a client has asked for.
+pub(super) struct Upgraded {
+    pub(super) session: Session,
+    /// The bearer token of its request.
+    pub(super) token: Option<String>,
+}
+
+/// Answers the request of a client.
+pub(super) async fn accept(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    check: Option<&UpgradeCheck>,
+    is_plaintext: bool,
+    config: Config,
+) -> io::Result<Upgraded> {
+    let mut token = None;
+    let check = |request: &Request<()>| {
+        token = bearer(request.headers()).map(str::to_owned);
+        check.map_or_else(|| check_origin(request.headers()), |check| check(request, is_plaintext))
+    };
+    let socket = WebSocket::accept(stream, message_bytes(&config), check).await?;
+    Ok(Upgraded { session: session(socket, config), token })
+}
+
+/// Asks the server at `address`, whose host is `place`.
+pub(super) async fn connect(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    address: &Address,
+    place: &HostPort,
+    token: Option<&str>,
+    config: Config,
+) -> io::Result<Session> {
+    let value = |text: String| {
+        let wrong = |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token has visible ASCII alone");
+        HeaderValue::try_from(text).map_err(wrong)
+    };
+    let mut headers = HeaderMap::new();
+    // Go's listener refuses a request without an origin.
+    let scheme = if matches!(address, Address::Wss(..)) { "https" } else { "http" };
+    headers.insert(ORIGIN, value(format!("{scheme}://{place}"))?);
+    if let Some(token) = token {
+        let mut bearer = value(format!("Bearer {token}"))?;
+        bearer.set_sensitive(true);
+        headers.insert(AUTHORIZATION, bearer);
+    }
+    let socket = WebSocket::connect(stream, &address.to_string(), headers, message_bytes(&config)).await?;
+    Ok(session(socket, config))
+}
+
+fn session(socket: WebSocket, config: Config) -> Session {
+    let messages = socket.try_filter_map(|message| {
+        ready(match message {
+            WebSocketMessage::Binary(bytes) => Ok(Some(bytes)),
+            WebSocketMessage::Text(_) => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the peer sent text; qtalk has binary messages",
+            )),
+            WebSocketMessage::Ping(_) | WebSocketMessage::Pong(_) | WebSocketMessage::Close { .. } => {
+                Ok(None)
+            }
+        })
+    });
+    let messages = messages.with(|bytes: Bytes| ready(io::Result::Ok(WebSocketMessage::Binary(bytes))));
+    Session::over_messages(messages, config)
+}
+
+const fn message_bytes(config: &Config) -> usize {
+    config.packet_bytes_max as usize + EXTRA_BYTES
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+/// Every page in a browser can reach a port of its host. So only the pages of this host get in, and programs
+/// that name no origin or the port itself.
+fn check_origin(headers: &HeaderMap) -> Result<(), String> {
+    let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
+    let origin = Uri::try_from(origin.as_bytes()).unwrap_or_default();
+    let is_this_port = origin.scheme_str() == Some("https")
+        && origin
+            .authority()
+            .zip(headers.get(http::header::HOST))
+            .is_some_and(|(own, host)| host == own.as_str());
+    if is_this_port || origin.host().is_some_and(is_loopback) {
+        return Ok(());
+    }
+    Err("only pages of this host may use this port".to_owned())
+}

@@ -1,0 +1,139 @@
+//! The seam between sessions and what gives them channels: qtalk's qmux, or QUIC with its own streams.
+
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use tokio::io::ReadBuf;
+
+#[cfg(feature = "carriers")]
+use crate::carrier::quic;
+use crate::{ChannelError, SessionError, qmux};
+
+#[derive(Clone, Debug)]
+pub(crate) enum Handle {
+    Qmux(qmux::Handle),
+    #[cfg(feature = "carriers")]
+    Quic(quic::Handle),
+}
+
+#[derive(Debug)]
+pub(crate) enum Reader {
+    Qmux(qmux::Reader),
+    #[cfg(feature = "carriers")]
+    Quic(quic::Reader),
+}
+
+#[derive(Debug)]
+pub(crate) enum Writer {
+    Qmux(qmux::Writer),
+    #[cfg(feature = "carriers")]
+    Quic(quic::Writer),
+}
+
+/// Does the same for each variant.
+macro_rules! each {
+    ($value:expr, $inner:ident => $action:expr) => {
+        match $value {
+            Self::Qmux($inner) => $action,
+            #[cfg(feature = "carriers")]
+            Self::Quic($inner) => $action,
+        }
+    };
+}
+
+// === impl Handle ===
+
+impl Handle {
+    pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
+        match self {
+            Self::Qmux(handle) => handle.open().await.map(of_qmux),
+            // The box keeps the future of each call over qtalk's qmux small.
+            #[cfg(feature = "carriers")]
+            Self::Quic(handle) => Box::pin(handle.open()).await.map(of_quic),
+        }
+    }
+
+    pub(crate) async fn accept(&self) -> Result<(Reader, Writer), SessionError> {
+        match self {
+            Self::Qmux(handle) => handle.accept().await.map(of_qmux),
+            #[cfg(feature = "carriers")]
+            Self::Quic(handle) => handle.accept().await.map(of_quic),
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        each!(self, handle => handle.close());
+    }
+
+    pub(crate) async fn closed(&self) -> SessionError {
+        each!(self, handle => handle.closed().await)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        each!(self, handle => handle.is_closed())
+    }
+}
+
+fn of_qmux((reader, writer): (qmux::Reader, qmux::Writer)) -> (Reader, Writer) {
+    (Reader::Qmux(reader), Writer::Qmux(writer))
+}
+
+#[cfg(feature = "carriers")]
+fn of_quic((reader, writer): (quic::Reader, quic::Writer)) -> (Reader, Writer) {
+    (Reader::Quic(reader), Writer::Quic(writer))
+}
+
+// === impl Reader ===
+
+impl Reader {
+    pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ChannelError>> {
+        each!(self, half => half.poll_chunk(cx))
+    }
+
+    pub(crate) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<Result<(), ChannelError>> {
+        each!(self, half => half.poll_read(cx, buffer))
+    }
+}
+
+// === impl Writer ===
+
+impl Writer {
+    pub(crate) async fn write(&mut self, data: Bytes) -> Result<(), ChannelError> {
+        each!(self, half => half.write(data).await)
+    }
+
+    pub(crate) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<Result<usize, ChannelError>> {
+        each!(self, half => half.poll_write(cx, data))
+    }
+
+    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
+        each!(self, half => half.poll_flush(cx))
+    }
+
+    pub(crate) fn close_write(&mut self) {
+        each!(self, half => half.close_write());
+    }
+
+    #[cfg(feature = "carriers")]
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        use futures_util::future::Either;
+
+        match self {
+            Self::Qmux(half) => Either::Left(half.closed()),
+            Self::Quic(half) => Either::Right(Box::pin(half.closed())),
+        }
+    }
+
+    #[cfg(not(feature = "carriers"))]
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        each!(self, half => half.closed())
+    }
+}
