@@ -1,9 +1,17 @@
 //! qtalk's qmux and qtalk's calls, byte for byte.
+//!
+//! A [`Session`] carries many [`Channel`]s on one byte stream. A [`Peer`] calls and serves functions on a session.
+//! `docs/qtalk-library.md` shows both.
 
+mod call;
 #[cfg(feature = "carriers")]
 mod carrier;
 mod channel;
+mod codec;
 mod config;
+#[cfg(any(test, feature = "__fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod qmux;
 mod seam;
 mod session;
@@ -14,8 +22,18 @@ pub use self::carrier::{
     PortCertificate, Target, UpgradeCheck, Visitor,
 };
 pub use self::{
+    call::{
+        Call, CallError, Callback, Dialect, FrameError, FrameReader, FrameWriter, FunctionPointer,
+        HandlerError, Handlers, Peer, PeerConfig, Reply, Request, Room, clean_selector,
+    },
     channel::{Channel, ChannelReader, ChannelWriter},
+    codec::{Codec, CodecError, UnknownName, plain_cbor},
     config::Config,
     qmux::{ChannelError, SessionError},
     session::Session,
 };
+
+/// The programs on the page for users compile and run.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/qtalk-library.md")]
+struct Library;

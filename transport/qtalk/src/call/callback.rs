@@ -1,0 +1,96 @@
+//! Functions as values: `{"$fnptr": id}`, where the id is a selector of the side that sent the value.
+
+use std::sync::{Arc, Weak};
+
+use serde::{Deserialize, Serialize, Serializer, de::DeserializeOwned};
+
+use super::{Call, CallError, HandlerError, Peer, clean_selector, handlers::Handler, peer::State};
+
+/// A function of the other side. It can be called on the session that it came by, for as long as that side keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FunctionPointer {
+    /// The selector of the function.
+    #[serde(rename = "$fnptr")]
+    pub id: String,
+}
+
+/// A function of ours that the other side can call. It is written as a [`FunctionPointer`].
+///
+/// Dropping it removes the function: calls that run go on, and later calls are served as any unknown selector is.
+#[derive(Debug)]
+#[must_use = "dropping a callback removes its function"]
+pub struct Callback {
+    pointer: FunctionPointer,
+    peer: Weak<State>,
+}
+
+// === impl Peer ===
+
+impl Peer {
+    /// Registers a function with types under a random selector. See [`Handlers::function`](super::Handlers::function).
+    pub fn callback<A, R, F>(&self, function: impl Fn(Self, A) -> F + Send + Sync + 'static) -> Callback
+    where
+        A: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, HandlerError>> + Send + 'static,
+    {
+        self.register(Handler::function(function))
+    }
+
+    /// Registers a raw handler under a random selector. See [`Handlers::raw`](super::Handlers::raw).
+    pub fn raw_callback<F>(&self, handler: impl Fn(Call) -> F + Send + Sync + 'static) -> Callback
+    where
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        self.register(Handler::raw(handler))
+    }
+
+    fn register(&self, handler: Handler) -> Callback {
+        // Twenty characters, as the ids of Go have. They hold 96 random bits.
+        let id = data_encoding::BASE32_DNSSEC.encode(&rand::random::<[u8; 12]>());
+        self.0.callbacks.lock().insert(clean_selector(&id), handler);
+        Callback { pointer: FunctionPointer { id }, peer: Arc::downgrade(&self.0) }
+    }
+}
+
+// === impl FunctionPointer ===
+
+impl FunctionPointer {
+    /// Calls the function, by the peer that received this pointer.
+    ///
+    /// # Errors
+    ///
+    /// As [`Peer::call`].
+    pub async fn call<R: DeserializeOwned>(
+        &self,
+        peer: &Peer,
+        arguments: &(impl Serialize + ?Sized),
+    ) -> Result<R, CallError> {
+        peer.call(&self.id, arguments).await
+    }
+}
+
+// === impl Callback ===
+
+impl Callback {
+    /// The selector of the function.
+    pub fn id(&self) -> &str {
+        &self.pointer.id
+    }
+}
+
+impl Serialize for Callback {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.pointer.serialize(serializer)
+    }
+}
+
+impl Drop for Callback {
+    fn drop(&mut self) {
+        if let Some(peer) = self.peer.upgrade() {
+            // The function may own other callbacks, so it is dropped after the lock.
+            let function = peer.callbacks.lock().remove(&clean_selector(self.id()));
+            drop(function);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The fuzz target for frames and their headers.
+
+use bytes::Bytes;
+
+use super::{
+    Room, clean_selector,
+    frame::{self, Splitter},
+    header::{AnswerHeader, CallHeader},
+    room::Held,
+};
+use crate::Codec;
+
+/// Splits bytes into frames, and reads each frame as a header. The size of the chunks changes nothing.
+///
+/// # Panics
+///
+/// If the splitter or the reader of headers is wrong.
+pub fn qtalk_frames(bytes: &[u8]) {
+    let frames = split(bytes, bytes.len().max(1));
+    for chunk_bytes in [1, 7] {
+        assert_eq!(split(bytes, chunk_bytes), frames);
+    }
+    for body in frames {
+        for codec in [Codec::Json, Codec::Cbor] {
+            let Ok(value) = frame::value(codec, body.clone()) else { continue };
+            if let Ok(header) = CallHeader::decode(codec, &value) {
+                let written = codec.encode(&header).expect("a header can be written");
+                let clean = clean_selector(&header.selector);
+                assert_eq!(clean_selector(&clean), clean);
+                assert_eq!(CallHeader::decode(codec, &written), Ok(header));
+            }
+            if codec.decode::<AnswerHeader>(&value).is_ok() {
+                assert_eq!(codec.check(&value), Ok(()));
+            }
+        }
+    }
+}
+
+/// The frames in front of the first error.
+fn split(bytes: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
+    let room = Room::new(usize::MAX);
+    let (mut splitter, mut frames) = (Splitter::new(Held::nothing(&room, None)), Vec::new());
+    'chunks: for chunk in bytes.chunks(chunk_bytes) {
+        splitter.push(Bytes::copy_from_slice(chunk));
+        loop {
+            match splitter.next(16 << 20) {
+                Ok(Some(frame)) => frames.push(frame),
+                Ok(None) => break,
+                Err(_) => break 'chunks,
+            }
+        }
+        assert!(room.held() <= 2 * splitter.waiting(), "memory is taken for bytes that have not arrived");
+    }
+    drop(splitter);
+    assert_eq!(room.held(), 0);
+    frames
+}

@@ -1,0 +1,128 @@
+//! The functions that a peer serves, by their selectors.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{Call, HandlerError, Peer, clean_selector, frame};
+use crate::CodecError;
+
+/// Handlers by pattern. Cloning is cheap, so all sessions of a server can share them.
+///
+/// Patterns are [cleaned](clean_selector) as selectors are. A call goes to the pattern that equals its selector,
+/// or else to the longest pattern that ends in `/` and begins its selector. So `""` catches all other calls. A call
+/// without a handler fails with `not found: /Selector`.
+#[derive(Clone, Debug, Default)]
+pub struct Handlers(Arc<BTreeMap<String, Handler>>);
+
+type Running = BoxFuture<'static, Result<(), HandlerError>>;
+
+#[derive(Clone)]
+pub(super) struct Handler(Arc<dyn Fn(Call) -> Running + Send + Sync>);
+
+// === impl Handlers ===
+
+impl Handlers {
+    /// No handlers.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a function with types. `A` is the first frame of arguments, usually a tuple. The function also gets the
+    /// peer, to call its caller. When the caller cancels, the future of the function is dropped.
+    ///
+    /// # Panics
+    ///
+    /// The pattern has a handler already.
+    #[must_use]
+    pub fn function<A, R, F>(
+        self,
+        pattern: &str,
+        function: impl Fn(Peer, A) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        A: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, HandlerError>> + Send + 'static,
+    {
+        self.add(pattern, Handler::function(function))
+    }
+
+    /// Adds a handler that answers by itself: with several values, a stream, or frames that it does not decode.
+    /// It runs to its end even if the caller cancels: see [`Call::cancelled`].
+    ///
+    /// # Panics
+    ///
+    /// The pattern has a handler already.
+    #[must_use]
+    pub fn raw<F>(self, pattern: &str, handler: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        self.add(pattern, Handler::raw(handler))
+    }
+
+    /// The handler of a cleaned selector.
+    pub(super) fn find(&self, selector: &str) -> Option<&Handler> {
+        // Of the patterns that begin one selector, the longest comes last.
+        let begins = |pattern: &str| pattern.ends_with('/') && selector.starts_with(pattern);
+        self.0.get(selector).or_else(|| Some(self.0.iter().rfind(|(pattern, _)| begins(pattern))?.1))
+    }
+
+    fn add(mut self, pattern: &str, handler: Handler) -> Self {
+        let before = Arc::make_mut(&mut self.0).insert(clean_selector(pattern), handler);
+        assert!(before.is_none(), "the pattern `{pattern}` has a handler already");
+        self
+    }
+}
+
+// === impl Handler ===
+
+impl Handler {
+    pub(super) fn function<A, R, F>(function: impl Fn(Peer, A) -> F + Send + Sync + 'static) -> Self
+    where
+        A: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, HandlerError>> + Send + 'static,
+    {
+        Self::raw(move |call| {
+            let running = call.decode().map(|arguments| function(call.peer().clone(), arguments));
+            async move {
+                let running = running.map_err(wrong_arguments)?;
+                let frame = tokio::select! {
+                    biased;
+                    value = running => frame::of_value(call.codec(), &value?)?,
+                    () = call.cancelled() => return Err("the caller has cancelled the call".into()),
+                };
+                call.succeed([frame], false).await?;
+                Ok(())
+            }
+        })
+    }
+
+    pub(super) fn raw<F>(handler: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        Self(Arc::new(move |call| handler(call).boxed()))
+    }
+
+    pub(super) fn run(&self, call: Call) -> Running {
+        self.0(call)
+    }
+}
+
+impl fmt::Debug for Handler {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Handler")
+    }
+}
+
+/// Callers know these texts from Go.
+fn wrong_arguments(why: CodecError) -> String {
+    match why {
+        CodecError::Length { expected, found } => format!("fn: expected {expected} params, got {found}"),
+        why => format!("fn: args: {why}"),
+    }
+}

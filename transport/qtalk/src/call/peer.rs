@@ -1,0 +1,158 @@
+//! One side of a session: it calls the other side, and serves the other side's calls.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{sync::Semaphore, task::JoinHandle};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    CallError, Dialect, FrameError, FrameReader, FrameWriter, Handlers, PeerConfig, Reply, Request, Room,
+    frame, handlers::Handler, header::CallHeader, room::Held, serve,
+};
+use crate::{Channel, Codec, Session, SessionError};
+
+/// Calls and serves functions on one session. A clone is the same peer.
+///
+/// The peer serves as long as a clone of it lives, and each running call holds a clone. So a server waits for
+/// [`closed`](Self::closed). qtalk has no deadlines: put a timeout around a call. Dropping the future of a call
+/// cancels the call.
+#[derive(Clone, Debug)]
+pub struct Peer(pub(super) Arc<State>);
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) config: PeerConfig,
+    pub(super) handlers: Handlers,
+    /// By their cleaned selectors.
+    pub(super) callbacks: Mutex<HashMap<String, Handler>>,
+    /// A permit for each handler that may run.
+    pub(super) calls: Semaphore,
+    /// Whether the latest call of the other side was in the short dialect.
+    pub(super) heard_short: AtomicBool,
+    session: Session,
+    room: Room,
+    accepting: OnceLock<AbortOnDropHandle<()>>,
+}
+
+impl Peer {
+    /// Begins to serve the calls of the other side, each in a task of its own.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a runtime of Tokio.
+    pub fn new(session: Session, config: PeerConfig, handlers: Handlers) -> Self {
+        let state = Arc::new(State {
+            handlers,
+            callbacks: Mutex::default(),
+            calls: Semaphore::new(config.calls_max.min(Semaphore::MAX_PERMITS)),
+            heard_short: AtomicBool::new(false),
+            session: session.clone(),
+            room: Room::new(config.held_bytes_max),
+            accepting: OnceLock::new(),
+            config,
+        });
+        state
+            .accepting
+            .get_or_init(|| AbortOnDropHandle::new(spawn(accept(session, Arc::downgrade(&state)))));
+        Self(state)
+    }
+
+    /// Calls a function, and decodes the first value of its answer. Most functions expect a tuple of arguments.
+    ///
+    /// # Errors
+    ///
+    /// The error says whether the function may have run.
+    pub async fn call<R: DeserializeOwned>(
+        &self,
+        selector: &str,
+        arguments: &(impl Serialize + ?Sized),
+    ) -> Result<R, CallError> {
+        let frame = frame::of_value(self.codec(), arguments).map_err(CallError::NotSent)?;
+        let reply = self.open(selector).await?.finish(frame).await?;
+        self.codec().decode(&reply.value).map_err(|why| CallError::Unknown(why.into()))
+    }
+
+    /// Calls a function with arguments that are encoded already. The reply also has further values and the stream.
+    ///
+    /// # Errors
+    ///
+    /// The error says whether the function may have run.
+    pub async fn call_frame(&self, selector: &str, arguments: Bytes) -> Result<Reply, CallError> {
+        let frame = frame::of_encoded(self.codec(), &arguments).map_err(CallError::NotSent)?;
+        drop(arguments);
+        self.open(selector).await?.finish(frame).await
+    }
+
+    /// Opens a channel, and sends the header of a call. From then on the function may run, even without arguments.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::NotSent`]: the session has ended, or either side has too many channels.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the call is not sent.
+    pub async fn open(&self, selector: &str) -> Result<Request, CallError> {
+        let open = async {
+            let header = frame::of_value(self.codec(), &CallHeader { dialect: self.dialect(), selector })?;
+            let (reader, mut writer) = self.frames(self.0.session.open().await?);
+            writer.write_raw(header).await?;
+            Ok::<_, FrameError>(Request { reader, writer })
+        };
+        open.await.map_err(CallError::NotSent)
+    }
+
+    /// The session, for instance to close it. The peer accepts all of its channels.
+    pub fn session(&self) -> &Session {
+        &self.0.session
+    }
+
+    /// The codec of all frames.
+    pub fn codec(&self) -> Codec {
+        self.0.config.codec
+    }
+
+    /// The dialect of our next call.
+    pub fn dialect(&self) -> Dialect {
+        let heard = || if self.0.heard_short.load(Relaxed) { Dialect::Short } else { Dialect::Selector };
+        self.0.config.dialect.unwrap_or_else(heard)
+    }
+
+    /// Waits until the session has ended, and says why it has.
+    pub async fn closed(&self) -> SessionError {
+        self.0.session.closed().await
+    }
+
+    pub(super) fn frames(&self, channel: Channel) -> (FrameReader, FrameWriter) {
+        let PeerConfig { codec, frame_bytes_max, .. } = self.0.config;
+        let (reader, writer) = channel.split();
+        (FrameReader::new(reader, codec, frame_bytes_max, self.hold()), FrameWriter::new(writer, codec))
+    }
+
+    pub(super) fn hold(&self) -> Held {
+        Held::nothing(&self.0.room, self.0.config.shared_room.as_ref())
+    }
+}
+
+/// The session bounds its channels, and so these tasks. Why the session ends is told by [`Peer::closed`].
+async fn accept(session: Session, state: Weak<State>) {
+    while let Ok(channel) = session.accept().await
+        && let Some(state) = state.upgrade()
+    {
+        spawn(serve::channel(Peer(state), channel));
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this crate works without the runtime of qmesh")]
+fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(task)
+}

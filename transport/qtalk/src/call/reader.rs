@@ -1,0 +1,111 @@
+//! The half of a call's channel that receives frames or raw bytes.
+
+use std::{
+    future::poll_fn,
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, ReadBuf};
+
+use super::{
+    FrameError,
+    frame::{self, Splitter},
+    room::Held,
+};
+use crate::{ChannelError, ChannelReader, Codec};
+
+/// Receives the frames of a call. After `Continue` it also reads raw bytes, and is an [`AsyncRead`] of them.
+///
+/// The channel closes when this half and the [`FrameWriter`](super::FrameWriter) are dropped. All methods are
+/// cancel safe.
+#[derive(Debug)]
+pub struct FrameReader {
+    channel: ChannelReader,
+    splitter: Splitter,
+    codec: Codec,
+    frame_bytes_max: usize,
+}
+
+// === impl FrameReader ===
+
+impl FrameReader {
+    pub(super) fn new(channel: ChannelReader, codec: Codec, frame_bytes_max: usize, held: Held) -> Self {
+        Self { channel, splitter: Splitter::new(held), codec, frame_bytes_max }
+    }
+
+    /// Receives the next value, and neither decodes nor checks it. Returns `None` when the other side has closed
+    /// its direction or the channel.
+    ///
+    /// # Errors
+    ///
+    /// The frame is too long, finds no room or is cut, the other side sent a failure, or the session has ended.
+    pub async fn receive(&mut self) -> Result<Option<Bytes>, FrameError> {
+        self.receive_within(self.frame_bytes_max).await
+    }
+
+    /// Receives the next value, and decodes it.
+    ///
+    /// # Errors
+    ///
+    /// As [`receive`](Self::receive), or the value does not fit `T`. The next frame can be received then.
+    pub async fn receive_value<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
+        Ok(self.receive().await?.map(|value| self.codec.decode(&value)).transpose()?)
+    }
+
+    /// Reads the next raw bytes. Returns `None` when the other side has closed its direction or the channel.
+    ///
+    /// # Errors
+    ///
+    /// The session has ended.
+    pub async fn read_raw(&mut self) -> Result<Option<Bytes>, FrameError> {
+        Ok(poll_fn(|cx| self.poll_raw(cx, usize::MAX)).await?)
+    }
+
+    /// Receives a value that must come. `what` names the value in the error.
+    pub(super) async fn require(&mut self, what: &'static str, limit: usize) -> Result<Bytes, FrameError> {
+        self.receive_within(limit.min(self.frame_bytes_max)).await?.ok_or(FrameError::Missing(what))
+    }
+
+    /// How many bytes were taken from the channel and not returned yet.
+    pub(super) fn waiting(&self) -> usize {
+        self.splitter.waiting()
+    }
+
+    pub(super) fn codec(&self) -> Codec {
+        self.codec
+    }
+
+    async fn receive_within(&mut self, limit: usize) -> Result<Option<Bytes>, FrameError> {
+        loop {
+            if let Some(body) = self.splitter.next(limit)? {
+                return frame::value(self.codec, body).map(Some);
+            }
+            match self.channel.read().await? {
+                Some(chunk) => self.splitter.push(chunk),
+                None if self.waiting() == 0 => return Ok(None),
+                None => return Err(FrameError::Cut),
+            }
+        }
+    }
+
+    fn poll_raw(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<Option<Bytes>, ChannelError>> {
+        while self.waiting() == 0 {
+            let Some(chunk) = ready!(self.channel.poll_read_chunk(cx))? else { return Poll::Ready(Ok(None)) };
+            self.splitter.push(chunk);
+        }
+        Poll::Ready(Ok(Some(self.splitter.raw(limit))))
+    }
+}
+
+impl AsyncRead for FrameReader {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Some(bytes) = ready!(self.get_mut().poll_raw(cx, into.remaining()))? {
+            into.put_slice(&bytes);
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,161 @@
+//! Bad and endless input costs bounded time and memory, and other calls go on.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{sync::Semaphore, time::Instant};
+
+use super::*;
+
+const HEADER: &[u8] = br#"{"Selector":"svc.Upper"}"#;
+
+/// The error that a channel is answered with.
+async fn refusal(channel: Channel) -> String {
+    let answer = read_to_end(channel).await;
+    let header = answer[4..].strip_suffix(&framed(b"null\n")[..]).unwrap();
+    Codec::Json.decode::<header::AnswerHeader>(header).unwrap().error.unwrap()
+}
+
+/// A call whose arguments claim 1 MiB, of which `bytes` come.
+fn unfinished(bytes: usize) -> Vec<u8> {
+    [framed(HEADER), vec![0, 0x10, 0, 0], vec![b' '; bytes]].concat()
+}
+
+/// Waits until all tasks wait. The clock must be paused.
+async fn settle() {
+    tokio::time::sleep(Duration::from_millis(1)).await;
+}
+
+#[tokio::test]
+async fn what_is_no_call_gets_an_error_that_says_why() {
+    let (session, _responder) = serving(PeerConfig::default(), upper());
+    for (bytes, why) in [
+        (vec![0xff; 4], "a frame of 4294967295 bytes is longer than the limit of 4096"),
+        ([framed(HEADER), vec![1, 0, 0, 1]].concat(), "16777217 bytes is longer than the limit of 16777216"),
+        (framed(b"\xa1\x61S\x61a"), "both sides must use the same codec"),
+        (framed(b"{}"), "needs the key `Selector` or `S`"),
+        (framed(br#"["a", null]"#), "expected the header of a call"),
+        (framed(HEADER), "the channel ended before the arguments"),
+        (unfinished(3), "the channel ended in the middle of a frame"),
+    ] {
+        let mut channel = opened(&session, &bytes).await;
+        channel.close_write();
+        let refusal = refusal(channel).await;
+        assert!(refusal.starts_with("the call was not read: ") && refusal.contains(why), "{refusal}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_trickles_in_ends_at_the_timeout() {
+    let (session, responder) = serving(PeerConfig::default(), upper());
+    let (start, mut channel) = (Instant::now(), opened(&session, &unfinished(1)).await);
+    let silent = session.open().await.unwrap();
+    for _ in 0..4 {
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        channel.write(" ".into()).await.unwrap();
+    }
+    for channel in [channel, silent] {
+        assert_eq!(refusal(channel).await, "the call was not read: the other side has stalled for 30s");
+    }
+    assert_eq!(start.elapsed().as_secs(), responder.0.config.request_timeout.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_frames_fill_their_room_and_no_more() {
+    let config = PeerConfig { held_bytes_max: 100_000, ..PeerConfig::default() };
+    let (session, _responder) = serving(config, upper());
+    // What is only claimed takes no room.
+    let _claim = opened(&session, &unfinished(0)).await;
+    let first = opened(&session, &unfinished(60_000)).await;
+    settle().await;
+    let refusal = refusal(opened(&session, &unfinished(60_000)).await).await;
+    assert!(refusal.contains("other calls hold the 100000 bytes"), "{refusal}");
+
+    let (caller, large) = (Peer::new(session, PeerConfig::default(), Handlers::new()), ["a".repeat(60_000)]);
+    assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
+    assert!(remote_error(caller.call::<String>("svc.Upper", &large).await).contains("other calls hold"));
+    drop(first);
+    settle().await;
+    assert_eq!(caller.call::<String>("svc.Upper", &large).await.unwrap().len(), 60_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_calls_pass_when_another_session_has_filled_the_shared_room() {
+    let room = Room::new(60_004);
+    let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
+    let (greedy, _responder) = serving(config.clone(), upper());
+    let _channel = opened(&greedy, &unfinished(60_000)).await;
+    settle().await;
+    assert_eq!(room.held(), 60_004);
+
+    let (caller, _responder) = peers(config, upper());
+    assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
+    let large = caller.call::<String>("svc.Upper", &["a".repeat(20_000)]).await;
+    assert!(remote_error(large).contains("other calls hold the 60004 bytes"));
+    greedy.close();
+    settle().await;
+    assert_eq!(room.held(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_beyond_the_limit_is_not_run_and_a_later_call_is() {
+    let gate = Arc::new(Semaphore::new(0));
+    let passes = gate.clone();
+    let handlers = upper().function("Wait", move |_, (): ()| {
+        let pass = passes.clone().acquire_owned();
+        async { Ok(pass.await.map(drop)?) }
+    });
+    let (caller, _responder) = peers(PeerConfig { calls_max: 2, ..PeerConfig::default() }, handlers);
+    let third = async {
+        settle().await;
+        let refusal = remote_error(caller.call::<String>("svc.Upper", &["hi"]).await);
+        assert!(refusal.starts_with("the call was not run: 2 calls"), "{refusal}");
+        gate.add_permits(1);
+        Ok(())
+    };
+    tokio::try_join!(caller.call::<()>("Wait", &()), caller.call::<()>("Wait", &()), third).unwrap();
+    assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_does_not_take_its_answer_loses_it() {
+    let handlers =
+        upper().raw("Large", |call| async { Ok(call.answer_frames(&[vec![b'1'; 8 << 20].into()]).await?) });
+    let (caller, _responder) = peers(PeerConfig { calls_max: 1, ..PeerConfig::default() }, handlers);
+    let mut request = caller.open("Large").await.unwrap();
+    request.send("null".into()).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(29)).await;
+    assert!(remote_error(caller.call::<String>("svc.Upper", &["hi"]).await).contains("not run"));
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
+    assert!(matches!(request.reply().await, Err(CallError::Unknown(FrameError::Cut))));
+}
+
+#[tokio::test]
+async fn a_caller_hears_why_its_arguments_were_too_long() {
+    let (caller, _responder) = peers(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
+    let refusal = remote_error(caller.call_frame("svc.Upper", vec![b'1'; 8 << 20].into()).await);
+    assert!(refusal.contains("longer than the limit of 1000"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_bad_answer_leaves_the_outcome_unknown() {
+    let (session, caller) = serving(PeerConfig::default(), Handlers::new());
+    for (answer, why) in [
+        (vec![], "the channel ended before the answer"),
+        (framed(b"{}"), "the channel ended before the value"),
+        (framed(b"null"), "expected the header of an answer"),
+        ([framed(b"{}"), vec![0xff; 4]].concat(), "longer than the limit"),
+        ([framed(b"{}"), framed(b"7")].concat(), "expected a string"),
+    ] {
+        let respond = async {
+            let mut channel = session.accept().await.unwrap();
+            channel.read().await.unwrap();
+            channel.write(answer.into()).await.unwrap();
+        };
+        let (error, ()) = tokio::join!(caller.call::<String>("Any", &()), respond);
+        assert!(
+            matches!(&error, Err(CallError::Unknown(cause)) if cause.to_string().contains(why)),
+            "{error:?}"
+        );
+    }
+}

@@ -1,0 +1,159 @@
+//! The bytes that qtalk-go, qtalk-js and duplex were seen to send. We write those of Go, and read all of them.
+
+use qmesh_trial::golden::{bytes_of, hex};
+
+use super::*;
+
+/// The frames of one call of `svc.Upper` with `["hi"]`, and of its possible answers.
+struct Spelling {
+    codec: Codec,
+    dialect: Dialect,
+    header: &'static str,
+    arguments: &'static str,
+    ok: &'static str,
+    continues: &'static str,
+    boom: &'static str,
+    value: &'static str,
+    null: &'static str,
+}
+
+const GO_JSON: Spelling = Spelling {
+    codec: Codec::Json,
+    dialect: Dialect::Selector,
+    header: "00000019 7b2253656c6563746f72223a227376632e5570706572227d0a",
+    arguments: "00000007 5b226869225d0a",
+    ok: "00000020 7b224572726f72223a6e756c6c2c22436f6e74696e7565223a66616c73657d0a",
+    continues: "0000001f 7b224572726f72223a6e756c6c2c22436f6e74696e7565223a747275657d0a",
+    boom: "00000022 7b224572726f72223a22626f6f6d222c22436f6e74696e7565223a66616c73657d0a",
+    value: "00000005 224849220a",
+    null: "00000005 6e756c6c0a",
+};
+const GO_CBOR: Spelling = Spelling {
+    codec: Codec::Cbor,
+    dialect: Dialect::Selector,
+    header: "00000014 a16853656c6563746f72697376632e5570706572",
+    arguments: "00000004 81626869",
+    ok: "00000012 a2654572726f72f668436f6e74696e7565f4",
+    continues: "00000012 a2654572726f72f668436f6e74696e7565f5",
+    boom: "00000016 a2654572726f7264626f6f6d68436f6e74696e7565f4",
+    value: "00000003 624849",
+    null: "00000001 f6",
+};
+const DUPLEX_JSON: Spelling = Spelling {
+    dialect: Dialect::Short,
+    header: "00000012 7b2253223a227376632e5570706572227d0a",
+    ok: "00000015 7b2245223a6e756c6c2c2243223a66616c73657d0a",
+    continues: "00000014 7b2245223a6e756c6c2c2243223a747275657d0a",
+    boom: "00000017 7b2245223a22626f6f6d222c2243223a66616c73657d0a",
+    ..GO_JSON
+};
+const DUPLEX_CBOR: Spelling = Spelling {
+    dialect: Dialect::Short,
+    header: "0000000d a16153697376632e5570706572",
+    ok: "00000007 a26145f66143f4",
+    continues: "00000007 a26145f66143f5",
+    boom: "0000000b a2614564626f6f6d6143f4",
+    ..GO_CBOR
+};
+/// No newline, and no key without a value.
+const JS_JSON: Spelling = Spelling {
+    header: "00000018 7b2253656c6563746f72223a227376632e5570706572227d",
+    arguments: "00000006 5b226869225d",
+    ok: "00000012 7b22436f6e74696e7565223a66616c73657d",
+    continues: "00000011 7b22436f6e74696e7565223a747275657d",
+    boom: "00000021 7b224572726f72223a22626f6f6d222c22436f6e74696e7565223a66616c73657d",
+    value: "00000004 22484922",
+    null: "00000000",
+    ..GO_JSON
+};
+/// Maps have a length of 16 bits, and no error is `undefined`.
+const JS_CBOR: Spelling = Spelling {
+    header: "00000016 b90001 6853656c6563746f72697376632e5570706572",
+    ok: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f4",
+    continues: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f5",
+    boom: "00000018 b90002 654572726f72 64626f6f6d 68436f6e74696e7565 f4",
+    null: "00000001 f7",
+    ..GO_CBOR
+};
+/// What another peer writes, and what we write in its place.
+const SPELLINGS: [[Spelling; 2]; 6] = [
+    [GO_JSON, GO_JSON],
+    [GO_CBOR, GO_CBOR],
+    [DUPLEX_JSON, DUPLEX_JSON],
+    [DUPLEX_CBOR, DUPLEX_CBOR],
+    [JS_JSON, GO_JSON],
+    [JS_CBOR, GO_CBOR],
+];
+
+fn joined(frames: &[&str]) -> Vec<u8> {
+    bytes_of(&frames.concat())
+}
+
+#[tokio::test]
+async fn a_responder_answers_each_spelling_with_the_bytes_of_go() {
+    for [theirs, ours] in SPELLINGS {
+        let fails = Handlers::new().raw("", |_| async { Err("boom".into()) });
+        let continues = Handlers::new().raw("", |call| async {
+            let null = call.codec().null();
+            Ok(call.proceed(null).await?.1.send_value("HI").await?)
+        });
+        for (handlers, answer) in [
+            (upper(), joined(&[ours.ok, ours.value])),
+            (fails, joined(&[ours.boom, ours.null])),
+            (continues, joined(&[ours.continues, ours.null, ours.value])),
+        ] {
+            let (session, _responder) = serving(PeerConfig::new(theirs.codec), handlers);
+            let channel = opened(&session, &joined(&[theirs.header, theirs.arguments])).await;
+            assert_eq!(hex(&read_to_end(channel).await), hex(&answer), "{}", theirs.header);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_caller_sends_the_bytes_of_go_and_reads_each_spelling() {
+    for [theirs, ours] in SPELLINGS {
+        let config = PeerConfig { dialect: Some(ours.dialect), ..PeerConfig::new(ours.codec) };
+        let (session, caller) = serving(config, Handlers::new());
+        let respond = async |answer: &[&str]| {
+            let mut channel = session.accept().await.unwrap();
+            channel.write(joined(answer).into()).await.unwrap();
+            assert_eq!(hex(&read_to_end(channel).await), hex(&joined(&[ours.header, ours.arguments])));
+        };
+        let call = async || caller.call::<String>("svc.Upper", &["hi"]).await;
+
+        let answer = [theirs.ok, theirs.value];
+        assert_eq!(tokio::join!(call(), respond(&answer)).0.unwrap(), "HI");
+        let answer = [theirs.boom, theirs.null];
+        assert_eq!(remote_error(tokio::join!(call(), respond(&answer)).0), "boom");
+
+        let stream = async {
+            let arguments = ours.codec.encode(&["hi"]).unwrap();
+            let mut reply = caller.call_frame("svc.Upper", arguments).await.unwrap();
+            assert_eq!((reply.continues, ours.codec.decode(&reply.value)), (true, Ok(())));
+            assert_eq!(reply.reader.receive_value().await.unwrap(), Some("HI".to_owned()));
+        };
+        let answer = [theirs.continues, theirs.null, theirs.value];
+        tokio::join!(stream, respond(&answer));
+    }
+}
+
+/// qtalk-js reads a frame from one message, and needs EOF before CLOSE.
+#[tokio::test]
+async fn each_frame_of_an_answer_is_one_message_of_qmux() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let (mut wire, served) = tokio::io::duplex(4096);
+    let _responder = Peer::new(Session::new(served, Config::default()), PeerConfig::default(), upper());
+    wire.write_all(&bytes_of("64 00000007 40000000 01000000")).await.unwrap();
+    let mut confirmation = [0; 17];
+    wire.read_exact(&mut confirmation).await.unwrap();
+    let data = format!("68 {}", hex(&confirmation[5..9]));
+    let call = [&data, "0000001d", GO_JSON.header, &data, "0000000b", GO_JSON.arguments];
+    wire.write_all(&joined(&call)).await.unwrap();
+
+    let (header, value) = ("68 00000007 00000024", "68 00000007 00000009");
+    let expected = joined(&[header, GO_JSON.ok, value, GO_JSON.value, "69 00000007", "6a 00000007"]);
+    let mut answer = vec![0; expected.len()];
+    wire.read_exact(&mut answer).await.unwrap();
+    assert_eq!(hex(&answer), hex(&expected));
+}

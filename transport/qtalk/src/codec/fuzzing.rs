@@ -1,0 +1,52 @@
+//! Fuzz targets for values of JSON and CBOR.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Codec, plain_cbor};
+
+/// A type that asks the reader for each of its shapes.
+#[derive(Debug, Deserialize, Serialize)]
+enum Shape {
+    Unit,
+    Nothing(()),
+    Numbers(u8, i64, u128, Option<f64>),
+    Fields { text: String, bytes: Vec<u8> },
+    Keys(BTreeMap<i64, bool>),
+    More(Vec<Self>),
+}
+
+/// Reads a value of CBOR. What `plain_cbor` writes is CBOR that it leaves as it is.
+///
+/// # Panics
+///
+/// If the reader is wrong.
+pub fn qtalk_cbor(bytes: &[u8]) {
+    read(Codec::Cbor, bytes);
+    if let Ok(plain) = plain_cbor(bytes) {
+        assert_eq!(Codec::Cbor.check(bytes), Ok(()));
+        assert_eq!(plain_cbor(&plain), Ok(plain));
+    }
+}
+
+/// Reads a value of JSON.
+///
+/// # Panics
+///
+/// If the reader is wrong.
+pub fn qtalk_json(bytes: &[u8]) {
+    read(Codec::Json, bytes);
+}
+
+/// Whatever is read is well-formed, and can be written and read again.
+fn read(codec: Codec, bytes: &[u8]) {
+    if let Ok(value) = codec.decode::<serde_json::Value>(bytes) {
+        assert_eq!(codec.check(bytes), Ok(()));
+        assert_eq!(codec.encode(&value).and_then(|written| codec.decode(&written)), Ok(value));
+    }
+    if let Ok(shape) = codec.decode::<Shape>(bytes) {
+        assert_eq!(codec.check(bytes), Ok(()));
+        assert_eq!(codec.encode(&shape).and_then(|written| codec.check(&written)), Ok(()));
+    }
+}

@@ -1,0 +1,219 @@
+//! Writes serde's values as CBOR, in the shapes that they have in JSON.
+//!
+//! cbor4ii writes `()`, and so the null of `serde_json::Value`, as an empty list. A peer expects null.
+
+use serde::ser::{self, Serialize};
+
+use super::{
+    CodecError,
+    cbor::{Begun, LIST, MAP, Writer},
+};
+
+type Written = Result<(), CodecError>;
+
+/// A list or map that is being written.
+pub(super) struct Parts<'a> {
+    writer: &'a mut Writer,
+    /// Where the length goes, if serde did not know it.
+    begun: Option<Begun>,
+    length: usize,
+}
+
+/// Methods that write their value by one method of the writer.
+macro_rules! simple {
+    ($($method:ident($ty:ty) => $write:ident;)*) => {$(
+        fn $method(self, value: $ty) -> Written {
+            self.$write(value.into());
+            Ok(())
+        }
+    )*};
+}
+
+/// Implements a trait of serde for `Parts`. The name of a field is its key.
+macro_rules! parts {
+    ($($name:ident::$method:ident($($key:ident)?);)*) => {$(
+        impl ser::$name for Parts<'_> {
+            type Ok = ();
+            type Error = CodecError;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Written {
+                $(self.writer.text($key);)?
+                self.add(value)
+            }
+
+            fn end(self) -> Written {
+                self.complete()
+            }
+        }
+    )*};
+}
+
+// === impl Writer ===
+
+impl Writer {
+    fn parts(&mut self, major: u8, length: Option<usize>) -> Parts<'_> {
+        let begun = match length {
+            Some(length) => {
+                self.head(major, length as u64);
+                None
+            }
+            None => Some(self.begin(major)),
+        };
+        Parts { writer: self, begun, length: 0 }
+    }
+
+    /// Begins a map whose one key is the name of a variant.
+    fn variant(&mut self, name: &str) -> &mut Self {
+        self.head(MAP, 1);
+        self.text(name);
+        self
+    }
+}
+
+impl<'a> ser::Serializer for &'a mut Writer {
+    type Ok = ();
+    type Error = CodecError;
+    type SerializeSeq = Parts<'a>;
+    type SerializeTuple = Parts<'a>;
+    type SerializeTupleStruct = Parts<'a>;
+    type SerializeTupleVariant = Parts<'a>;
+    type SerializeMap = Parts<'a>;
+    type SerializeStruct = Parts<'a>;
+    type SerializeStructVariant = Parts<'a>;
+
+    simple! {
+        serialize_bool(bool) => boolean;
+        serialize_i8(i8) => integer;
+        serialize_i16(i16) => integer;
+        serialize_i32(i32) => integer;
+        serialize_i64(i64) => integer;
+        serialize_i128(i128) => integer;
+        serialize_u8(u8) => unsigned;
+        serialize_u16(u16) => unsigned;
+        serialize_u32(u32) => unsigned;
+        serialize_u64(u64) => unsigned;
+        serialize_u128(u128) => unsigned;
+        serialize_f32(f32) => float;
+        serialize_f64(f64) => float;
+        serialize_str(&str) => text;
+        serialize_bytes(&[u8]) => bytes;
+    }
+
+    fn serialize_char(self, value: char) -> Written {
+        self.serialize_str(value.encode_utf8(&mut [0; 4]))
+    }
+
+    fn serialize_none(self) -> Written {
+        self.serialize_unit()
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written {
+        value.serialize(self)
+    }
+
+    fn serialize_unit(self) -> Written {
+        self.null();
+        Ok(())
+    }
+
+    fn serialize_unit_struct(self, _: &'static str) -> Written {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Written {
+        self.serialize_str(variant)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Written {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Written {
+        value.serialize(self.variant(variant))
+    }
+
+    fn serialize_seq(self, length: Option<usize>) -> Result<Parts<'a>, CodecError> {
+        Ok(self.parts(LIST, length))
+    }
+
+    fn serialize_tuple(self, length: usize) -> Result<Parts<'a>, CodecError> {
+        self.serialize_seq(Some(length))
+    }
+
+    fn serialize_tuple_struct(self, _: &'static str, length: usize) -> Result<Parts<'a>, CodecError> {
+        self.serialize_seq(Some(length))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        length: usize,
+    ) -> Result<Parts<'a>, CodecError> {
+        self.variant(variant).serialize_seq(Some(length))
+    }
+
+    fn serialize_map(self, length: Option<usize>) -> Result<Parts<'a>, CodecError> {
+        Ok(self.parts(MAP, length))
+    }
+
+    fn serialize_struct(self, _: &'static str, length: usize) -> Result<Parts<'a>, CodecError> {
+        self.serialize_map(Some(length))
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        length: usize,
+    ) -> Result<Parts<'a>, CodecError> {
+        self.variant(variant).serialize_map(Some(length))
+    }
+}
+
+// === impl Parts ===
+
+impl Parts<'_> {
+    fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+        self.length += 1;
+        value.serialize(&mut *self.writer)
+    }
+
+    fn complete(self) -> Written {
+        self.begun.map_or(Ok(()), |begun| self.writer.complete(begun, self.length))
+    }
+}
+
+parts! {
+    SerializeSeq::serialize_element();
+    SerializeTuple::serialize_element();
+    SerializeTupleStruct::serialize_field();
+    SerializeTupleVariant::serialize_field();
+    SerializeStruct::serialize_field(key);
+    SerializeStructVariant::serialize_field(key);
+}
+
+impl ser::SerializeMap for Parts<'_> {
+    type Ok = ();
+    type Error = CodecError;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Written {
+        key.serialize(&mut *self.writer)
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+        self.add(value)
+    }
+
+    fn end(self) -> Written {
+        self.complete()
+    }
+}
