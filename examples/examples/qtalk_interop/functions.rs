@@ -1,0 +1,76 @@
+//! The functions of the service. Values are checked and never decoded, so they pass unchanged.
+
+use qmesh_qtalk::{
+    Call, CallError, Dialect, FrameError, FrameReader, FrameWriter, HandlerError, Handlers, Reply,
+};
+
+/// What follows `Continue`.
+#[derive(Clone, Copy)]
+enum Stream {
+    Frames,
+    Bytes,
+}
+
+pub(crate) fn handlers(dialect: Option<Dialect>) -> Handlers {
+    let [unary, frames, bytes] = match dialect {
+        Some(Dialect::Short) => ["UnaryCallback", "StreamCallback", "BytesCallback"],
+        _ => ["Unary", "Stream", "Bytes"],
+    };
+    Handlers::new()
+        .raw("Error", |call| async move {
+            // qtalk's own check sends the text without a list around it.
+            let text = call.decode().map(|(text,): (String,)| text).or_else(|_| call.decode::<String>())?;
+            Ok(call.fail(&text).await?)
+        })
+        .raw("Unary", move |call| async move {
+            let value = call_back(&call, unary).await?.value;
+            Ok(call.answer_frames(&[value]).await?)
+        })
+        .raw("Stream", move |call| relay(call, frames, Stream::Frames))
+        .raw("Bytes", move |call| relay(call, bytes, Stream::Bytes))
+}
+
+/// Calls a function of the caller with the value of the call. An error of that function keeps its text.
+async fn call_back(call: &Call, selector: &str) -> Result<Reply, HandlerError> {
+    call.codec().check(call.arguments())?;
+    tokio::select! {
+        reply = call.peer().call_frame(selector, call.arguments().clone()) => match reply {
+            Err(CallError::Remote(text)) => Err(text.into()),
+            reply => Ok(reply?),
+        },
+        () = call.cancelled() => Err("the caller has cancelled the call".into()),
+    }
+}
+
+async fn relay(call: Call, selector: &str, stream: Stream) -> Result<(), HandlerError> {
+    let Reply { value, reader: from_callback, writer: to_callback, .. } = call_back(&call, selector).await?;
+    let (from_caller, to_caller) = call.proceed(value).await?;
+    let (up, down) =
+        tokio::join!(pass(from_caller, to_callback, stream), pass(from_callback, to_caller, stream));
+    Ok(up.and(down)?)
+}
+
+/// Passes one direction on, until it ends or nobody listens. Dropping `to` passes the half-close on.
+async fn pass(mut from: FrameReader, mut to: FrameWriter, stream: Stream) -> Result<(), FrameError> {
+    let closed = to.closed();
+    let copy = async {
+        loop {
+            match stream {
+                Stream::Frames => match from.receive().await {
+                    Ok(Some(value)) => to.send(value).await?,
+                    Ok(None) => return Ok(()),
+                    Err(FrameError::Failed(text)) => return to.fail(&text).await,
+                    Err(why) => return to.fail(&why.to_string()).await,
+                },
+                Stream::Bytes => match from.read_raw().await? {
+                    Some(bytes) => to.write_raw(bytes).await?,
+                    None => return Ok(()),
+                },
+            }
+        }
+    };
+    tokio::select! {
+        copied = copy => copied,
+        () = closed => Ok(()),
+    }
+}

@@ -1,0 +1,64 @@
+//! The interop service of qtalk: functions that call their caller back, for other languages to test against.
+//!
+//! ```text
+//! qtalk_interop stdio | tcp ADDR | unix PATH | ws ADDR | quic ADDR [--codec json|cbor] [--dialect selector|short]
+//! ```
+//!
+//! The defaults are `stdio`, `json` and `selector`. See docs/qtalk-library.md.
+
+mod functions;
+
+use anyhow::{Context, bail};
+use qmesh_qtalk::{
+    Address, Arrival, Dialect, Handlers, ListenOptions, Listener, Peer, PeerConfig, SessionError,
+};
+use tokio::task::JoinSet;
+
+const USAGE: &str = "usage: qtalk_interop stdio | tcp ADDR | unix PATH | ws ADDR | quic ADDR \
+                     [--codec json|cbor] [--dialect selector|short]";
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let (address, config) = parse(std::env::args().skip(1)).context(USAGE)?;
+    let handlers = functions::handlers(config.dialect);
+    let listener = Listener::bind(&address, ListenOptions::default()).await;
+    let mut listener = listener.with_context(|| format!("cannot listen on {address}"))?;
+    if matches!(address, Address::Stdio) {
+        return serve(listener.accept().await.context("no standard input")?, config, handlers).await;
+    }
+    eprintln!("listening on {}", listener.address());
+    let mut sessions = JoinSet::new();
+    while let Some(arrival) = listener.accept().await {
+        let session = serve(arrival, config.clone(), handlers.clone());
+        sessions.spawn(async { session.await.unwrap_or_else(|why| eprintln!("a session failed: {why:#}")) });
+        while sessions.try_join_next().transpose()?.is_some() {}
+    }
+    Ok(())
+}
+
+fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<(Address, PeerConfig)> {
+    let (mut address, mut config) = (None, PeerConfig::default());
+    config.dialect = Some(Dialect::Selector);
+    while let Some(word) = words.next() {
+        let mut value = || words.next().with_context(|| format!("`{word}` needs a value"));
+        match word.as_str() {
+            "--codec" => config.codec = value()?.parse()?,
+            "--dialect" => config.dialect = Some(value()?.parse()?),
+            "stdio" if address.is_none() => address = Some(Address::Stdio),
+            "unix" if address.is_none() => address = Some(Address::Unix(value()?.into())),
+            "tcp" | "ws" | "quic" if address.is_none() => {
+                address = Some(format!("{word}://{}", value()?).parse()?)
+            }
+            _ => bail!("`{word}` was not expected"),
+        }
+    }
+    Ok((address.unwrap_or(Address::Stdio), config))
+}
+
+async fn serve(arrival: Arrival, config: PeerConfig, handlers: Handlers) -> anyhow::Result<()> {
+    let session = arrival.handshake(None).await?.session;
+    match Peer::new(session, config, handlers).closed().await {
+        SessionError::PeerClosed => Ok(()),
+        why => Err(why.into()),
+    }
+}
