@@ -19,6 +19,7 @@ EXPECTED = {
     "qmesh-unsampled": "S2",
     "qmesh-sampled-1%": "S2",
     "qmesh-sampled": "S2",
+    "qtalk": CALLS,
     "quinn-pipelined": f"{SHARED} S11-channel",
     "quinn-fewer-acks": f"{CALLS} S5 S6 S7-6400 S10 S12",
     "quinn-spawn": CALLS,

@@ -7,6 +7,7 @@
 mod nats;
 mod pipeline;
 mod qmesh;
+mod qtalk;
 mod quinn;
 mod quinn_fewer_acks;
 mod quinn_pipelined;
@@ -32,6 +33,7 @@ pub(crate) static SYSTEMS: &[Entry] = &[
     Entry::of::<qmesh::Qmesh<qmesh::Unsampled>>(),
     Entry::of::<qmesh::Qmesh<qmesh::SampledInPart>>(),
     Entry::of::<qmesh::Qmesh<qmesh::Sampled>>(),
+    Entry::of::<qtalk::Qtalk>(),
     Entry::of::<quinn_pipelined::QuinnPipelined>(),
     Entry::of::<quinn_fewer_acks::QuinnFewerAcks>(),
     Entry::of::<quinn_spawn::QuinnSpawn>(),

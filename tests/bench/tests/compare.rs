@@ -5,7 +5,8 @@ use std::process::Command;
 use serde_json::Value;
 
 /// The systems and scenarios of this test: one of each shape.
-const CELLS: [(&str, &[&str]); 3] = [
+const CELLS: [(&str, &[&str]); 4] = [
+    ("qtalk", &["S1"]),
     ("qmesh-unix", &["S1", "S5", "S6", "S9", "S10", "S12", "flood"]),
     ("qmesh", &["S1", "S5", "S6", "S8-start", "S9", "S10", "S11-channel", "S12", "flood"]),
     ("quinn-pipelined", &["S1", "S5", "S6", "S9", "S10", "S11-channel", "S12", "flood"]),
@@ -15,7 +16,13 @@ const CELLS: [(&str, &[&str]); 3] = [
 fn cells_are_measured_and_the_json_comes_last() {
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_qmesh-bench"))
-        .args(["compare", "--secs=1", "--rounds=1", "-o=json", "--only=qmesh,qmesh-unix,quinn-pipelined"])
+        .args([
+            "compare",
+            "--secs=1",
+            "--rounds=1",
+            "-o=json",
+            "--only=qmesh,qmesh-unix,qtalk,quinn-pipelined",
+        ])
         .arg("--scenarios=S1,S5,S6,S8-start,S9,S10,S11-channel,S12,flood")
         .arg("--write")
         .arg(folder.path())

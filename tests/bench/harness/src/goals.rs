@@ -10,6 +10,8 @@ const UNIX: &str = "qmesh-unix";
 const GATEWAYS: [&str; 2] = ["qmesh-gateway", "qmesh-gateway-proto"];
 /// The same for clients of GraphQL.
 const GRAPHQL: &str = "qmesh-graphql";
+/// qtalk's qmux and calls, without a mesh.
+const QTALK: &str = "qtalk";
 /// The system that shows what is possible over this network.
 const LIMIT: &str = "quinn-pipelined";
 /// The system that most programs use today.
@@ -148,6 +150,7 @@ fn goals() -> Vec<Goal> {
         goals.extend(["S1", "S2", "S3", "S4"].map(share));
     }
     goals.push(Goal { system: GRAPHQL, ..goal("S2", Rate, Reaches(20_000.0)) });
+    goals.push(Goal { system: QTALK, ..goal("S2", Rate, Reaches(50_000.0)) });
     goals
         .sort_by_key(|goal| (goal.system, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario)));
     goals
