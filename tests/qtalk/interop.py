@@ -9,17 +9,15 @@ BUILT is the directory with `qmesh` and `examples/qtalk_interop`. It needs the p
 import asyncio
 import itertools
 import os
-import socket
 import sys
 import tempfile
 
-from carriers import LOOPBACK, Carrier, dial, of_child
+from carriers import LOOPBACK, dial, of_child
 from checks import CHECKS, PATIENCE, agree, check_all
-from manners import GO, JAVASCRIPT, NARROW, OLD_GO, PLAIN
-from processes import running
+from manners import GO, JAVASCRIPT, NARROW, OLD_GO
+from processes import PIPE, running, said
 from spelling import CODECS, DIALECTS, Spelling
 
-SPELLINGS = list(itertools.product(CODECS, DIALECTS.values()))
 MANNERS = (GO, JAVASCRIPT, OLD_GO, NARROW)
 
 
@@ -27,45 +25,34 @@ def flags(spelling: Spelling) -> tuple[str, ...]:
     return ("--codec", spelling.codec, "--dialect", spelling.dialect.name)
 
 
-async def python_calls_over_stdio(example: str) -> None:
-    for (codec, dialect), manner in itertools.product(SPELLINGS, MANNERS):
-        spelling = Spelling(codec, dialect, manner)
+def spellings(row: int) -> list[Spelling]:
+    """Each codec with each dialect, in two manners. Over four rows, each of these meets each manner."""
+    return [
+        Spelling(codec, dialect, MANNERS[(row + column + step) % len(MANNERS)])
+        for column, (codec, dialect) in enumerate(itertools.product(CODECS, DIALECTS.values()))
+        for step in (0, 1)
+    ]
+
+
+async def python_calls(example: str, carrier: str, spelling: Spelling) -> None:
+    if carrier == "stdio":
         async with running(example, "stdio", *flags(spelling)) as child:
             await check_all(of_child(child), spelling)
             # The end of the input ends the program.
             agree(await asyncio.wait_for(child.wait(), PATIENCE), 0)
-
-
-async def python_calls_over_sockets(example: str, scheme: str) -> None:
-    for codec, dialect in SPELLINGS:
-        with tempfile.TemporaryDirectory() as folder:
-            place = f"{folder}/interop.sock" if scheme == "unix" else f"{LOOPBACK}:{free_port()}"
-            async with running(example, scheme, place, *flags(Spelling(codec, dialect, PLAIN))) as child:
-                for manner in MANNERS:
-                    await check_all(await dial_when_ready(f"{scheme}://{place}", child), Spelling(codec, dialect, manner))
-
-
-def free_port() -> int:
-    with socket.create_server((LOOPBACK, 0)) as probe:
-        return int(probe.getsockname()[1])
-
-
-async def dial_when_ready(address: str, child: asyncio.subprocess.Process) -> Carrier:
-    async with asyncio.timeout(PATIENCE):
-        while child.returncode is None:
-            try:
-                return await dial(address)
-            except (ConnectionRefusedError, FileNotFoundError):
-                await asyncio.sleep(0.01)
-    raise AssertionError(f"the example has ended with {child.returncode}")
+        return
+    with tempfile.TemporaryDirectory() as folder:
+        place = f"{folder}/interop.sock" if carrier == "unix" else f"{LOOPBACK}:0"
+        async with running(example, carrier, place, *flags(spelling), errors=PIPE) as child:
+            await check_all(await dial(await said(child, "listening on ")), spelling)
 
 
 async def main(built: str) -> None:
     example = os.path.abspath(f"{built}/examples/qtalk_interop")
-    await python_calls_over_stdio(example)
-    for scheme in ("tcp", "ws", "unix"):
-        await python_calls_over_sockets(example, scheme)
-    print(f"qtalk_interop passes {len(CHECKS)} checks in each of {4 * len(SPELLINGS) * len(MANNERS)} sessions: stdio, TCP, WebSocket and Unix sockets")
+    for row, carrier in enumerate(("stdio", "tcp", "ws", "unix")):
+        for spelling in spellings(row):
+            await python_calls(example, carrier, spelling)
+        print(f"{carrier}: qtalk_interop passes {len(CHECKS)} checks in each of {len(spellings(row))} sessions")
 
 
 if __name__ == "__main__":

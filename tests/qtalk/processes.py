@@ -32,12 +32,30 @@ async def running(*command: str | Path, folder: str | Path | None = None, errors
     try:
         yield process
     except Exception as failure:
-        failure.add_note(f"while this ran: {' '.join(map(str, command)):.300}")
+        failure.add_note(f"while this ran: {' '.join(map(str, command)):.300}\n{await kill(process)}")
         raise
     finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
+        await kill(process)
+
+
+async def kill(process: asyncio.subprocess.Process) -> str:
+    """Returns the errors that nobody has read."""
+    with contextlib.suppress(ProcessLookupError):
+        process.kill()
+    await process.wait()
+    return (await process.stderr.read()).decode(errors="replace") if process.stderr else ""
+
+
+async def said(process: asyncio.subprocess.Process, words: str) -> str:
+    """Waits for words in the standard error of a process, and returns the rest of their line."""
+    assert process.stderr
+    before = ""
+    async with asyncio.timeout(PATIENCE):
+        async for line in process.stderr:
+            if words in line.decode():
+                return line.decode().partition(words)[2].strip()
+            before += line.decode()
+    raise AssertionError(f"the program has ended without {words!r}: {before}")
 
 
 async def run(*command: str | Path, folder: str | Path | None = None, stdin: bytes = b"", patience: int = PATIENCE) -> Finished:

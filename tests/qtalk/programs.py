@@ -23,7 +23,7 @@ from checks import PATIENCE, agree
 from manners import NARROW
 from peer import Call, Function, RemoteError, serving
 from playwright.async_api import async_playwright, expect
-from processes import PIPE, run, running
+from processes import PIPE, run, running, said
 from spelling import SELECTOR, Spelling
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -111,10 +111,8 @@ async def the_go_program_is_a_service_while_it_runs(qmesh: str, folder: str, tcp
     async def is_listed() -> bool:
         return b"text.Text" in (await run(qmesh, "services", folder=folder)).success()
 
-    async with running(f"{folder}/publish", "-node", tcp.removeprefix("tcp://"), errors=PIPE) as program, asyncio.timeout(PATIENCE):
-        assert program.stderr
-        said = await program.stderr.readline()
-        assert b"text.Text is published" in said, said
+    async with running(f"{folder}/publish", "-node", tcp.removeprefix("tcp://"), errors=PIPE) as program:
+        await said(program, "text.Text is published")
         agree(await is_listed(), True)
         agree(json.loads((await run(qmesh, "call", "text.Text/Upper", '{"text":"hello"}', folder=folder)).success()), "HELLO")
     async with asyncio.timeout(PATIENCE):
@@ -148,8 +146,8 @@ async def main(built: str) -> None:
             addresses: list[str] = []
             async with asyncio.timeout(PATIENCE):
                 while len(addresses) < 2:
-                    said = json.loads(await node.stdout.readline())
-                    addresses += [said["address"]] if said.get("protocol") == "qtalk" else []
+                    line = json.loads(await node.stdout.readline())
+                    addresses += [line["address"]] if line.get("protocol") == "qtalk" else []
             tcp, ws = sorted(addresses)
             await the_programs_call_echo(folder, tcp, ws)
             await the_page_calls_echo(allowed, other, ws)
