@@ -50,6 +50,7 @@ fn sources() -> Vec<(String, String)> {
     let mut files = Vec::new();
     let mut folders: Vec<_> = [
         "transport/src",
+        "transport/qtalk/src",
         "discovery/src",
         "runtime/src",
         "services/src",

@@ -4,6 +4,7 @@
 pub use crate::{
     call::fuzzing::qtalk_frames,
     codec::fuzzing::{qtalk_cbor, qtalk_json},
+    qmux::fuzzing::{qtalk_qmux_decoder, qtalk_qmux_machine},
 };
 
 #[cfg(test)]
@@ -21,6 +22,8 @@ mod tests {
                 target("qtalk_cbor", qtalk_cbor, 128 << 10),
                 target("qtalk_frames", qtalk_frames, 16 << 10),
                 target("qtalk_json", qtalk_json, 128 << 10),
+                target("qtalk_qmux_decoder", qtalk_qmux_decoder, 8 << 10),
+                target("qtalk_qmux_machine", qtalk_qmux_machine, 8 << 10),
             ],
         );
     }

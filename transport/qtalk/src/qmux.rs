@@ -55,6 +55,8 @@ mod carrier;
 mod decoder;
 mod driver;
 mod error;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
 mod handle;
 mod ids;
 mod machine;
@@ -73,3 +75,6 @@ pub use self::{
     machine::{Event, Machine},
     message::Message,
 };
+
+#[cfg(test)]
+mod tests;

@@ -189,12 +189,13 @@ impl Machine {
         if mem::replace(&mut self.is_over, true) {
             return;
         }
+        let mut loses_data = self.has_unsent();
         if matches!(reason, SessionError::Protocol(_) | SessionError::Stalled) {
-            self.output = Output::default();
+            loses_data |= !mem::take(&mut self.output).is_empty();
             self.close_unaccepted();
         }
         // A shutdown that loses data did not succeed.
-        if self.reason.is_none() || self.has_unsent() {
+        if self.reason.is_none() || loses_data {
             self.reason = Some(reason);
         }
         self.turns.clear();

@@ -17,7 +17,7 @@ const WHOLE_WAIT_MAX: Duration = Duration::from_secs(1);
 const JS_WINDOW_BYTES: u32 = 1 << 30;
 
 /// The bytes that the receive windows of a session share.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Pool {
     total: u32,
     free: u32,

@@ -1,0 +1,207 @@
+//! Fuzz targets for the decoder and for the machine.
+
+use std::{collections::BTreeMap, task::Poll, time::Duration};
+
+use bytes::Bytes;
+
+use super::{ChannelId, Decoder, Machine, Message, Piece, Violation};
+use crate::Config;
+
+const CHANNELS: usize = 4;
+
+/// A byte stream. The decoder finds the same bytes wherever the stream is cut, and the machine
+/// answers in the same way.
+///
+/// # Panics
+/// If the decoder or the machine is wrong.
+pub fn qtalk_qmux_decoder(bytes: &[u8]) {
+    let whole = written_again(bytes, bytes.len().max(1));
+    match &whole {
+        Ok(again) => assert!(bytes.starts_with(again) && bytes.len() - again.len() < 17),
+        Err(violation) => assert!(matches!(violation, Violation::UnknownType(..100 | 107..))),
+    }
+    assert_eq!(written_again(bytes, 1), whole);
+    assert_eq!(written_again(bytes, 7), whole);
+    assert_eq!(answers(bytes, 3), answers(bytes, bytes.len().max(1)));
+}
+
+fn written_again(bytes: &[u8], cut: usize) -> Result<Vec<u8>, Violation> {
+    let (mut decoder, mut again) = (Decoder::default(), Vec::new());
+    for mut part in bytes.chunks(cut) {
+        while let Some(piece) = decoder.decode(&mut part)? {
+            match piece {
+                Piece::Message(message) => message.encode(&mut again),
+                Piece::Payload { bytes, .. } => again.extend(bytes),
+            }
+        }
+    }
+    Ok(again)
+}
+
+fn answers(bytes: &[u8], cut: usize) -> (Bytes, Option<String>) {
+    let mut machine = Machine::new(Config { channels_max: CHANNELS, ..Config::default() });
+    machine.open().expect("a new session has room");
+    bytes.chunks(cut).for_each(|part| machine.receive(part));
+    (machine.take_output(), machine.reason().map(ToString::to_string))
+}
+
+/// Steps of three bytes: what the peer or the program does, on which channel, and with how many
+/// bytes. Whatever they do, the machine keeps every rule on which qtalk-go insists, and it keeps no
+/// channel that the program has closed.
+///
+/// # Panics
+/// If the machine is wrong.
+pub fn qtalk_qmux_machine(bytes: &[u8]) {
+    let config =
+        Config { window_bytes_max: 64, channels_max: CHANNELS, accept_queue_max: 2, ..Config::default() };
+    let stall = config.stall_timeout * 2;
+    let mut trial = Trial { machine: Machine::new(config), held: Vec::new(), peer: Judge::default() };
+    for &[step, which, amount] in bytes.as_chunks().0 {
+        match step % 20 {
+            step @ ..7 => trial.peer_acts(step, u32::from(which % 16), amount),
+            step => trial.program_acts(step, which.into(), amount),
+        }
+        while trial.machine.next_event().is_some() {}
+    }
+    let Trial { mut machine, held, mut peer } = trial;
+    held.into_iter().for_each(|id| machine.close(id));
+    peer.judge(&machine.take_output());
+    machine.elapse(stall);
+    machine.elapse(stall);
+    peer.judge(&machine.take_output());
+    assert!(machine.is_flushed() && !machine.needs_time());
+    if machine.reason().is_none() {
+        assert!(peer.channels.iter().all(|channel| channel.is_closed), "a channel leaks in the peer");
+        assert!((0..CHANNELS).all(|_| machine.open().is_ok()), "a channel leaks in the machine");
+    }
+}
+
+struct Trial {
+    machine: Machine,
+    held: Vec<ChannelId>,
+    peer: Judge,
+}
+
+/// The peer's view of the machine's output.
+#[derive(Default)]
+struct Judge {
+    /// By the peer's id, which is never reused.
+    channels: Vec<Judged>,
+    /// The sum of WINDOW_ADJUST, by the machine's id.
+    adjusted: BTreeMap<u32, u32>,
+}
+
+#[derive(Default)]
+struct Judged {
+    machines_id: Option<u32>,
+    window: u32,
+    packet_max: u32,
+    received: u32,
+    has_ended: bool,
+    is_closed: bool,
+}
+
+// === impl Trial ===
+
+impl Trial {
+    fn peer_acts(&mut self, step: u8, recipient: u32, amount: u8) {
+        let (window, packet_max) = (u32::from(amount), 8 + u32::from(amount % 32));
+        let mut add = |machines_id| {
+            self.peer.channels.push(Judged { machines_id, window, packet_max, ..Judged::default() });
+            u32::try_from(self.peer.channels.len() - 1).expect("an input is shorter than that")
+        };
+        let message = match step {
+            0 => Message::Open { sender: add(None), window, packet_max },
+            1 => Message::OpenConfirmation { recipient, sender: add(Some(recipient)), window, packet_max },
+            2 => Message::OpenFailure { recipient },
+            3 => {
+                *self.peer.adjusted.entry(recipient).or_default() += window;
+                Message::WindowAdjust { recipient, bytes: window }
+            }
+            4 => Message::Data { recipient, length: window % 34 },
+            5 => Message::Eof { recipient },
+            _ => Message::Close { recipient },
+        };
+        let mut bytes = Vec::new();
+        message.encode(&mut bytes);
+        bytes.resize(bytes.len() + message.payload_bytes(), amount);
+        self.machine.receive(&bytes);
+    }
+
+    /// Errors are no failures here: the program tries everything in every state.
+    fn program_acts(&mut self, step: u8, which: usize, amount: u8) {
+        let machine = &mut self.machine;
+        let index = which.checked_rem(self.held.len());
+        let data = vec![amount; amount.into()];
+        match (step, index.map(|index| self.held[index])) {
+            (7, _) => self.held.extend(machine.open().ok()),
+            (8, _) => {
+                if let Poll::Ready(Ok(id)) = machine.accept() {
+                    self.held.push(id);
+                }
+            }
+            (9, _) => self.peer.judge(&machine.take_output()),
+            (10, _) => machine.elapse(Duration::from_millis(200) * amount.into()),
+            (11, _) if amount == u8::MAX => machine.shut_down(),
+            (12, Some(id)) => {
+                if let Poll::Ready(Ok(Some(bytes))) = machine.read(id) {
+                    assert!((1..=64).contains(&bytes.len()), "a channel holds at most its window");
+                }
+            }
+            (13, Some(id)) => drop(machine.read_into(id, &mut &mut data.clone()[..])),
+            (14, Some(id)) => drop(machine.write(id, &mut data.into())),
+            (15, Some(id)) => drop(machine.write_from(id, &data)),
+            (16, Some(id)) => machine.close_write(id),
+            (17, Some(id)) => machine.abort_write(id),
+            (18, Some(id)) => machine.close_read(id),
+            (19, Some(id)) => {
+                machine.close(id);
+                self.held.retain(|held| *held != id);
+            }
+            _ => {}
+        }
+    }
+}
+
+// === impl Judge ===
+
+impl Judge {
+    fn judge(&mut self, mut output: &[u8]) {
+        while !output.is_empty() {
+            let message = Message::decode(output).ok().flatten().expect("the output has whole messages");
+            output = &output[message.header_bytes() + message.payload_bytes()..];
+            let recipient = match message {
+                Message::Open { .. } => continue,
+                Message::OpenConfirmation { recipient, .. }
+                | Message::OpenFailure { recipient }
+                | Message::WindowAdjust { recipient, .. }
+                | Message::Data { recipient, .. }
+                | Message::Eof { recipient }
+                | Message::Close { recipient } => recipient,
+            };
+            self.channels[recipient as usize].judge(message, &self.adjusted);
+        }
+    }
+}
+
+// === impl Judged ===
+
+impl Judged {
+    fn judge(&mut self, message: Message, adjusted: &BTreeMap<u32, u32>) {
+        assert!(!self.is_closed, "{message:?} comes after CLOSE");
+        let is_answer = matches!(message, Message::OpenConfirmation { .. } | Message::OpenFailure { .. });
+        assert_eq!(is_answer, self.machines_id.is_none(), "OPEN has one answer, which comes first");
+        match message {
+            Message::OpenConfirmation { sender, .. } => self.machines_id = Some(sender),
+            Message::OpenFailure { .. } | Message::Close { .. } => self.is_closed = true,
+            Message::Eof { .. } => assert!(!std::mem::replace(&mut self.has_ended, true), "a second EOF"),
+            Message::Data { length, .. } => {
+                self.received += length;
+                let adjusted = self.machines_id.and_then(|id| adjusted.get(&id)).unwrap_or(&0);
+                assert!(!self.has_ended && (1..=self.packet_max).contains(&length), "{message:?}");
+                assert!(self.received <= self.window + adjusted, "{message:?} exceeds the window");
+            }
+            Message::Open { .. } | Message::WindowAdjust { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What a hostile peer can make a machine hold, as the allocator counts it.
+
+use std::time::Duration;
+
+use super::{FIRST, OPEN_7, bytes_of, hex, messages, ready};
+use crate::{
+    Config, SessionError,
+    qmux::{Machine, Message},
+};
+
+const MIB: u64 = 1 << 20;
+
+fn held_by(work: impl FnOnce()) -> u64 {
+    allocation_counter::measure(work).bytes_max
+}
+
+fn drop_events(machine: &mut Machine) {
+    while machine.next_event().is_some() {}
+}
+
+#[test]
+fn a_peer_that_fills_every_window_of_every_channel_costs_64_mib() {
+    let mut filled = 0;
+    let held = held_by(|| {
+        let mut machine = Machine::fresh();
+        machine.receive(&hex(OPEN_7).repeat(5000));
+        let mut refused = 0;
+        for answer in messages(&machine.take_output()) {
+            let Message::OpenConfirmation { sender, mut window, packet_max, .. } = answer else {
+                refused += 1;
+                continue;
+            };
+            // The program reads a packet from the first channels, so that their windows grow.
+            if sender < 200 {
+                let id = ready(machine.accept());
+                machine.receive(&bytes_of(Message::Data { recipient: sender, length: packet_max }));
+                ready(machine.read(id));
+                let [Message::WindowAdjust { bytes, .. }] = messages(&machine.take_output())[..] else {
+                    panic!("no window came back");
+                };
+                window += bytes - packet_max;
+            }
+            filled += u64::from(window);
+            while window > 0 {
+                let length = window.min(packet_max).min(50_000);
+                machine.receive(&bytes_of(Message::Data { recipient: sender, length }));
+                window -= length;
+            }
+        }
+        assert!(refused == 5000 - 4096 && machine.wants_input());
+    });
+    assert!((60 * MIB..=64 * MIB).contains(&filled), "{filled}");
+    assert!(held < 66 * MIB, "{held}");
+}
+
+#[test]
+fn tiny_data_costs_only_its_payload() {
+    let mut machine = Machine::accepted(OPEN_7);
+    let flood = hex("68 00000000 00000001 2a 68 00000000 00000000 69 00000000").repeat(30_000);
+    let held = held_by(|| machine.receive(&flood));
+    // While a buffer grows, the old one and the new one both exist.
+    assert!(held < 2 * 30_000, "{held}");
+    assert_eq!(ready(machine.read(FIRST)).unwrap().len(), 30_000);
+}
+
+#[test]
+fn an_announced_length_costs_nothing() {
+    let config = Config {
+        window_bytes_max: 1 << 30,
+        shared_window_bytes: 1 << 30,
+        packet_bytes_max: u32::MAX,
+        ..Config::default()
+    };
+    let mut machine = Machine::new(config);
+    machine.hears(OPEN_7).says("65 00000007 00000000 04000000 01000000");
+    let held = held_by(|| machine.receive(&[0x68, 0, 0, 0, 0, 1, 0, 0, 0, 42]));
+    assert!(held < 100 && machine.wants_input(), "{held}");
+}
+
+#[test]
+fn a_peer_that_provokes_replies_and_reads_none_is_first_not_read_and_then_dropped() {
+    let mut machine = Machine::fresh();
+    let flood = hex(OPEN_7).repeat(5000);
+    let held = held_by(|| {
+        while machine.wants_input() {
+            machine.receive(&flood);
+            while let std::task::Poll::Ready(id) = machine.accept() {
+                machine.close(id.unwrap());
+            }
+            drop_events(&mut machine);
+        }
+    });
+    assert!(held < 6 * MIB, "{held}");
+    assert!(matches!(machine.open(), Err(SessionError::TooManyChannels)));
+    machine.elapse(Duration::from_secs(29));
+    assert!(machine.reason().is_none() && machine.needs_time());
+    machine.elapse(Duration::from_secs(1));
+    assert!(matches!(machine.reason(), Some(SessionError::Stalled)));
+}
+
+#[test]
+fn a_peer_that_answers_neither_open_nor_close_costs_nothing() {
+    let mut machine = Machine::fresh();
+    let open = hex(OPEN_7);
+    let held = held_by(|| {
+        for _ in 0..10_000 {
+            let opened = machine.open().unwrap();
+            machine.receive(&open);
+            let accepted = ready(machine.accept());
+            machine.close(opened);
+            machine.close(accepted);
+            machine.take_output();
+            drop_events(&mut machine);
+        }
+    });
+    assert!(held < 4096, "{held}");
+    // The shared window is whole again.
+    machine.hears(OPEN_7).says("65 00000007 00004e20 00200000 00100000");
+}
+
+#[test]
+fn this_side_opens_no_more_than_its_channels() {
+    let mut machine = Machine::new(Config { channels_max: 1, ..Config::default() });
+    machine.open().unwrap();
+    assert!(matches!(machine.open(), Err(SessionError::TooManyChannels)));
+    ready(machine.hears(OPEN_7).accept());
+    machine.close(FIRST);
+    machine.open().unwrap();
+}
+
+#[test]
+fn the_last_data_of_a_closed_channel_waits_for_window_but_not_for_ever() {
+    let mut machine = Machine::accepted("64 00000007 00000000 00000009");
+    machine.writes(FIRST, "abc").close(FIRST);
+    machine.elapse(Duration::from_secs(29));
+    machine.says("").hears("67 00000000 00000001").says("68 00000007 00000001 61");
+    machine.elapse(Duration::from_secs(29));
+    machine.says("").elapse(Duration::from_secs(1));
+    machine.says("69 00000007 6a 00000007");
+}
+
+#[test]
+fn writers_wait_for_a_full_output_and_take_turns() {
+    let mut machine = Machine::fresh();
+    machine.hears("64 00000007 40000000 00008000 64 00000008 40000000 00008000").take_output();
+    let (bulk, small) = (ready(machine.accept()), ready(machine.accept()));
+    machine.writes(bulk, vec![0; 4 << 20]).writes(small, "z");
+    assert!(machine.flushed(bulk).is_pending() && machine.flushed(small).is_pending());
+    assert!(machine.take_output().len() < (256 + 33) << 10);
+    assert_eq!(messages(&machine.take_output())[1], Message::Data { recipient: 8, length: 1 });
+}
+
+#[test]
+fn the_page_of_limits_has_the_defaults() {
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/limits.md"));
+    let section = page.split("\n## ").find(|section| section.starts_with("qtalk's qmux")).unwrap();
+    let config = Config::default();
+    let (size, time) =
+        (|bytes: u32| format!("{} MiB", bytes >> 20), |time| format!("{time:?}").replace('s', " s"));
+    for (field, default) in [
+        ("window_bytes_max", format!("up to {}", size(config.window_bytes_max))),
+        ("shared_window_bytes", size(config.shared_window_bytes)),
+        ("packet_bytes_max", size(config.packet_bytes_max)),
+        ("channels_max", config.channels_max.to_string()),
+        ("accept_queue_max", config.accept_queue_max.to_string()),
+        ("stall_timeout", time(config.stall_timeout)),
+        ("close_timeout", time(config.close_timeout)),
+    ] {
+        let row = section.lines().find(|row| row.contains(&format!("`Config::{field}`"))).expect(field);
+        assert!(row.contains(&format!("| {default}")), "{row}");
+    }
+}

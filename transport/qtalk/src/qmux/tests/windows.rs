@@ -1,0 +1,159 @@
+//! Properties of windows, for random sizes and random orders of events.
+
+use std::task::Poll;
+
+use proptest::{collection::vec, prelude::*};
+use qmesh_trial::seeded;
+
+use super::{FIRST, OPEN_7, bytes_of, messages, ready};
+use crate::{
+    Config,
+    qmux::{ChannelId, Machine, Message, window::Pool},
+};
+
+fn configs() -> impl Strategy<Value = Config> {
+    (prop_oneof![0..200_u32, 0..40_000_u32], 0..200_000_u32, prop_oneof![0..100_u32, 0..20_000_u32]).prop_map(
+        |(window_bytes_max, shared_window_bytes, packet_bytes_max)| Config {
+            window_bytes_max,
+            shared_window_bytes,
+            packet_bytes_max,
+            ..Config::default()
+        },
+    )
+}
+
+/// A writer and a reader, and the bytes that are under way between them.
+struct Pair {
+    writer: Machine,
+    reader: Machine,
+    under_way: Vec<u8>,
+    written: [Vec<u8>; 2],
+    read: [Vec<u8>; 2],
+}
+
+impl Pair {
+    fn step(&mut self, step: u8, channel: u8, amount: usize) {
+        let (id, index) = (ChannelId(channel.into()), usize::from(channel));
+        match step {
+            0 => {
+                let data =
+                    (amount as u64 * 2_654_435_761).to_be_bytes().repeat(amount / 8 + 1)[..amount].to_vec();
+                if self.writer.write(id, &mut data.clone().into()).map(Result::unwrap).is_ready() {
+                    self.written[index].extend(data);
+                }
+            }
+            1 => {
+                let output = self.writer.take_output();
+                self.under_way.extend_from_slice(&output);
+                let rest = self.under_way.split_off(amount.min(self.under_way.len()));
+                self.reader.receive(&std::mem::replace(&mut self.under_way, rest));
+            }
+            2 => self.writer.receive(&self.reader.take_output()),
+            3 => {
+                if let Poll::Ready(data) = self.reader.read(id) {
+                    self.read[index].extend_from_slice(&data.unwrap().unwrap());
+                }
+            }
+            _ => {
+                let mut buffer = bytes::BufMut::limit(&mut self.read[index], amount);
+                assert!(!matches!(self.reader.read_into(id, &mut buffer), Poll::Ready(Err(_))));
+            }
+        }
+        assert!(
+            self.writer.reason().is_none() && self.reader.reason().is_none(),
+            "{:?}",
+            self.reader.reason()
+        );
+    }
+}
+
+/// No time passes in this test, so nothing here depends on a timer.
+#[test]
+fn two_machines_deliver_every_byte_in_order_and_never_wait_for_each_other() {
+    seeded::run(&(configs(), vec((0..5_u8, 0..2_u8, 0..24_usize), 0..40)), |(config, steps)| {
+        let unit = Pool::new(&config).lend(0).packet_max() as usize / 8 + 1;
+        let mut pair = Pair {
+            writer: Machine::fresh(),
+            reader: Machine::new(config),
+            under_way: Vec::new(),
+            written: Default::default(),
+            read: Default::default(),
+        };
+        pair.writer.open().unwrap();
+        pair.writer.open().unwrap();
+        pair.step(1, 0, usize::MAX);
+        pair.step(2, 0, 0);
+        steps.into_iter().for_each(|(step, channel, units)| pair.step(step, channel, units * unit));
+        for _ in 0..20 {
+            [(1, 0), (3, 0), (3, 1), (2, 0)]
+                .into_iter()
+                .for_each(|(step, id)| pair.step(step, id, usize::MAX));
+        }
+        assert!(pair.read == pair.written && pair.writer.is_flushed());
+    });
+}
+
+#[test]
+fn a_write_that_fits_is_one_data_and_no_data_exceeds_window_or_packet() {
+    let steps = vec((any::<bool>(), 1..80_u32), 0..40);
+    seeded::run(&(0..100_u32, 9..60_u32, steps), |(first, packet_max, steps)| {
+        let mut machine = Machine::fresh();
+        machine.receive(&bytes_of(Message::Open { sender: 7, window: first, packet_max }));
+        machine.take_output();
+        let (mut window, mut unsent, mut fits) = (first, 0, false);
+        for (is_write, amount) in steps {
+            if !is_write {
+                machine.receive(&bytes_of(Message::WindowAdjust { recipient: 0, bytes: amount }));
+                window += amount;
+            } else if unsent == 0 {
+                machine.writes(FIRST, vec![0; amount as usize]);
+                (unsent, fits) = (amount, amount <= first.min(packet_max));
+            }
+            for message in messages(&machine.take_output()) {
+                let Message::Data { length, .. } = message else { panic!("{message:?}") };
+                assert!(length <= window.min(packet_max) && (!fits || length == unsent));
+                (window, unsent) = (window - length, unsent - length);
+            }
+            assert_eq!(machine.flushed(FIRST).is_ready(), unsent == 0);
+            assert!(unsent == 0 || window == 0 || (fits && window < unsent), "data waits without a reason");
+        }
+    });
+}
+
+#[test]
+fn the_windows_of_a_session_never_exceed_their_pool_and_all_come_back() {
+    seeded::run(&(configs(), vec((0..3_u8, any::<prop::sample::Index>()), 0..60)), |(config, steps)| {
+        let (mut pool, mut windows) = (Pool::new(&config), Vec::new());
+        for (step, index) in steps {
+            if step == 0 || windows.is_empty() {
+                windows.push(pool.lend(windows.len()));
+            } else if step == 1 {
+                pool.take_back(&windows.swap_remove(index.index(windows.len())));
+            } else {
+                let window = index.get_mut(&mut windows);
+                window.announce(window.packet_max()).unwrap();
+                window.consume(window.packet_max() as usize);
+                assert!(window.is_due() && window.refill(&mut pool) >= window.packet_max());
+            }
+            for window in &windows {
+                assert!(window.size() <= config.window_bytes_max.max(18));
+                assert!((9..=window.size() / 2).contains(&window.packet_max()));
+            }
+            let borrowed: u32 = windows.iter().map(|window| window.size().saturating_sub(8 << 10)).sum();
+            assert!(borrowed <= config.shared_window_bytes);
+        }
+        windows.iter().for_each(|window| pool.take_back(window));
+        assert_eq!(pool, Pool::new(&config));
+    });
+}
+
+#[test]
+fn many_small_reads_share_one_adjust() {
+    let mut machine = Machine::accepted(OPEN_7);
+    let data = bytes_of(Message::Data { recipient: 0, length: 1024 });
+    for _ in 0..1024 {
+        machine.says("").receive(&data);
+        ready(machine.read(FIRST)).unwrap();
+    }
+    assert!(matches!(messages(&machine.take_output())[..], [Message::WindowAdjust { .. }]));
+}
