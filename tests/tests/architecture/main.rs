@@ -96,8 +96,8 @@ fn sources(packages: &BTreeMap<String, Package>, names: &[&str]) -> Vec<(String,
     all.filter(|(file, _)| !file.ends_with("/tests.rs") && !file.contains("/tests/")).collect()
 }
 
-const LIBRARIES: [&str; 5] =
-    ["qmesh-transport", "qmesh-discovery", "qmesh", "qmesh-macros", "qmesh-services"];
+const LIBRARIES: [&str; 6] =
+    ["qmesh-transport", "qmesh-qtalk", "qmesh-discovery", "qmesh", "qmesh-macros", "qmesh-services"];
 
 #[test]
 fn packages_depend_in_one_direction() {
