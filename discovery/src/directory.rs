@@ -4,6 +4,7 @@
 //! [snapshots](Snapshot). Readers load the newest snapshot without a lock, and [watches](Watch)
 //! return the differences.
 
+mod departures;
 mod reducer;
 mod snapshot;
 mod watch;
@@ -27,6 +28,7 @@ use tokio::sync::Notify;
 
 use self::reducer::Reducer;
 pub use self::{
+    departures::Departure,
     snapshot::Snapshot,
     watch::{Change, Watch},
 };
@@ -80,6 +82,13 @@ impl Directory {
     #[must_use]
     pub fn watch(&self) -> Watch {
         Watch::new(self.clone())
+    }
+
+    /// The last run of a node that left or fell silent, even if the node lives again by now. `None` for a node that
+    /// was never seen to end, and after 1024 other nodes have ended. Takes a lock.
+    #[must_use]
+    pub fn last_departure(&self, node: NodeId) -> Option<Departure> {
+        self.shared.reducer.lock().last_departure(node)
     }
 
     /// Waits until the version of the newest snapshot is not `seen`.

@@ -66,7 +66,7 @@ pub use self::seeds::Mdns;
 pub use self::{
     carrier::Carrier,
     config::{Config, ConfigError, Protocol},
-    directory::{Change, Directory, Snapshot, Watch},
+    directory::{Change, Departure, Directory, Snapshot, Watch},
     gopher_map::{AnnounceError, GopherMap, StartError},
     membership::GossipStopped,
     neighbours::neighbours,

@@ -30,6 +30,8 @@ mod patience;
 mod pending_calls;
 mod pinning;
 mod raw;
+mod reference;
+mod referred;
 mod remote;
 mod retry;
 mod retry_budget;
@@ -72,9 +74,10 @@ use crate::{
         route::EndpointTable, selection::Selection,
     },
     codec::Codec,
+    contract::{self, Reference},
     handle::Node,
     layer::{CallLayer, LayerSide, Layers},
-    node::NodeInner,
+    node::{NodeInner, Target},
     service::{Contract, LocalEndpoint, Serve, Server, StreamReply},
 };
 
@@ -234,6 +237,22 @@ pub trait ServiceClient: Sized {
         Self::from_client(self.as_client().selecting(Selection::Key(CallKey::new(key))))
     }
 
+    /// A [reference](crate::Remote) to the endpoint that a call of this client would go to now, with the
+    /// [key](Self::by_key) of this client. After [`at`](Self::at) that is the instance on that node, after
+    /// [`pinned`](Self::pinned) the pinned endpoint. Waits for an endpoint as a call does.
+    ///
+    /// # Errors
+    /// No endpoint was reached in time, or the key is invalid.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    fn remote(&self) -> impl Future<Output = Result<contract::Remote<Self>, Failure>> + Send {
+        let client = self.as_client();
+        let (node, route) = (Arc::clone(client.node()), Arc::clone(client.route()));
+        let finding = reference::of_route(node, route, client.pinning().cloned());
+        async { finding.await.map(contract::Remote::new) }
+    }
+
     /// A client whose calls to other nodes use this codec. The default is [`Codec::Exact`], or
     /// [`Codec::Protobuf`] for a contract from a `.proto` file.
     ///
@@ -318,12 +337,26 @@ impl<C: Contract> Client<C> {
 
     /// A client of the service of this name.
     pub(crate) fn named(node: Arc<NodeInner>, service: &str) -> Self {
-        Self::with_node(node, service, None)
+        Self::with_node(node, service, None, None)
     }
 
-    fn with_node(node: Arc<NodeInner>, service: &str, own_node: Option<Node>) -> Self {
+    /// A client of what the reference means.
+    pub(crate) fn referred(node: Arc<NodeInner>, reference: &Reference) -> Self {
+        let whole = Self::with_node(node, &reference.service, Some(Target::of(reference)), None);
+        match reference.key() {
+            Some(key) => whole.selecting(Selection::Key(CallKey::new(key))),
+            None => whole,
+        }
+    }
+
+    fn with_node(
+        node: Arc<NodeInner>,
+        service: &str,
+        target: Option<Target>,
+        own_node: Option<Node>,
+    ) -> Self {
         let codec = if C::PROTOBUF.is_some() { Codec::Protobuf } else { Codec::Exact };
-        let route = routes::route_of(&node, service, C::METHODS, codec);
+        let route = routes::route_of(&node, service, target, C::METHODS, codec);
         Self {
             core: Arc::new(ClientCore { node, route, pinning: None, _own_node: own_node }),
             layers: None,
@@ -338,7 +371,7 @@ impl<C: Contract> Client<C> {
         let identity = Identity::issued_by(&Authority::ephemeral("local")?);
         let (network, name) = (MemoryNetwork::new(0), Arc::clone(&server.name));
         let node = Node::builder("local").identity(identity).memory(&network).serve(server).start().await?;
-        Ok(Self::with_node(Arc::clone(node.inner()), &name, Some(node)))
+        Ok(Self::with_node(Arc::clone(node.inner()), &name, None, Some(node)))
     }
 
     fn pinned(&self) -> Self {
@@ -354,7 +387,8 @@ impl<C: Contract> Client<C> {
 
     /// A client for the same endpoints, with channels in that codec.
     fn in_codec(&self, codec: Codec) -> Self {
-        let whole = routes::route_of(self.node(), self.service_name(), C::METHODS, codec);
+        let whole =
+            routes::route_of(self.node(), self.service_name(), self.route().spec.target, C::METHODS, codec);
         self.on_route(match &self.route().selection {
             Selection::Any => whole,
             some => Arc::new(whole.part(some.clone())),

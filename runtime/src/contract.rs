@@ -7,6 +7,9 @@ mod failure;
 mod names;
 #[cfg(feature = "protobuf")]
 pub(crate) mod protobuf;
+mod reference;
+mod remote;
+mod service_name;
 mod shareable;
 mod status;
 mod travels;
@@ -15,6 +18,12 @@ pub use code::{Code, ErrorCode};
 pub use failure::{CallError, Failure, Outcome, Reason};
 #[cfg(not(feature = "node"))]
 pub use names::{Context, Receiver, Sender};
+pub use reference::ParseRemoteError;
+#[cfg(feature = "node")]
+pub(crate) use reference::{CallbackId, KEY_BYTES_MAX, Reference, Referent};
+pub use remote::Remote;
+#[cfg(feature = "node")]
+pub(crate) use service_name::wrong_name;
 pub use shareable::SyncUnlessAllMethodsTakeMutSelf;
 pub use status::Status;
 pub use travels::{Travels, travels};

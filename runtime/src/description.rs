@@ -7,9 +7,12 @@
 mod merge;
 pub(crate) mod names;
 pub(crate) mod outline;
+pub(crate) mod remotes;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+pub use remotes::REMOTE_FORMAT;
 
 /// A contract, for programs that were not compiled with it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

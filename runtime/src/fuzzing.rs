@@ -34,6 +34,7 @@ use crate::{
     },
     codec::Codec,
     config::Limits,
+    contract::Remote,
     control::query::{Answer, Query},
     service::ArgumentOrder,
     telemetry::TraceParent,
@@ -100,6 +101,18 @@ pub(crate) async fn all_frames(mut frames: Frames) -> (Vec<(u8, Bytes)>, Option<
             Ok(None) => return (seen, None),
             Err(error) => return (seen, Some(error)),
         }
+    }
+}
+
+/// The text of a reference.
+pub fn runtime_remote(bytes: &[u8]) {
+    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    let Ok(remote) = text.parse::<Remote<()>>() else { return };
+    assert_eq!(remote.to_string(), text);
+    assert!(text.contains(&format!("@{}.", remote.node())));
+    for codec in Codec::ALL {
+        let read = codec.encode(&remote).ok().and_then(|written| codec.decode::<Remote<()>>(&written).ok());
+        assert_eq!(read.as_ref(), Some(&remote), "{codec:?}");
     }
 }
 
@@ -196,6 +209,7 @@ pub fn runtime_caller(bytes: &[u8]) {
         calls_max: 4,
         message_bytes_max: LIMIT as u64,
         metadata_bytes_max: 0,
+        has_ended: false,
     };
     let caller = Arc::new(ChannelCaller::new(opened, Codec::MessagePack, Arc::default(), Arc::default()));
     let now = Instant::now();
@@ -457,6 +471,7 @@ mod tests {
                 target("runtime_notes", runtime_notes, 1 << 20),
                 target("runtime_opened", runtime_opened, 8 << 10),
                 target("runtime_question", runtime_question, 32 << 10),
+                target("runtime_remote", runtime_remote, 16 << 10),
                 // As with any value in MessagePack.
                 target("runtime_served", runtime_served, 2 << 20),
                 target("runtime_stream", runtime_stream, 20 << 10),

@@ -115,7 +115,14 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 
 fn life_question() -> Query {
     let service = "guests.Book".to_owned();
-    Query::Life(LifeQuestion { service, incarnation: 7, key: None, run: Some(2), wait_ms: 30_000 })
+    Query::Life(LifeQuestion {
+        service,
+        incarnation: 7,
+        key: None,
+        callback: None,
+        run: Some(2),
+        wait_ms: 30_000,
+    })
 }
 
 fn describe_question() -> Query {
@@ -166,6 +173,11 @@ fn opening() -> Open {
     Open { service: "guests.Book".to_owned(), codec: "msgpack".to_owned(), methods, ..Open::default() }
 }
 
+fn opening_by_reference() -> Open {
+    let (service, codec) = ("chat.Guest".to_owned(), "json".to_owned());
+    Open { service, codec, incarnation: Some(7), callback: (0..16).collect(), ..Open::default() }
+}
+
 fn answer() -> Opened {
     let agreed = OpenedMethod { one_way: true, idempotent: true, ..OpenedMethod::default() };
     let refused = OpenedMethod { refused: "no".to_owned(), unknown: true, ..OpenedMethod::default() };
@@ -175,6 +187,7 @@ fn answer() -> Opened {
         calls_max: 4096,
         message_bytes_max: 4 << 20,
         metadata_bytes_max: 8 << 10,
+        has_ended: false,
     }
 }
 
@@ -190,6 +203,7 @@ fn exact_values() -> Vec<Vector> {
 fn openings() -> Vec<Vector> {
     vec![
         ("open", framed::encode(kind::OPEN, &opening()).into()),
+        ("open_reference", framed::encode(kind::OPEN, &opening_by_reference()).into()),
         ("opened", framed::encode(kind::OPENED, &answer()).into()),
         ("refused", framed::encode_refusal(&Failure::not_executed(Reason::UnknownService, "no")).into()),
     ]
@@ -312,6 +326,8 @@ async fn replies() -> Vec<Vector> {
     let forbidden = OpenedMethod { forbidden: "no".to_owned(), ..OpenedMethod::default() };
     replies.send_news(&Opened { methods: vec![OpenedMethod::default(), forbidden], ..Opened::default() });
     vectors.push(("opened_again", taken(&replies).await));
+    replies.send_news(&Opened { has_ended: true, ..Opened::default() });
+    vectors.push(("opened_ended", taken(&replies).await));
     vectors
 }
 
@@ -349,7 +365,7 @@ where
 }
 
 /// The reasons by their numbers, from 1 on.
-const REASONS: [Reason; 20] = [
+const REASONS: [Reason; 21] = [
     Reason::NoEndpoint,
     Reason::DeadlineExceeded,
     Reason::Cancelled,
@@ -370,6 +386,7 @@ const REASONS: [Reason; 20] = [
     Reason::TooManyHops,
     Reason::Idle,
     Reason::Moving,
+    Reason::Stale,
 ];
 
 /// The three outcomes with the same reason.
@@ -436,6 +453,7 @@ fn the_golden_messages_are_read() {
     let Some(Kind::Response(response)) = read::<Control>("response", kind::CONTROL).kind else { panic!() };
     assert_eq!((response.id, &response.answer[..]), (1, &b"{\"nodes\":[]}"[..]));
     assert_eq!(read::<Open>("open", kind::OPEN), opening());
+    assert_eq!(read::<Open>("open_reference", kind::OPEN), opening_by_reference());
     assert_eq!(read::<Opened>("opened", kind::OPENED), answer());
     let refused = failure_code::from_wire(read("refused", kind::REFUSED));
     assert_eq!(refused, Failure::not_executed(Reason::UnknownService, "no"));

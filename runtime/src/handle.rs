@@ -1,7 +1,9 @@
 //! The handle of a running node.
 
+pub(crate) mod callback;
 pub(crate) mod drain_hold;
 pub(crate) mod node_ref;
+mod remote;
 mod streams;
 
 use std::{fmt, sync::Arc, time::Duration};

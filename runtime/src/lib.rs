@@ -64,6 +64,7 @@
 //! - A **stream** ([`stream()`]) is a bounded sequence of items. A method can take a [`Receiver`], return one, or both.
 //! - A client [by key](ServiceClient::by_key) calls the instance that owns the key. A service may have an entity for each
 //!   key ([`Server::per_key`]): a state and a queue of its own.
+//! - A [`Remote`] is a reference to one service, entity or [callback](Node::callback). It travels in messages.
 //! - A [`Failure`] says what is known of the execution: its [`Outcome`] is *not sent*, *not executed* or *unknown*.
 //! - The [`Directory`] is what this node knows of all others: immutable snapshots, and watches.
 //! - [`Config`] has every setting and limit, with presets for one host, one network and many networks.
@@ -80,7 +81,7 @@
 //!
 //! | feature | without it |
 //! |---|---|
-//! | `node` | there is only what contracts name, for crates that hold contracts: the attribute, [`Failure`], [`CallError`], and the names of [`Context`], [`Sender`] and [`Receiver`] |
+//! | `node` | there is only what contracts name, for crates that hold contracts: the attribute, [`Failure`], [`CallError`], [`Remote`], and the names of clients, [`Context`], [`Sender`] and [`Receiver`] |
 //! | `aws-lc` | take `ring` for the cryptography |
 //! | `chitchat` | gossip is by pulses, and a mesh that gossips by chitchat refuses the node |
 //! | `dns` | the system's resolver looks up the seeds' host names |
@@ -181,7 +182,7 @@ mod time;
 #[cfg(feature = "node")]
 mod wire;
 
-pub use contract::{CallError, Code, ErrorCode, Failure, Outcome, Reason, Status};
+pub use contract::{CallError, Code, ErrorCode, Failure, Outcome, ParseRemoteError, Reason, Remote, Status};
 #[cfg(not(feature = "node"))]
 pub use contract::{Context, Receiver, Sender};
 pub use qmesh_macros::{Describe, service};
@@ -205,9 +206,9 @@ pub use crate::{
     config::{Config, ConfigError, Limits},
     control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
     events::{Events, Happened, MeshEvent, Severity},
-    handle::{Node, node_ref::NodeRef},
+    handle::{Node, callback::Callback, node_ref::NodeRef},
     layer::{CallLayer, Next, Request, Response},
-    node::DataDirError,
+    node::{CallbackError, DataDirError},
     report::{
         About, ActorRow, Certainty, Deadlock, EndReason, Ended, Flow, Latency, MethodInfo, Monitored,
         NodeInfo, RefusedInfo, ServiceInfo, ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped,
@@ -315,7 +316,7 @@ pub mod __cli {
 #[doc(hidden)]
 pub mod __private {
     pub use crate::{
-        __with_node as with_node,
+        __with_node as with_node, __without_node as without_node,
         contract::{Failure, SyncUnlessAllMethodsTakeMutSelf, Travels, travels},
     };
     #[cfg(feature = "node")]
@@ -327,6 +328,7 @@ pub mod __private {
             names::origin,
             outline::{MethodOutline, Outline, ProtobufFiles, probe},
         },
+        handle::callback::HasClient,
         service::{
             Answers, CallResult, Context, Contract, Fallible, FallibleStreaming, Form, Forms, Holder, Never,
             Plain, Ports, Reply, Responder, Returns, Serve, Server, StreamForm, StreamForms, StreamReply,
@@ -363,6 +365,20 @@ macro_rules! __with_node {
     ($($item:tt)*) => {};
 }
 
+/// Keeps what `#[qmesh::service]` writes instead, if this crate lacks the feature `node`.
+#[cfg(not(feature = "node"))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __without_node {
+    ($($item:tt)*) => { $($item)* };
+}
+#[cfg(feature = "node")]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __without_node {
+    ($($item:tt)*) => {};
+}
+
 /// The programs in the README and on the pages for users compile.
 #[cfg(doctest)]
 mod documents {
@@ -381,6 +397,8 @@ mod documents {
     struct Calls;
     #[doc = include_str!("../../docs/entities.md")]
     struct Entities;
+    #[doc = include_str!("../../docs/remote.md")]
+    struct Remote;
     #[doc = include_str!("../../docs/security.md")]
     struct Security;
     #[cfg(all(unix, feature = "stdio"))]

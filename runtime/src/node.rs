@@ -8,9 +8,11 @@
 //!  |    |- session                       a loop, restarted with backoff
 //!  |    '- channel/<n>                   a loop; its calls fail with an outcome when it ends
 //!  |- client/<n>                         a loop: the session of a command line
+//!  |- callback/<name>/<n>                an actor, restarted by the policy of its server
 //!  '- service/<name>                     an actor, restarted by the policy of the service
 //! ```
 
+mod callbacks;
 pub(crate) mod data_dir;
 mod info;
 pub(crate) mod issuers;
@@ -26,14 +28,18 @@ mod shutdown;
 pub(crate) mod sockets;
 mod state;
 pub(crate) mod stranding;
+mod target;
 pub(crate) mod troubles;
 mod watched;
 
+pub use callbacks::CallbackError;
+pub(crate) use callbacks::CallbackGuard;
 pub use data_dir::DataDirError;
 #[cfg(feature = "opentelemetry")]
 pub(crate) use metrics::observe;
 pub(crate) use peers::peer::Peer;
 pub(crate) use state::{KeptRoutes, NodeInner, Parts};
+pub(crate) use target::{Target, TargetLife, stale};
 pub(crate) use watched::{Watched, offers};
 
 /// The path of a node's own supervisor.

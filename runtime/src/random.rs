@@ -42,6 +42,11 @@ impl Random {
     }
 }
 
+/// A number that nobody can guess. No seed replays it, so nothing may depend on its value.
+pub(crate) fn secret() -> u128 {
+    rand::random()
+}
+
 // === impl Random ===
 
 impl Default for Random {

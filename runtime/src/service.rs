@@ -26,7 +26,6 @@ mod layered;
 mod layered_calls;
 mod lifecycle;
 mod methods;
-mod name;
 pub(crate) mod negotiate;
 mod notes;
 mod raw;
@@ -62,6 +61,7 @@ pub use streams::{Answers, FallibleStreaming, StreamForms, StreamResult, Streami
 pub use warm_up::WarmUp;
 pub(crate) use withdrawal::Withdrawal;
 
+pub(crate) use crate::contract::wrong_name;
 pub(crate) use acknowledgement::OneWays;
 pub(crate) use actor::{Mailbox, Recipient};
 pub(crate) use argument_order::{ArgumentOrder, ArgumentOrders};
@@ -75,7 +75,6 @@ pub(crate) use host::Host;
 pub(crate) use inbox::Inbox;
 pub(crate) use keys::{Instance, Instances, KeyHost, Yielded};
 pub(crate) use layered::{LayeredSend, one_way_timed_out};
-pub(crate) use name::wrong_name;
 pub(crate) use replies::Replies;
 pub(crate) use reply::{LocalAnswer, RawReply, Settled, put_reply_head};
 pub(crate) use revision::{Revision, StateChanges};

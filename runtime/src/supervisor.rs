@@ -54,6 +54,7 @@ pub(crate) enum Message {
     Start(ChildSpec, RpcReplyPort<Result<(), String>>),
     Respawn { name: String, generation: u64 },
     Stop(String, RpcReplyPort<()>),
+    Kill(String, RpcReplyPort<()>),
 }
 
 struct Supervisor;
@@ -125,6 +126,12 @@ impl SupervisorRef {
         drop(self.actor.call(|reply| Message::Stop(name.to_owned(), reply), None).await);
     }
 
+    /// Ends a child without waiting for its handler, and takes it out of the tree even if it was given up.
+    pub(crate) async fn kill(&self, name: &str) {
+        // If the supervisor has ended, it has no children.
+        drop(self.actor.call(|reply| Message::Kill(name.to_owned(), reply), None).await);
+    }
+
     /// Ends the supervisor and everything below it. Work in progress is dropped.
     pub(crate) fn end_soon(&self) {
         self.actor.get_cell().kill();
@@ -166,6 +173,10 @@ impl Actor for Supervisor {
             Message::Respawn { name, generation } => state.respawn(&myself, &name, generation).await,
             Message::Stop(name, reply) => {
                 state.stop(&name).await;
+                drop(reply.send(()));
+            }
+            Message::Kill(name, reply) => {
+                state.kill(&name);
                 drop(reply.send(()));
             }
         }
@@ -231,6 +242,13 @@ impl State {
             if cell.stop_and_wait(None, Some(std::time::Duration::from_secs(1))).await.is_err() {
                 cell.kill();
             }
+        }
+        self.tree.ended_below(&self.path_of(name));
+    }
+
+    fn kill(&mut self, name: &str) {
+        if let Some(cell) = self.children.remove(name).and_then(|child| child.cell) {
+            cell.kill();
         }
         self.tree.ended_below(&self.path_of(name));
     }

@@ -1,5 +1,8 @@
 //! Calls between nodes, as a user writes them.
 
+#[path = "calls/remote.rs"]
+mod remote;
+
 use std::{sync::Arc, time::Duration};
 
 use qmesh::{Outcome, Reason, RestartPolicy, prelude::*, testing::Mesh};

@@ -7,7 +7,7 @@ use std::{
 
 use qmesh_transport::NodeId;
 
-use super::Snapshot;
+use super::{Departure, Snapshot, departures::Departures};
 use crate::{NodeRecord, NodeState, membership::Event};
 
 /// The newest record of each node, and which nodes show signs of life.
@@ -19,11 +19,12 @@ pub(super) struct Reducer {
     own: NodeId,
     records: BTreeMap<NodeId, Arc<NodeRecord>>,
     alive: BTreeSet<NodeId>,
+    departures: Departures,
 }
 
 impl Reducer {
     pub(super) const fn new(own: NodeId) -> Self {
-        Self { own, records: BTreeMap::new(), alive: BTreeSet::new() }
+        Self { own, records: BTreeMap::new(), alive: BTreeSet::new(), departures: Departures::new() }
     }
 
     /// Applies an event. Returns whether the snapshot changes.
@@ -45,6 +46,10 @@ impl Reducer {
         Snapshot::new(version, living, gone.map(|record| record.id).collect())
     }
 
+    pub(super) fn last_departure(&self, node: NodeId) -> Option<Departure> {
+        self.departures.of(node)
+    }
+
     fn record(&mut self, record: Arc<NodeRecord>) -> bool {
         let known = self.records.get(&record.id);
         if known.is_some_and(|known| known.order() >= record.order()) {
@@ -52,12 +57,18 @@ impl Reducer {
         }
         let was_visible = known.is_some_and(|known| self.is_visible(known));
         let changed = was_visible || self.is_visible(&record);
+        if record.state == NodeState::Gone {
+            self.departures.add(&record);
+        }
         self.records.insert(record.id, record);
         changed
     }
 
     fn alive(&mut self, alive: BTreeSet<NodeId>) -> bool {
         let before = std::mem::replace(&mut self.alive, alive);
+        for record in before.difference(&self.alive).filter_map(|id| self.records.get(id)) {
+            self.departures.add(record);
+        }
         before.symmetric_difference(&self.alive).any(|id| self.is_announced(*id))
     }
 
@@ -77,6 +88,7 @@ impl Reducer {
         let Some(record) = record else { return false };
         let was_visible = self.is_visible(record);
         let gone = NodeRecord { state: NodeState::Gone, ..NodeRecord::clone(record) };
+        self.departures.add(&gone);
         self.records.insert(id, Arc::new(gone));
         was_visible
     }

@@ -31,6 +31,26 @@ fn ready(number: u8, order: (u64, u64)) -> Arc<NodeRecord> {
     record(number, order, NodeState::Ready)
 }
 
+#[test]
+fn a_departure_is_remembered_after_its_record_is_forgotten() {
+    let last = |steps| directory(steps).last_departure(id(1)).map(|last| (last.incarnation, last.has_left));
+    assert_eq!(last(vec![Record(ready(1, (7, 1)))]), None, "it was not seen alive yet");
+    assert_eq!(last(vec![Record(ready(1, (7, 1))), Alive(&[1])]), None);
+    assert_eq!(last(vec![Record(ready(1, (7, 1))), Alive(&[1]), Alive(&[]), Forgotten(1)]), Some((7, false)));
+    assert_eq!(last(vec![Record(record(1, (7, 2), NodeState::Gone)), Forgotten(1)]), Some((7, true)));
+}
+
+#[test]
+fn the_earliest_departure_is_forgotten_after_1024_others() {
+    let directory = Directory::new(OWN);
+    let id = |number: u128| NodeId::from_bytes(number.to_be_bytes());
+    for number in 1..=1025 {
+        let gone = NodeRecord { id: id(number), ..NodeRecord::clone(&record(1, (7, 2), NodeState::Gone)) };
+        directory.apply(Event::Records(vec![Arc::new(gone)]));
+    }
+    assert_eq!([1, 2].map(|number| directory.last_departure(id(number)).is_some()), [false, true]);
+}
+
 /// One step of a test script.
 enum Step {
     Record(Arc<NodeRecord>),

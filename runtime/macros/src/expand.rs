@@ -102,13 +102,15 @@ impl<'a> Expansion<'a> {
     }
 
     /// The trait, and the proof that its types can be sent. All other items need a node: `with_node`
-    /// drops them from a program without the feature `node`.
+    /// drops them from a program without the feature `node`, which gets the name of the client alone.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
         let mut items = self.declare_trait();
         items.extend(self.require_sendable_types());
         let served = self.serve_and_call();
         items.extend(generate!(#private::with_node! { #served }));
+        let named = self.name_client();
+        items.extend(generate!(#private::without_node! { #named }));
         items
     }
 

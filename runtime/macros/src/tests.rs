@@ -25,13 +25,18 @@ fn expand(attribute: &str, item: &str) -> String {
     prettyplease::unparse(&file)
 }
 
-/// What the macro `with_node` makes of an item.
+/// What the macros `with_node` and `without_node` make of an item.
 fn with_node(item: Item) -> Vec<Item> {
     match item {
         Item::Macro(ItemMacro { mac, .. })
             if mac.path.segments.last().is_some_and(|last| last.ident == "with_node") =>
         {
             syn::parse2::<File>(mac.tokens).expect("it keeps items").items
+        }
+        Item::Macro(ItemMacro { mac, .. })
+            if mac.path.segments.last().is_some_and(|last| last.ident == "without_node") =>
+        {
+            Vec::new()
         }
         item => vec![item],
     }

@@ -14,10 +14,11 @@ use std::{any::Any, cmp::Ordering, fmt, sync::Arc};
 use qmesh_transport::NodeId;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::call::{Failure, Reason};
+use crate::{
+    call::{Failure, Reason},
+    contract::KEY_BYTES_MAX,
+};
 
-/// The longest key in bytes.
-pub(crate) const BYTES_MAX: usize = 256;
 /// Larger weights count as this one.
 const WEIGHT_MAX: u32 = 1000;
 
@@ -84,9 +85,9 @@ impl CallKey {
     /// The key is empty or too long: *not sent*.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         match self.text().len() {
-            1..=BYTES_MAX => Ok(()),
+            1..=KEY_BYTES_MAX => Ok(()),
             length => {
-                let detail = format!("the key has {length} bytes; a key has 1 to {BYTES_MAX}");
+                let detail = format!("the key has {length} bytes; a key has 1 to {KEY_BYTES_MAX}");
                 Err(Failure::not_sent(Reason::BadArguments, detail))
             }
         }

@@ -273,7 +273,7 @@ impl CallAttempts {
 
     /// Opens a channel to this endpoint for this call alone.
     pub(crate) async fn open_dedicated(&self, remote: &Arc<Remote>) -> Result<DedicatedChannel, Failure> {
-        let link = remote.wait_for_session(&self.node, self.deadline()).await?;
+        let link = remote.wait_for_session(&self.node, &self.route, self.deadline()).await?;
         let streams = remote.hold_session(&link);
         let codec = self.route.codec(&link);
         let request = self.route.open_request_for(codec, self.terms.method);
@@ -309,6 +309,10 @@ impl CallAttempts {
             if all_failed && let Some(failure) = self.take_lasting_failure() {
                 return Err(failure);
             }
+            let referred = self.route.referred();
+            if let Some(end) = referred.and_then(|referred| referred.end(&self.node)) {
+                return Err(end.after(self.last_failure.as_ref()));
+            }
             if !is_offered && let Some(wrong) = wrong_name(&self.route.spec.service) {
                 return Err(Failure::not_sent(Reason::NoEndpoint, wrong));
             }
@@ -316,7 +320,7 @@ impl CallAttempts {
             // somebody typed on a command line. Only tools ask for a channel without methods, to
             // learn them.
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
-            if !is_by_tool && !is_offered {
+            if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();
                 self.node.troubles().unserved.record(&self.route.spec.service, caller.as_deref());
             }
@@ -337,6 +341,15 @@ impl CallAttempts {
         if let Some(node) = selection.node_name().filter(|_| is_offered) {
             let detail = format!("{node} could not be reached in time");
             return Failure::not_sent(Reason::Unreachable, detail).at(node);
+        }
+        if let Some(referred) = self.route.referred() {
+            return match self.route.table(&self.node).remotes().next().map(Remote::name) {
+                Some(node) => {
+                    Failure::not_sent(Reason::Unreachable, format!("{node} could not be reached in time"))
+                        .at(node)
+                }
+                None => referred.absence(&self.node),
+            };
         }
         if is_offered {
             let detail = format!("no node that serves {service} could be reached in time");

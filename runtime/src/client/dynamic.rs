@@ -89,7 +89,7 @@ pub(crate) async fn call_json(
     call: JsonCall<'_>,
     parent: Trace,
 ) -> Result<Json, DynamicError<Json>> {
-    let whole = route_to_method(node, guest, call.service, Codec::Json, call.method);
+    let whole = route_to_method(node, guest, call.service, None, Codec::Json, call.method);
     let route = match call.key {
         Some(key) => Arc::new(whole.part(Selection::Key(CallKey::new(key)))),
         None => whole,

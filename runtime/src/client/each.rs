@@ -31,8 +31,8 @@ where
     A: Fn(&Arc<NodeRecord>) -> F,
 {
     let snapshot = node.snapshot();
-    let offering = snapshot.endpoints(&route.spec.service).iter();
-    let selected = offering.filter(|record| route.selection.admits(&record.name, record.id));
+    let offering = route.records(node, &snapshot);
+    let selected = offering.iter().filter(|record| route.selection.admits(&record.name, record.id));
     let asking: Vec<_> = selected.map(|record| (record.name.clone(), record.id, ask(record))).collect();
     async move {
         let asking = asking.into_iter().map(|(node, id, asked)| async move {

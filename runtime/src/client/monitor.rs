@@ -9,11 +9,12 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use tokio::time::timeout;
 
 use crate::{
     call::Cancel,
     client::Route,
-    node::{NodeInner, Watched, offers},
+    node::{NodeInner, Target, TargetLife, Watched, offers},
     report::{EndReason, Ended, Monitored},
 };
 
@@ -39,16 +40,28 @@ impl Monitor {
     pub(super) fn new(node: &Arc<NodeInner>, route: &Route) -> Self {
         let (service, selection) = (Arc::clone(&route.spec.service), &route.selection);
         let (snapshot, key) = (node.snapshot(), selection.key().map(|key| Arc::clone(key.text())));
-        let instance = match &key {
+        let watches = Arc::<Cancel>::default();
+        let callback = route.spec.target.and_then(|target| target.callback);
+        let watched = Watched {
+            service: Arc::clone(&service),
+            instance: None,
+            key,
+            callback,
+            watches: Arc::clone(&watches),
+        };
+        if let Some(target) = route.spec.target {
+            let waiting = Box::pin(target_end(Arc::clone(node), target, watched));
+            return Self { watches, state: State::Waiting(waiting) };
+        }
+        let instance = match &watched.key {
             Some(key) => node.key_owners(&snapshot, &service).of(key).and_then(|owner| snapshot.node(owner)),
             None if selection.is_explicit() => snapshot
                 .nodes()
                 .find(|record| selection.admits(&record.name, record.id) && offers(record, &service)),
             None => None,
         };
-        let watches = Arc::<Cancel>::default();
         let is_missing = selection.is_explicit() && instance.is_none();
-        let watched = Watched { service, instance: instance.cloned(), key, watches: Arc::clone(&watches) };
+        let watched = Watched { instance: instance.cloned(), ..watched };
         let waiting: BoxFuture<'static, _> = if is_missing {
             let named = selection.node_name().map(str::to_owned);
             let what = Monitored { node: named, ..watched.shown() };
@@ -79,6 +92,27 @@ impl Monitor {
             Poll::Ready(())
         })
         .await;
+    }
+}
+
+/// Waits for the end of what a reference means. Gossip has the time of a call to tell of its node.
+async fn target_end(node: Arc<NodeInner>, target: Target, watched: Watched) -> Ended {
+    let heard = timeout(node.config().call_timeout, async {
+        loop {
+            let mut changes = node.follow_changes();
+            match target.life(&node, &node.snapshot()) {
+                TargetLife::Unheard => changes.changed().await,
+                known => return known,
+            }
+        }
+    });
+    match heard.await {
+        Ok(TargetLife::Lives(record)) => {
+            node.control().monitor(Arc::clone(&node), Watched { instance: Some(record), ..watched }).await
+        }
+        Ok(TargetLife::Over(EndReason::Silent)) => Ended::presumed(watched.shown(), EndReason::Silent),
+        Ok(TargetLife::Over(why)) => Ended::proven(watched.shown(), why),
+        Ok(TargetLife::Unheard) | Err(_) => Ended::presumed(watched.shown(), EndReason::NotThere),
     }
 }
 

@@ -155,8 +155,11 @@ where
 
     /// Sends to the endpoint on this node, without waiting.
     fn send_local_now(&self, arguments: A) -> Result<(), Failure> {
-        let not_ready = || Failure::not_sent(Reason::Unreachable, "no endpoint has been reached yet");
         let Invocation { client, method, options, .. } = &self.invocation;
+        let not_ready = || {
+            let end = client.route().referred().and_then(|referred| referred.end(client.node()));
+            end.unwrap_or_else(|| Failure::not_sent(Reason::Unreachable, "no endpoint has been reached yet"))
+        };
         let head = options.one_way_head(client.node().config())?;
         // Held until the send is queued, so that the sends of a pinned client keep their order.
         let pinned = client.pinning().map(|pinning| pinning.try_endpoint());
@@ -168,7 +171,8 @@ where
         let local = local.ok_or_else(not_ready)?;
         options.set_destination(client.node().name());
         if !local.inbox.try_admit(1) {
-            return Err(queue_full());
+            let is_revoked = local.core.callback.is_some() && local.inbox.is_closed();
+            return Err(if is_revoked { local.inbox.closed_failure() } else { queue_full() });
         }
         let envelope = Envelope::new((self.make)(arguments), *method, Conditions::one_way(head));
         match local.send_own(envelope, Instant::now())? {

@@ -498,7 +498,12 @@ impl ChannelCaller {
                 Ok(())
             }
             kind::OPENED if bytes.len() <= NEWS_BYTES_MAX => {
-                self.refusals.replace(&framed::decode_news(bytes)?);
+                let news = framed::decode_news(bytes)?;
+                if news.has_ended {
+                    self.retire();
+                } else {
+                    self.refusals.replace(&news);
+                }
                 Ok(())
             }
             other => Err(FrameError::Unexpected(other)),

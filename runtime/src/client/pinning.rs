@@ -79,6 +79,9 @@ impl Pinning {
         let queued = QueuedCall(Arc::clone(self));
         let first = timeout_at(attempts.deadline(), Arc::clone(&self.queue).lock_owned()).await;
         let turn = TurnPermit { _first_in_queue: first.map_err(turn_timed_out)?, _queued: queued };
+        if let Some(end) = attempts.route.referred().and_then(|referred| referred.end(&attempts.node)) {
+            return Err(end);
+        }
         // A call on another thread may hold the lock while it encodes large arguments.
         let known = loop {
             let known = self.endpoint.try_lock().map(|endpoint| endpoint.clone());

@@ -18,7 +18,7 @@ use crate::{
         open::{self, OpenChannel},
         outgoing_calls::{self, ChannelCaller},
     },
-    node::{NodeInner, Peer, peers::peer::SessionHold},
+    node::{NodeInner, Peer, Target, peers::peer::SessionHold},
     supervisor::Work,
     task::Executor,
     wire::link::{CallingEnd, Link},
@@ -76,6 +76,12 @@ impl Remote {
     /// later one.
     pub(crate) fn is_same_incarnation(&self) -> bool {
         self.peer.current().is_some_and(|link| link.incarnation() == self.incarnation)
+    }
+
+    /// This endpoint as the target of a reference. The session may know of a later life than the directory.
+    pub(crate) fn target(&self) -> Target {
+        let incarnation = self.peer.current().map_or(self.incarnation, |link| link.incarnation());
+        Target { node: self.node(), incarnation, callback: None }
     }
 
     /// Whether calls may go here: the session is up, or was not tried yet.
@@ -155,7 +161,7 @@ impl Remote {
         if let Some(open) = self.channel() {
             return Ok(open);
         }
-        let link = self.wait_for_session(node, deadline).await?;
+        let link = self.wait_for_session(node, route, deadline).await?;
         let limits = &node.config().limits;
         let codec = route.codec(&link);
         let OpenChannel { opened, frames, writer, pace } =
@@ -177,16 +183,18 @@ impl Remote {
 
     /// Waits for a session with the node, which is dialled if there is none.
     ///
-    /// A failure is *not sent*.
+    /// A failure is *not sent*, or *not executed* if the route's reference means an earlier life of the node.
     pub(crate) async fn wait_for_session(
         &self,
         node: &Arc<NodeInner>,
+        route: &Route,
         deadline: Instant,
     ) -> Result<Arc<Link>, Failure> {
         // Given up before the deadline, so that the call has time for another endpoint.
         let timed_out = |_elapsed| Failure::not_sent(Reason::Unreachable, "no session in time");
         let session = timeout_at(Instant::now() + LINK_MAX, self.peer.link(node, deadline));
-        session.await.map_err(timed_out)?
+        let link = session.await.map_err(timed_out)??;
+        route.spec.target.map_or(Ok(()), |target| target.check_session(&link)).map(|()| link)
     }
 
     /// Keeps a session open for a call with streams, even if a newer session replaces it.

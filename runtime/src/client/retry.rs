@@ -1,13 +1,15 @@
 //! Decides whether a failed attempt of a call is retried, and when.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use qmesh_discovery::NodeRecord;
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     call::{Failure, Outcome, Reason},
     client::{Remote, attempts::CallAttempts},
+    node::offers,
     service::{Endpoint, negotiate},
     task::Following,
 };
@@ -57,7 +59,9 @@ impl CallAttempts {
         let is_safe = failure.outcome() != Outcome::Unknown || (may_run_twice && self.allows_two_runs());
         let may_retry = is_safe && may_succeed_later(failure.reason());
         // A key that moves is no fault of the service, and the next attempt puts no load on it.
-        let costs_retry = failure.outcome() != Outcome::NotSent && failure.reason() != Reason::Moving;
+        let costs_retry = failure.outcome() != Outcome::NotSent
+            && failure.reason() != Reason::Moving
+            && !self.waits_for_warm_up(&failure);
         let mut failure = failure.after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
             return Err(failure);
@@ -70,6 +74,16 @@ impl CallAttempts {
         self.node.counters().retried();
         self.last_failure = Some(failure);
         Ok(())
+    }
+
+    /// Whether the service of a reference is not ready. Other calls wait for the directory then, at no cost.
+    fn waits_for_warm_up(&self, failure: &Failure) -> bool {
+        let Some(target) = self.route.spec.target.filter(|target| target.callback.is_none()) else {
+            return false;
+        };
+        let is_listed = |record: &Arc<NodeRecord>| offers(record, &self.route.spec.service);
+        (failure.outcome(), failure.reason()) == (Outcome::NotExecuted, Reason::Unavailable)
+            && !self.node.snapshot().node(target.node).is_some_and(is_listed)
     }
 
     /// Whether the caller's contract lets the method run twice. Both sides must say so, since a newer
@@ -136,5 +150,6 @@ const fn may_succeed_later(reason: Reason) -> bool {
             | Reason::TooLarge
             | Reason::Refused
             | Reason::UnknownCodec
+            | Reason::Stale
     )
 }

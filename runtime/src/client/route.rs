@@ -2,6 +2,7 @@
 //! call takes.
 
 use std::{
+    borrow::Cow,
     fmt,
     sync::{
         Arc, OnceLock,
@@ -15,18 +16,18 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use qmesh_discovery::Snapshot;
+use qmesh_discovery::{NodeRecord, Snapshot};
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use crate::{
     call::{Caller, Method},
     client::{
-        Remote, load::QUICK_CALL_MAX, outgoing_calls::ChannelCaller, retry_budget::RetryBudget,
-        selection::Selection,
+        Remote, load::QUICK_CALL_MAX, outgoing_calls::ChannelCaller, referred::Referred,
+        retry_budget::RetryBudget, selection::Selection,
     },
     codec::Codec,
-    node::NodeInner,
+    node::{NodeInner, Target, offers},
     random::Random,
     service::Endpoint,
     telemetry::CallMetrics,
@@ -52,6 +53,9 @@ pub(crate) struct RouteSpec {
     pub(crate) idempotent: Vec<bool>,
     /// The command line for which this node calls, if it does.
     pub(crate) guest: Option<Caller>,
+    /// The only endpoint, if the route was made from a reference. Such a route shares no channel with the route to the
+    /// service, since a channel of that route may lead to a later life of the node.
+    pub(crate) target: Option<Target>,
 }
 
 /// The endpoints of one service. All clients of the service on a node share one route, except for
@@ -176,6 +180,7 @@ impl Route {
     }
 
     pub(crate) fn open_request(&self, codec: Codec) -> Open {
+        let callback = self.spec.target.and_then(|target| target.callback);
         Open {
             service: self.spec.service.to_string(),
             codec: codec.name().to_owned(),
@@ -183,6 +188,8 @@ impl Route {
             patience_ms: 0,
             guest: self.spec.guest.as_ref().map(guest::to_wire),
             takes_news: true,
+            incarnation: self.spec.target.map(|target| target.incarnation),
+            callback: callback.map(|id| id.0.to_be_bytes().to_vec()).unwrap_or_default(),
         }
     }
 
@@ -190,6 +197,20 @@ impl Route {
     pub(crate) fn open_request_for(&self, codec: Codec, method: usize) -> Open {
         let methods = self.spec.methods.get(method).cloned().into_iter().collect();
         Open { methods, takes_news: false, ..self.open_request(codec) }
+    }
+
+    /// What the route asks for, if it was made from a reference.
+    pub(super) fn referred(&self) -> Option<Referred<'_>> {
+        let (service, selection) = (&*self.spec.service, &self.selection);
+        self.spec.target.as_ref().map(|target| Referred { target, service, selection })
+    }
+
+    /// The records of the nodes that have endpoints of the whole route.
+    pub(super) fn records<'a>(&self, node: &NodeInner, snapshot: &'a Snapshot) -> Cow<'a, [Arc<NodeRecord>]> {
+        match self.referred() {
+            Some(referred) => referred.record(node, snapshot).into_iter().collect(),
+            None => snapshot.endpoints(&self.spec.service).into(),
+        }
     }
 
     /// The endpoints, as of now.
@@ -228,13 +249,21 @@ impl Route {
         }
         let (service, selection) = (&self.spec.service, &self.selection);
         let owner = selection.key().map(|key| node.key_owners(&snapshot, service).of(key.text()));
-        let admits =
-            |name: &str, id| owner.map_or_else(|| selection.admits(name, id), |owner| owner == Some(id));
+        let admits = |name: &str, id| match (owner, self.spec.target) {
+            (None, _) => selection.admits(name, id),
+            (Some(owner), None) => owner == Some(id),
+            // If nobody owns the key, the node of the reference says why.
+            (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
+        };
         let remotes = self.remotes(node, &snapshot, &known, &admits);
         for target in &remotes {
             target.remote.request_session(node);
         }
-        let local = if admits(node.name(), node.id()) { node.service(service) } else { None };
+        let local = match self.spec.target {
+            _ if !admits(node.name(), node.id()) => None,
+            Some(target) => target.local(node, service),
+            None => node.service(service),
+        };
         self.table.store(Arc::new(EndpointTable {
             version,
             local,
@@ -252,23 +281,26 @@ impl Route {
         known: &[RemoteEndpoint],
         admits: &dyn Fn(&str, NodeId) -> bool,
     ) -> Vec<RemoteEndpoint> {
-        let is_selected = |record: &&Arc<qmesh_discovery::NodeRecord>| {
-            record.id != node.id() && admits(&record.name, record.id)
-        };
-        let records = snapshot.endpoints(&self.spec.service).iter().filter(is_selected);
-        let remote = |record: &Arc<qmesh_discovery::NodeRecord>| {
-            let offered = record.services.iter().find(|service| service.name == *self.spec.service)?;
+        let is_selected =
+            |record: &&Arc<NodeRecord>| record.id != node.id() && admits(&record.name, record.id);
+        let remote = |record: &Arc<NodeRecord>| {
             let peer = node.peer(record.id);
             let known =
                 known.iter().map(|target| &target.remote).find(|known| known.is_of(record, &peer)).cloned();
+            if let Some(target) = self.spec.target {
+                // If the record lacks the service, its node has to say why, on a new channel.
+                let known = known.filter(|_| target.callback.is_some() || offers(record, &self.spec.service));
+                return Some(RemoteEndpoint::of(
+                    known.unwrap_or_else(|| Arc::new(Remote::new(peer, record, 1))),
+                ));
+            }
+            let offered = record.services.iter().find(|service| service.name == *self.spec.service)?;
             // An endpoint of weight 0 is not used, unless this node uses it already or asks for it.
             let is_used = offered.weight > 0 || self.selection.is_explicit();
             let new = || is_used.then(|| Arc::new(Remote::new(peer, record, offered.weight)));
-            let remote = known.or_else(new)?;
-            let channel = remote.channel();
-            Some(RemoteEndpoint { remote, channel })
+            known.or_else(new).map(RemoteEndpoint::of)
         };
-        records.filter_map(remote).collect()
+        self.records(node, snapshot).iter().filter(is_selected).filter_map(remote).collect()
     }
 }
 
@@ -356,6 +388,10 @@ impl EndpointTable {
 }
 
 impl RemoteEndpoint {
+    fn of(remote: Arc<Remote>) -> Self {
+        Self { channel: remote.channel(), remote }
+    }
+
     /// The channel, if it is open.
     #[inline]
     pub(crate) fn channel(&self) -> Option<&Arc<ChannelCaller>> {

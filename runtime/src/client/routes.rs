@@ -9,7 +9,7 @@ use crate::{
     call::Method,
     client::{Route, RouteSpec},
     codec::Codec,
-    node::{KeptRoutes, NodeInner},
+    node::{KeptRoutes, NodeInner, Target},
     wire::methods,
 };
 
@@ -17,7 +17,7 @@ use crate::{
 /// names.
 const UNUSED_MAX: usize = 256;
 
-/// The routes, by the name of the service and the codec.
+/// The routes, by the name of the service, the codec, and the target of a reference.
 #[derive(Debug, Default)]
 pub(crate) struct Routes(DashMap<RouteKey, Arc<Route>>);
 
@@ -25,12 +25,14 @@ pub(crate) struct Routes(DashMap<RouteKey, Arc<Route>>);
 struct RouteKey {
     service: Arc<str>,
     codec: Codec,
+    target: Option<Target>,
 }
 
 /// The route to a service, shared with the node's other clients of the same contract and codec.
 pub(crate) fn route_of(
     node: &NodeInner,
     service: &str,
+    target: Option<Target>,
     contract: &'static [Method],
     codec: Codec,
 ) -> Arc<Route> {
@@ -38,7 +40,7 @@ pub(crate) fn route_of(
     let requested = methods::to_request(contract);
     let idempotent: Vec<_> = contract.iter().map(|method| method.idempotent).collect();
     let is_same = |known: &Route| known.spec.methods == requested && known.spec.idempotent == idempotent;
-    let key = RouteKey { service: service.into(), codec };
+    let key = RouteKey { service: service.into(), codec, target };
     let known = routes.0.get(&key).map(|route| Arc::clone(&route));
     if let Some(known) = known.filter(|known| is_same(known)) {
         return known;
@@ -49,6 +51,7 @@ pub(crate) fn route_of(
         methods: requested.clone(),
         idempotent: idempotent.clone(),
         guest: None,
+        target,
     };
     let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
     let kept = routes.keep(key, &route);

@@ -72,6 +72,12 @@ pub enum Reason {
     /// know yet that it has moved. The runtime repeats such a call until its deadline.
     #[serde(rename(serialize = "Unavailable"))]
     Moving,
+    /// The call was made by a [`Remote`](crate::Remote) whose endpoint has ended: its node has restarted, left or
+    /// fallen silent, its callback was dropped, or its key belongs to another node. The call is not retried.
+    #[serde(rename(serialize = "Unavailable"))]
+    // It is never written, and would change the description of every contract that has a failure in it.
+    #[cfg_attr(feature = "node", schemars(skip))]
+    Stale,
     /// A reason of a later version of qmesh, which this version does not know.
     #[serde(other, rename(serialize = "Unavailable"))]
     Other,

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
+    contract::CallbackId,
     control::query::{LifeQuestion, RunState},
     events,
     node::{NodeInner, ROOT},
@@ -47,11 +48,18 @@ async fn of_entity(lives: &Lives, key: &str, run: Option<u64>, deadline: Instant
     }
 }
 
-fn state(node: &NodeInner, LifeQuestion { service, incarnation, run, .. }: &LifeQuestion) -> RunState {
+fn state(
+    node: &NodeInner,
+    LifeQuestion { service, incarnation, callback, run, .. }: &LifeQuestion,
+) -> RunState {
     if *incarnation != node.incarnation() {
         return RunState::Replaced;
     }
-    let Some(runs) = node.tree().runs(&format!("{ROOT}/service/{service}")) else {
+    let path = match callback {
+        Some(id) => node.callback_path(service, CallbackId(u128::from_be_bytes(*id))),
+        None => Some(format!("{ROOT}/service/{service}")),
+    };
+    let Some(runs) = path.and_then(|path| node.tree().runs(&path)) else {
         return RunState::NotServed;
     };
     match (run, runs.last_failure) {

@@ -198,7 +198,9 @@ async fn ask(
     run: Option<u64>,
 ) -> Option<RunState> {
     let (service, key) = (watched.service.to_string(), watched.key.as_ref().map(ToString::to_string));
-    let asked = LifeQuestion { service, incarnation: record.incarnation, key, run, wait_ms: WAIT_MS };
+    let callback = watched.callback.map(|id| id.0.to_be_bytes());
+    let asked =
+        LifeQuestion { service, incarnation: record.incarnation, key, callback, run, wait_ms: WAIT_MS };
     match questions::ask_in_time(node, record, Query::Life(asked)).await {
         Ok(Answer::Life(state)) => Some(state),
         Ok(_other) => Some(RunState::Unknown),

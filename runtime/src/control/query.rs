@@ -159,6 +159,9 @@ pub(crate) struct LifeQuestion {
     /// The key of an entity, whose lives are its runs. No effect if the service has no entities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
+    /// The 16 bytes of the id of a callback, which is meant instead of a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) callback: Option<[u8; 16]>,
     /// The number of the run. Without it, the answer tells the number of the current run at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<u64>,

@@ -53,7 +53,7 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
     let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
     let limits = &node.config().limits;
     match timeout(limits.opening_timeout, framed::read_request(&mut frames)).await {
-        Ok(Ok(Some(request))) if node.service(&request.service).is_some() => {
+        Ok(Ok(Some(request))) if names_reference(&request) || node.service(&request.service).is_some() => {
             let request = Open { guest: None, ..request };
             let serving = accept::agree(node, link, request, frames, writer).await;
             if let Some(serving) = serving {
@@ -74,6 +74,11 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
             node.counters().broken_channel();
         }
     }
+}
+
+/// Whether the request is for a life of this node or for a callback, and so for no other node.
+const fn names_reference(request: &Open) -> bool {
+    request.incarnation.is_some() || !request.callback.is_empty()
 }
 
 /// Finds an endpoint on another node and connects the two channels.

@@ -13,6 +13,8 @@ use heck::ToUpperCamelCase as _;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 
+use super::remotes::CONTRACT;
+
 /// The keyword under which the derive writes the origin. No description has it.
 const ORIGIN: &str = "x-qmesh-origin";
 /// What stands before the name in a reference.
@@ -93,7 +95,9 @@ impl Names {
                 {
                     *reference = format!("{REFERENCE}{name}");
                 }
-                keywords.values_mut().for_each(|value| self.rewrite(value));
+                // The contract of a reference has definitions of its own.
+                let own = keywords.iter_mut().filter(|(keyword, _)| *keyword != CONTRACT);
+                own.for_each(|(_, value)| self.rewrite(value));
             }
             _ => {}
         }

@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeMap, marker::PhantomData, ops::Deref};
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
-use super::{Description, MethodDescription, ParameterDescription, TypeDescription, merge, names::Names};
+use super::{
+    Description, MethodDescription, ParameterDescription, TypeDescription, merge, names::Names,
+    remotes::Level,
+};
 use crate::call::Method;
 
 /// The doc comments and types of a contract.
@@ -67,11 +70,11 @@ struct Generators {
 
 impl Outline {
     /// The description of the service `name`, whose table of methods is `methods`.
-    pub(crate) fn describe(&self, name: &str, methods: &[Method]) -> Description {
+    pub(crate) fn describe(&self, name: &str, methods: &[Method], level: Level) -> Description {
         // schemars numbers the types that share a name and lack the derive `Describe`, in the order of
         // their first use. Going by names keeps those numbers when a method or a parameter moves.
         let by_name: BTreeMap<_, _> = methods.iter().map(|method| method.name).zip(&self.methods).collect();
-        let mut generators = Generators::new(by_name.into_values().flat_map(MethodOutline::types));
+        let mut generators = Generators::new(by_name.into_values().flat_map(MethodOutline::types), level);
         let methods = methods.iter().zip(&self.methods);
         let methods = methods.map(|(method, outline)| outline.describe(method, &mut generators)).collect();
         let definitions = generators.into_definitions();
@@ -109,10 +112,9 @@ impl MethodOutline {
 
 impl Generators {
     /// Generators that have the definitions of all these types.
-    fn new<'a>(types: impl Iterator<Item = &'a TypeOutline>) -> Self {
-        let settings = SchemaSettings::draft2020_12;
-        let mut reading = settings().for_deserialize().into_generator();
-        let mut writing = settings().for_serialize().into_generator();
+    fn new<'a>(types: impl Iterator<Item = &'a TypeOutline>, level: Level) -> Self {
+        let mut reading = level.settings().for_deserialize().into_generator();
+        let mut writing = level.settings().for_serialize().into_generator();
         for schema_of in types.filter_map(|ty| ty.schema) {
             schema_of(&mut reading);
             schema_of(&mut writing);

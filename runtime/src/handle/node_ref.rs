@@ -41,6 +41,10 @@ impl Context {
 }
 
 impl NodeRef {
+    pub(super) const fn inner(&self) -> &Arc<NodeInner> {
+        &self.0
+    }
+
     /// The node's name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -205,6 +209,18 @@ impl NodeRef {
 impl From<&Node> for NodeRef {
     fn from(node: &Node) -> Self {
         Self(Arc::clone(node.inner()))
+    }
+}
+
+impl From<&Context> for NodeRef {
+    fn from(cx: &Context) -> Self {
+        cx.node_ref()
+    }
+}
+
+impl From<&Self> for NodeRef {
+    fn from(node: &Self) -> Self {
+        node.clone()
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
 impl NodeInner {
     /// Asks the policies again about all open channels, and about this node's own calls.
     pub(crate) fn reauthorize(&self) {
-        for endpoint in self.endpoints() {
+        for endpoint in self.endpoints_with_callbacks() {
             endpoint.reauthorize();
         }
     }

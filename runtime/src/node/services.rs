@@ -22,7 +22,7 @@ use crate::{
     service::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, authorize::Policy,
     },
-    supervisor::{ActorKind, ActorReport, ChildSpec},
+    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec},
     task::Shards,
     telemetry::{Telemetry, counters::Counters},
 };
@@ -88,7 +88,8 @@ impl NodeInner {
     /// # Errors
     /// The directory cannot be updated. The service takes no calls.
     pub(crate) fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), AnnounceError> {
-        if service.ready.swap(ready, AcqRel) == ready {
+        // A callback is in no directory. Its calls wait in its queue until it is ready.
+        if service.ready.swap(ready, AcqRel) == ready || service.callback.is_some() {
             return Ok(());
         }
         service.forget_clear_instances();
@@ -143,7 +144,6 @@ impl NodeInner {
             return Err(ServiceStartError::NameTaken(name));
         }
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
-        let shown_endpoint = Arc::clone(&endpoint);
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
         let gave_up = move |reason: &str| {
             if let Some(node) = node.upgrade() {
@@ -156,13 +156,7 @@ impl NodeInner {
             restart: Some(restart),
             spawn,
             gave_up: Some(Box::new(gave_up)),
-            look: Some(Arc::new(move |now| {
-                let (depth, oldest) = (shown_endpoint.depth(), shown_endpoint.oldest_wait(now));
-                let entities = shown_endpoint.entities().map(|lives| lives.entities());
-                let is_warming = !shown_endpoint.is_ready();
-                let running = shown_endpoint.blocking_call().filter(|call| call.runs).map(|call| call.method);
-                ActorReport::Queue { depth, oldest, is_warming, entities, running }
-            })),
+            look: Some(probe(Arc::clone(&endpoint))),
         };
         let is_ready = endpoint.is_ready();
         self.services.offers.insert(name.to_string(), OfferedService { endpoint, record });
@@ -214,6 +208,17 @@ impl NodeInner {
         endpoints.sort_unstable_by(|one, other| one.name().cmp(other.name()));
         endpoints
     }
+}
+
+/// Reports the load of an endpoint for the supervision tree.
+pub(super) fn probe(endpoint: Arc<dyn Endpoint>) -> ActorProbe {
+    Arc::new(move |now| {
+        let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
+        let entities = endpoint.entities().map(|lives| lives.entities());
+        let is_warming = !endpoint.is_ready();
+        let running = endpoint.blocking_call().filter(|call| call.runs).map(|call| call.method);
+        ActorReport::Queue { depth, oldest, is_warming, entities, running }
+    })
 }
 
 // === impl Services, NodeInner ===

@@ -136,7 +136,7 @@ impl NodeInner {
         for link in &links {
             control::send(&link.control, ControlKind::GoAway(true));
         }
-        let endpoints = self.endpoints();
+        let endpoints = self.endpoints_with_callbacks();
         let begun = Instant::now();
         let end = begun + self.config().drain_timeout;
         let mut is_reported = false;
@@ -208,7 +208,7 @@ impl NodeInner {
         for link in self.all_links() {
             link.close(CloseCode::SHUTDOWN, "the node stops");
         }
-        for endpoint in self.endpoints() {
+        for endpoint in self.endpoints_with_callbacks() {
             endpoint.end(&format!("{} has stopped", self.name()));
         }
         if let Some(data_dir) = &self.parts.data_dir {
@@ -216,6 +216,7 @@ impl NodeInner {
         }
         // Breaks the circle of references: services hold the node, and the node holds the services.
         self.services.clear();
+        self.callbacks.clear();
         self.routes().clear();
         self.tasks().renew();
         self.services_changed();
@@ -226,7 +227,7 @@ impl NodeInner {
     /// The calls and sends that are under way on this node, for tests.
     #[cfg(feature = "testing")]
     pub(crate) fn busy(&self) -> Vec<String> {
-        let held = self.endpoints().into_iter().filter_map(|endpoint| {
+        let held = self.endpoints_with_callbacks().into_iter().filter_map(|endpoint| {
             let depth = endpoint.depth();
             (depth > 0).then(|| format!("{} on {} holds {depth} calls", endpoint.name(), self.name()))
         });

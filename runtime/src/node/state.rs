@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     events::EventLog,
     node::{
+        callbacks::Callbacks,
         data_dir::{DataDir, DataDirError},
         issuers::known::KnownIssuers,
         peers::{
@@ -92,6 +93,7 @@ pub(crate) struct NodeInner {
     pub(super) sockets: Mutex<Sockets>,
     pub(super) peers: Peers,
     pub(super) services: Services,
+    pub(super) callbacks: Callbacks,
     /// Wakes the calls that wait for a session, a service or the directory.
     changes: Arc<Changes>,
     counters: Counters,
@@ -130,6 +132,7 @@ impl NodeInner {
             sockets,
             peers: Peers::default(),
             services: Services::default(),
+            callbacks: Callbacks::default(),
             changes: Arc::default(),
             counters: Counters::default(),
             drain,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use qmesh_discovery::NodeRecord;
 
-use crate::{call::Cancel, report::Monitored};
+use crate::{call::Cancel, contract::CallbackId, report::Monitored};
 
 /// What a monitor watches.
 #[derive(Debug)]
@@ -14,6 +14,8 @@ pub(crate) struct Watched {
     pub(crate) instance: Option<Arc<NodeRecord>>,
     /// The key of the entity at that instance.
     pub(crate) key: Option<Arc<str>>,
+    /// The callback on that node, which is watched instead of a service.
+    pub(crate) callback: Option<CallbackId>,
     /// Set when the end cannot be missed any more.
     pub(crate) watches: Arc<Cancel>,
 }

@@ -23,6 +23,7 @@ use crate::{
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
+    contract::CallbackId,
     events::MeshEvent,
     service::{
         ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
@@ -77,6 +78,8 @@ pub(crate) struct CallScope {
 pub(crate) struct ServiceCore {
     /// The name of the service in the mesh.
     pub(crate) name: Arc<str>,
+    /// Set if the service is a callback.
+    pub(crate) callback: Option<CallbackId>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) guard: Policies,
     /// The methods of a service without a Rust contract.
@@ -326,7 +329,7 @@ impl Context {
         self.scope.core.host.name()
     }
 
-    pub(super) fn core(&self) -> &Arc<ServiceCore> {
+    pub(crate) fn core(&self) -> &Arc<ServiceCore> {
         &self.scope.core
     }
 
@@ -459,6 +462,7 @@ impl ServiceCore {
         let life = EntityLife { key, epoch, address, service, is_discarded: AtomicBool::new(false) };
         Self {
             name: Arc::clone(&self.name),
+            callback: None,
             host: Arc::clone(&self.host),
             guard: Policies::default(),
             described: self.described.clone(),
@@ -478,7 +482,7 @@ impl ServiceCore {
     }
 
     /// The key of the entity, if the service is one.
-    pub(super) fn entity(&self) -> Option<&Arc<str>> {
+    pub(crate) fn entity(&self) -> Option<&Arc<str>> {
         self.life.as_ref().map(|life| &life.key)
     }
 

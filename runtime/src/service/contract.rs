@@ -10,6 +10,7 @@ use crate::{
     description::{
         Description, ProtobufOrigin,
         outline::{Outline, ProtobufFiles},
+        remotes::Level,
     },
     service::{Context, Holder, Ports, QueuedRawCall, Responder},
 };
@@ -93,11 +94,20 @@ impl Description {
     /// `Description::of::<CartContract>()`.
     #[must_use]
     pub fn of<C: Contract>() -> Self {
+        Self::at::<C>(Level::Outermost)
+    }
+
+    /// The description of a contract as a part of another description, which has references to it.
+    pub(crate) fn nested<C: Contract>() -> Self {
+        Self::at::<C>(Level::Nested)
+    }
+
+    fn at<C: Contract>(level: Level) -> Self {
         let protobuf = C::PROTOBUF.map(|origin| ProtobufOrigin {
             service: origin.service.to_owned(),
             files: origin.files.to_vec(),
         });
-        Self { protobuf, ..C::outline().describe(C::NAME, C::METHODS) }
+        Self { protobuf, ..C::outline().describe(C::NAME, C::METHODS, level) }
     }
 }
 

@@ -104,6 +104,11 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn close(&self, why: &str);
     /// As [`close`](Self::close), and drops the running handlers.
     fn end(&self, why: &str);
+    /// Ends a callback: refuses all waiting and all later calls with `failure`, and tells the callers that have
+    /// channels. Running handlers go on.
+    fn revoke(&self, failure: Failure);
+    /// Drops the running handlers of a service that is closed.
+    fn end_handlers(&self);
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }
 
@@ -435,6 +440,19 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn end(&self, why: &str) {
         self.close(why);
+        self.end_handlers();
+    }
+
+    fn revoke(&self, failure: Failure) {
+        self.inbox.close(failure);
+        self.channels.open().iter().for_each(|rights| rights.tell_of_end());
+        self.core.tasks.renew();
+        if let Some(watch) = self.core.telemetry.sink.watch() {
+            watch.forget_service(self.core.address());
+        }
+    }
+
+    fn end_handlers(&self) {
         self.core.calls.end();
         self.core.tasks.end();
     }

@@ -340,7 +340,8 @@ impl<C: Contract> Inbox<C> {
         self.slots.is_closed()
     }
 
-    fn closed_failure(&self) -> Failure {
+    /// The failure of calls that are refused because the service has stopped.
+    pub(crate) fn closed_failure(&self) -> Failure {
         let closed = self.queue.lock().closed.clone();
         closed.unwrap_or_else(|| Failure::not_executed(Reason::Unavailable, "the service has stopped"))
     }

@@ -115,6 +115,9 @@ pub(crate) async fn run<C: Contract>(
     if agreed.takes_news && agreed.rights.send_news_by(&replies) {
         endpoint.send_news(&agreed.rights);
     }
+    if endpoint.core.callback.is_some() && endpoint.inbox.is_closed() {
+        agreed.rights.tell_of_end();
+    }
     let batch_max = endpoint.inbox.capacity().min(BATCH);
     let credit = agreed.limits.one_way_window;
     let mut receiver = CallReceiver {

@@ -76,6 +76,7 @@ pub(crate) fn negotiate(
         calls_max: limits.calls_per_channel as u64,
         message_bytes_max: limits.message_bytes_max as u64,
         metadata_bytes_max: limits.metadata_bytes_max as u64,
+        has_ended: false,
     };
     Ok(Negotiated { codec, rights, orders, opened })
 }

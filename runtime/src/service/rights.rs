@@ -17,7 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use slab::Slab;
 
-use crate::{call::Caller, service::Replies, task::Changes};
+use crate::{call::Caller, service::Replies, task::Changes, wire::messages::Opened};
 
 /// Who calls on a channel: a peer, and the command line for which the peer calls, if any. The
 /// policies must allow both.
@@ -93,12 +93,17 @@ impl OpenChannels {
     pub(crate) fn ask_again(&self, admits: impl Fn(&Caller, usize) -> bool) -> Vec<Arc<Rights>> {
         self.rounds.fetch_add(1, SeqCst);
         // The policies are foreign code, and run without the lock.
-        let open: Vec<_> = self.rights.lock().iter().map(|(_, rights)| Arc::clone(rights)).collect();
+        let open = self.open();
         for rights in &open {
             self.ask(rights, &admits);
         }
         self.changes.bump();
         open
+    }
+
+    /// The rights on all open channels.
+    pub(crate) fn open(&self) -> Vec<Arc<Rights>> {
+        self.rights.lock().iter().map(|(_, rights)| Arc::clone(rights)).collect()
     }
 
     /// Asks the policies about one channel. Returns the round of the answer.
@@ -135,6 +140,13 @@ impl Rights {
     /// Where the caller learns of changed rights to one-way methods, if it takes such news.
     pub(crate) fn news(&self) -> Option<&Replies> {
         self.news.get().map(|replies| &**replies)
+    }
+
+    /// Tells the caller that the callback has ended. Otherwise it would keep the channel, and send one way for ever.
+    pub(crate) fn tell_of_end(&self) {
+        if let Some(replies) = self.news() {
+            replies.send_news(&Opened { has_ended: true, ..Opened::default() });
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use ractor::{Actor, ActorCell, SpawnErr};
 use crate::{
     call::{Caller, Method},
     codec::Codec,
+    contract::{CallbackId, wrong_name},
     layer::{CallLayer, LayerSide, Layers},
     service::{
         Contract, Described, Endpoint, LocalEndpoint, Serve,
@@ -26,7 +27,6 @@ use crate::{
         host::Host,
         inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
-        name::wrong_name,
         warm_up::{Hook, WarmUp},
     },
     supervisor::{RestartPolicy, looper},
@@ -69,6 +69,8 @@ pub struct Server<C, S> {
     /// Set for a service without a Rust contract.
     described: Option<Arc<Described>>,
     codecs: Vec<Codec>,
+    /// Set for a callback.
+    callback: Option<CallbackId>,
     contract: PhantomData<fn() -> C>,
 }
 
@@ -108,6 +110,8 @@ pub(crate) trait AnyServer: Send + 'static {
     fn contract(&self) -> &'static str;
     fn record(&self) -> ServiceRecord;
     fn restart(&self) -> RestartPolicy;
+    /// Makes the service a callback.
+    fn unlist(&mut self, id: CallbackId);
     fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService;
 }
 
@@ -192,6 +196,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             on_shard: false,
             described: None,
             codecs: Codec::ALL.into_iter().chain(C::PROTOBUF.map(|_| Codec::Protobuf)).collect(),
+            callback: None,
             contract: PhantomData,
         }
     }
@@ -520,6 +525,10 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
         self.restart
     }
 
+    fn unlist(&mut self, id: CallbackId) {
+        self.callback = Some(id);
+    }
+
     fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService {
         (self.spawnable)(*self, host)
     }
@@ -547,6 +556,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
         let core = Arc::new(ServiceCore {
             name,
+            callback: self.callback,
             guard: Policies::new([host.policies(), &self.policies].concat()),
             described: self.described.clone(),
             host,

@@ -47,6 +47,7 @@ pub(crate) enum ActorKind {
     Session,
     Channel,
     Service,
+    Callback,
 }
 
 /// All actors of a node by path. Failures and restarts are reported as events here.
@@ -84,7 +85,8 @@ struct TreeEntry {
 pub struct ActorInfo {
     /// Its path in the supervision tree, for example `node/service/chat.Chat`.
     pub path: String,
-    /// `node`, `gossip`, `seeds`, `peers`, `renewal`, `listener`, `connection`, `session`, `channel` or `service`.
+    /// `node`, `gossip`, `seeds`, `peers`, `renewal`, `listener`, `connection`, `session`, `channel`, `service`
+    /// or `callback`.
     pub kind: String,
     /// Its state.
     pub state: ActorState,
@@ -182,6 +184,11 @@ impl Tree {
     /// Follows the failures of all actors.
     pub(crate) fn follow_failures(&self) -> Following {
         self.failures.follow()
+    }
+
+    /// Wakes those that follow failures, since a callback has ended.
+    pub(crate) fn wake_followers(&self) {
+        self.failures.bump();
     }
 
     /// The runs of the actor at this path, if there is one.

@@ -147,6 +147,7 @@ const fn reason_code(reason: Reason) -> &'static str {
         Reason::Protocol => "protocol",
         Reason::TooManyHops => "too_many_hops",
         Reason::Moving => "moving",
+        Reason::Stale => "stale",
         Reason::Other => "other",
     }
 }

@@ -127,6 +127,11 @@ impl Watch {
         self.names.set(address, name);
     }
 
+    /// Forgets the name of a service that has ended. Another service may get its address.
+    pub(crate) fn forget_service(&self, address: usize) {
+        self.names.remove(address);
+    }
+
     /// The name of the service whose handler this is.
     pub(crate) fn service_of(&self, handler: Handler) -> String {
         self.names.of(handler)

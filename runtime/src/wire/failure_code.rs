@@ -9,7 +9,7 @@ use crate::{
 const OUTCOMES: [(u32, Outcome); 3] =
     [(1, Outcome::NotSent), (2, Outcome::NotExecuted), (3, Outcome::Unknown)];
 
-const REASONS: [(u32, Reason); 20] = [
+const REASONS: [(u32, Reason); 21] = [
     (1, Reason::NoEndpoint),
     (2, Reason::DeadlineExceeded),
     (3, Reason::Cancelled),
@@ -30,6 +30,7 @@ const REASONS: [(u32, Reason); 20] = [
     (18, Reason::TooManyHops),
     (19, Reason::Idle),
     (20, Reason::Moving),
+    (21, Reason::Stale),
 ];
 
 pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
@@ -129,7 +130,7 @@ mod tests {
             let failure = from_wire(WireFailure { outcome: 3, reason: number, ..WireFailure::default() });
             for codec in Codec::ALL {
                 let read: FirstFailure = codec.decode(&codec.encode(&failure).unwrap()).unwrap();
-                let is_new = matches!(failure.reason(), Reason::Moving | Reason::Other);
+                let is_new = matches!(failure.reason(), Reason::Moving | Reason::Stale | Reason::Other);
                 let expected = if is_new { Reason::Unavailable } else { failure.reason() };
                 assert_eq!(format!("{:?}", read.reason), format!("{expected:?}"), "{codec:?}");
             }

@@ -143,6 +143,12 @@ pub(crate) struct Open {
     /// their field `forbidden` counts.
     #[prost(bool, tag = "6")]
     pub(crate) takes_news: bool,
+    /// Set if the caller calls by a reference: the life of the node that the reference means.
+    #[prost(uint64, optional, tag = "7")]
+    pub(crate) incarnation: Option<u64>,
+    /// The 16 bytes of the id of the callback that the reference means; empty for a service.
+    #[prost(bytes = "vec", tag = "8")]
+    pub(crate) callback: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -172,6 +178,9 @@ pub(crate) struct Opened {
     /// The largest metadata of a call in bytes: keys and values.
     #[prost(uint64, tag = "5")]
     pub(crate) metadata_bytes_max: u64,
+    /// In a further `Opened` frame: the callback has ended, so the caller begins no more calls on the channel.
+    #[prost(bool, tag = "6")]
+    pub(crate) has_ended: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -177,6 +177,7 @@ const fn name_of(reason: Reason) -> &'static str {
         Reason::Protocol => "protocol",
         Reason::TooManyHops => "too_many_hops",
         Reason::Moving => "moving",
+        Reason::Stale => "stale",
         _ => "other",
     }
 }

@@ -9,6 +9,8 @@ pub(crate) mod from_schema;
 
 use std::{collections::BTreeMap, fmt};
 
+use qmesh::description::REMOTE_FORMAT;
+
 /// The type of a value. Types nest 32 levels at most, not counting what [`Type::Named`] names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Type {
@@ -249,7 +251,15 @@ impl Integer {
     }
 }
 
-// === impl Length ===
+// === impl Text, Length ===
+
+impl Text {
+    /// The name of a contract, if the string is a [`Remote`](qmesh::Remote) of that contract.
+    #[must_use]
+    pub fn remote_contract(&self) -> Option<&str> {
+        self.format.as_deref()?.strip_prefix(REMOTE_FORMAT)
+    }
+}
 
 impl Length {
     pub(crate) fn allows(self, length: usize) -> bool {

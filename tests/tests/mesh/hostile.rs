@@ -235,6 +235,32 @@ async fn what_a_service_does_not_have_is_refused_with_a_reason(scene: Scene) {
     scene.end().await;
 }
 
+async fn the_serving_node_checks_what_a_reference_means(scene: Scene) {
+    let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
+    let mut incarnation = scene.host.directory().snapshot().node(scene.host.id()).unwrap().incarnation;
+    let mut this_life = vec![0x38];
+    while incarnation >= 0x80 {
+        this_life.push(incarnation.to_le_bytes()[0] | 0x80);
+        incarnation >>= 7;
+    }
+    this_life.push(incarnation.to_le_bytes()[0]);
+    let callback = [&[0x42, 16][..], &[7; 16]].concat();
+    for (reference, expected, told) in [
+        (this_life.clone(), kind::OPENED, ""),
+        (vec![0x38, 1], kind::REFUSED, "the reference is stale: its node has restarted"),
+        ([&this_life[..], &callback].concat(), kind::REFUSED, "the callback on node-0 has ended"),
+        ([&this_life[..], &[0x42, 1, 7]].concat(), kind::REFUSED, "invalid callback"),
+        (callback, kind::REFUSED, "invalid callback"),
+    ] {
+        let request = [&opening("tests.Work", "msgpack", &[WHOAMI])[..], &reference].concat();
+        let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
+        let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
+        let answer = String::from_utf8_lossy(&answer);
+        assert!(kind == expected && answer.contains(told), "{reference:?}: {answer}");
+    }
+    scene.end().await;
+}
+
 async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let start = Instant::now();
@@ -285,6 +311,7 @@ on_both_transports!(
     channels_that_begin_badly_are_closed,
     calls_that_break_the_protocol_end_their_channel,
     what_a_service_does_not_have_is_refused_with_a_reason,
+    the_serving_node_checks_what_a_reference_means,
     a_flood_of_silent_sessions_and_channels_keeps_nobody_out,
     garbage_on_the_control_channel_ends_the_session_alone,
 );

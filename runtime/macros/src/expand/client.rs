@@ -47,6 +47,11 @@ impl Expansion<'_> {
                 }
             }
 
+            #[automatically_derived]
+            impl #private::HasClient for #contract_type {
+                type Client = #client;
+            }
+
             #[allow(
                 clippy::too_many_arguments,
                 clippy::impl_trait_in_params,
@@ -55,6 +60,20 @@ impl Expansion<'_> {
             impl #client {
                 #(#methods)*
             }
+        }
+    }
+
+    /// `pub enum ChatClient {}`, so that a contract can have a `Remote<ChatClient>` without the feature `node`.
+    pub(super) fn name_client(&self) -> TokenStream {
+        let Self { visibility, client, .. } = self;
+        let about = format!(
+            "Calls `{}`. Its functions need the feature `node` of qmesh.",
+            self.contract.name.value()
+        );
+        generate! {
+            #[doc = #about]
+            #[derive(::core::clone::Clone, ::core::fmt::Debug)]
+            #visibility enum #client {}
         }
     }
 

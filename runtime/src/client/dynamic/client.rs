@@ -106,7 +106,7 @@ impl DynamicClient {
 
     /// The route for calls of a method.
     fn route(&self, method: &str) -> Arc<Route> {
-        let whole = || route_to_method(&self.node, None, &self.service, Codec::Json, method);
+        let whole = || route_to_method(&self.node, None, &self.service, None, Codec::Json, method);
         if !self.selection.is_explicit() {
             return self.whole.get_or(method, whole);
         }

@@ -22,8 +22,14 @@ impl ChannelCaller {
 
 fn caller() -> Arc<ChannelCaller> {
     let methods = vec![OpenedMethod::default(); 2];
-    let opened =
-        Opened { methods, one_way_window: 2, calls_max: 2, message_bytes_max: 8, metadata_bytes_max: 8 };
+    let opened = Opened {
+        methods,
+        one_way_window: 2,
+        calls_max: 2,
+        message_bytes_max: 8,
+        metadata_bytes_max: 8,
+        has_ended: false,
+    };
     Arc::new(ChannelCaller::new(opened, Codec::Exact, Arc::default(), Arc::default()))
 }
 

@@ -21,7 +21,8 @@ use crate::{
     },
     client::{CallOptions, Route, selection::Selection},
     codec::Codec,
-    node::NodeInner,
+    contract::Reference,
+    node::{NodeInner, Target},
     service::{RawReply, StreamForm},
     telemetry::{MethodName, TraceParent},
     wire::{self, frame::status},
@@ -45,14 +46,18 @@ use crate::{
 ///
 /// Cheap to clone. Clones share their channels, so keep the client between calls.
 #[derive(Clone, Debug)]
-pub struct RawClient(Arc<Target>);
+pub struct RawClient(Arc<Shared>);
 
+/// What all clones of a client share.
 #[derive(Debug)]
-struct Target {
+struct Shared {
     node: Arc<NodeInner>,
     service: Arc<str>,
     codec: Codec,
     caller: Caller,
+    /// Where all calls go, and their key, if the client was made from a reference.
+    target: Option<Target>,
+    key: Option<String>,
     routes: MethodRoutes,
 }
 
@@ -82,13 +87,20 @@ pub struct RawRequest {
 
 impl RawClient {
     pub(crate) fn new(node: Arc<NodeInner>, service: &str, codec: Codec, caller: Caller) -> Self {
-        Self(Arc::new(Target {
-            node,
-            service: service.into(),
-            codec,
-            caller,
-            routes: MethodRoutes::default(),
-        }))
+        let (service, routes) = (service.into(), MethodRoutes::default());
+        Self(Arc::new(Shared { node, service, codec, caller, target: None, key: None, routes }))
+    }
+
+    /// A client of what the reference means.
+    pub(crate) fn referred(
+        node: Arc<NodeInner>,
+        reference: &Reference,
+        codec: Codec,
+        caller: Caller,
+    ) -> Self {
+        let (service, routes) = (reference.service.as_str().into(), MethodRoutes::default());
+        let (target, key) = (Some(Target::of(reference)), reference.key().map(str::to_owned));
+        Self(Arc::new(Shared { node, service, codec, caller, target, key, routes }))
     }
 
     /// Calls a method. A one-way method is answered once the send has left. The service says whether a call
@@ -126,10 +138,10 @@ impl RawClient {
     }
 
     fn route(&self, method: &str, key: Option<&str>) -> Arc<Route> {
-        let Target { node, service, codec, caller, routes } = &*self.0;
-        let whole =
-            routes.get_or(method, || route_to_method(node, Some(caller.clone()), service, *codec, method));
-        match key {
+        let Shared { node, service, codec, caller, target, key: own_key, routes } = &*self.0;
+        let whole = routes
+            .get_or(method, || route_to_method(node, Some(caller.clone()), service, *target, *codec, method));
+        match own_key.as_deref().or(key) {
             Some(key) => Arc::new(whole.part(Selection::Key(CallKey::new(key)))),
             None => whole,
         }

@@ -10,7 +10,7 @@ use crate::{
     call::{Caller, Failure},
     client::{CallOptions, Route, RouteSpec, attempts::CallAttempts, options::CallTerms},
     codec::Codec,
-    node::NodeInner,
+    node::{NodeInner, Target},
     wire::messages::OpenMethod,
 };
 
@@ -51,7 +51,7 @@ pub(crate) fn attempts_by_name(
     methods: Vec<OpenMethod>,
     terms: CallTerms,
 ) -> CallAttempts {
-    CallAttempts::new(Arc::clone(node), route(node, guest, service, Codec::Json, methods), terms)
+    CallAttempts::new(Arc::clone(node), route(node, guest, service, None, Codec::Json, methods), terms)
 }
 
 /// A new route for calls of one method, which this node makes for itself or for `guest`.
@@ -59,17 +59,19 @@ pub(crate) fn route_to_method(
     node: &NodeInner,
     guest: Option<Caller>,
     service: &str,
+    target: Option<Target>,
     codec: Codec,
     method: &str,
 ) -> Arc<Route> {
     let method = OpenMethod { name: in_snake_case(method).into_owned(), signature: String::new() };
-    route(node, guest, service, codec, vec![method])
+    route(node, guest, service, target, codec, vec![method])
 }
 
 fn route(
     node: &NodeInner,
     guest: Option<Caller>,
     service: &str,
+    target: Option<Target>,
     codec: Codec,
     methods: Vec<OpenMethod>,
 ) -> Arc<Route> {
@@ -80,6 +82,7 @@ fn route(
         idempotent: vec![true; methods.len()],
         methods,
         guest,
+        target,
     };
     let config = node.config();
     Arc::new(Route::new(spec, config.retries_per_second, config.retry_share))

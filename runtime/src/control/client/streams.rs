@@ -149,8 +149,7 @@ impl ControlClient {
             codec: Codec::Json.name().to_owned(),
             methods: vec![OpenMethod { name: method.name.clone(), signature: method.signature.clone() }],
             patience_ms: millis(deadline.saturating_duration_since(Instant::now())).max(1),
-            guest: None,
-            takes_news: false,
+            ..Open::default()
         };
         let open = open::open(&self.session, request, &Limits::default(), None, deadline).await?;
         open::check(&open.opened, 0)?;

@@ -9,11 +9,14 @@ use tokio::time::timeout;
 
 use crate::{
     call::{Caller, Failure, Reason, inherited::Allowance},
+    contract::CallbackId,
     events::{self, MeshEvent},
     node::{
-        NodeInner, Peer, keys,
+        NodeInner, Peer, Target, keys,
         peers::{gossip, hello::FIRST_FRAME_MAX},
+        stale,
     },
+    report::EndReason,
     service::{
         incoming_calls::{Agreed, ServedChannel},
         negotiate::{Negotiated, negotiate},
@@ -108,7 +111,7 @@ pub(crate) async fn agree(
     let limits = node.config().limits.clone();
     let caller = Caller::proven(link.session().peer().clone());
     let negotiated = named_guest(&request).and_then(|guest| {
-        let endpoint = endpoint(node, &request.service)?;
+        let endpoint = endpoint(node, &request)?;
         let callers = ChannelCallers { caller: caller.clone(), guest: guest.clone() };
         let agreed = negotiate(&request, &*endpoint, &limits, callers)?;
         Ok((endpoint, guest, agreed))
@@ -166,10 +169,24 @@ pub(crate) fn drains(node: &NodeInner) -> Failure {
     Failure::not_executed(Reason::Unavailable, format!("{} drains", node.name()))
 }
 
-/// The service's endpoint, if it takes calls.
-fn endpoint(node: &NodeInner, service: &str) -> Result<Arc<dyn crate::service::Endpoint>, Failure> {
+/// What the request means on this node, if the caller calls by a reference.
+fn named_target(node: &NodeInner, request: &Open) -> Result<Option<Target>, Failure> {
+    let callback = match (request.incarnation, <[u8; 16]>::try_from(&*request.callback)) {
+        (_, Err(_)) if request.callback.is_empty() => None,
+        (Some(_), Ok(id)) => Some(CallbackId(u128::from_be_bytes(id))),
+        _ => return Err(Failure::not_executed(Reason::Protocol, "the request names an invalid callback")),
+    };
+    Ok(request.incarnation.map(|incarnation| Target { node: node.id(), incarnation, callback }))
+}
+
+/// The endpoint that the request asks for, if it takes calls.
+fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<dyn crate::service::Endpoint>, Failure> {
+    let (service, target) = (&*request.service, named_target(node, request)?);
     if node.is_draining() {
-        return Err(drains(node));
+        return Err(target.map_or_else(|| drains(node), |_| stale(&EndReason::Left)));
+    }
+    if let Some(target) = target {
+        return target.find_here(node, service);
     }
     if node.is_warming(service) {
         let detail = format!("{service} warms up on {}", node.name());

@@ -15,6 +15,10 @@ impl ServiceNames {
         self.0.lock().insert(address, name);
     }
 
+    pub(super) fn remove(&self, address: usize) {
+        self.0.lock().remove(&address);
+    }
+
     /// The name of the service whose handler this is.
     pub(super) fn of(&self, handler: Handler) -> String {
         let names = self.0.lock();

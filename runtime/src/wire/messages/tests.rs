@@ -56,14 +56,19 @@ fn list_number() -> impl Strategy<Value = ListNumber> {
 fn open() -> impl Strategy<Value = Open> {
     let method = (text(), text()).prop_map(|(name, signature)| OpenMethod { name, signature });
     let parts = (text(), text(), vec(method, 0..5), any::<u64>(), prop::option::of(guest()), any::<bool>());
-    parts.prop_map(|(service, codec, methods, patience_ms, guest, takes_news)| Open {
-        service,
-        codec,
-        methods,
-        patience_ms,
-        guest,
-        takes_news,
-    })
+    let target = (any::<Option<u64>>(), vec(any::<u8>(), 0..20));
+    (parts, target).prop_map(
+        |((service, codec, methods, patience_ms, guest, takes_news), (incarnation, callback))| Open {
+            incarnation,
+            callback,
+            service,
+            codec,
+            methods,
+            patience_ms,
+            guest,
+            takes_news,
+        },
+    )
 }
 
 fn guest() -> impl Strategy<Value = Guest> {
@@ -76,14 +81,17 @@ fn opened() -> impl Strategy<Value = Opened> {
         let [unknown, one_way, idempotent, upload, download] = flags;
         OpenedMethod { refused, unknown, one_way, idempotent, upload, download, name, signature, forbidden }
     });
-    let parts = (vec(method, 0..5), any::<[u64; 4]>());
-    parts.prop_map(|(methods, [one_way_window, calls_max, message_bytes_max, metadata_bytes_max])| Opened {
-        methods,
-        one_way_window,
-        calls_max,
-        message_bytes_max,
-        metadata_bytes_max,
-    })
+    let parts = (vec(method, 0..5), any::<[u64; 4]>(), any::<bool>());
+    parts.prop_map(
+        |(methods, [one_way_window, calls_max, message_bytes_max, metadata_bytes_max], has_ended)| Opened {
+            has_ended,
+            methods,
+            one_way_window,
+            calls_max,
+            message_bytes_max,
+            metadata_bytes_max,
+        },
+    )
 }
 
 fn head() -> impl Strategy<Value = CallHead> {

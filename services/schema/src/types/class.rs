@@ -126,7 +126,7 @@ impl<'a> Classifier<'a> {
             ["number"] => Type::Double,
             ["string"] => Type::String(Text {
                 length: length(schema, "minLength", "maxLength"),
-                format: schema["format"].as_str().filter(|format| format.len() <= 64).map(str::to_owned),
+                format: schema["format"].as_str().filter(|format| format.len() <= 128).map(str::to_owned),
             }),
             ["array", "string"] if is_byte(&schema["items"]) => Type::Bytes,
             ["array"] => return list(schema),

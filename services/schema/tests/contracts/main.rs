@@ -10,5 +10,6 @@ mod json;
 mod lock_file;
 mod openapi;
 mod protobuf;
+mod remotes;
 mod round_trips;
 mod zoo;

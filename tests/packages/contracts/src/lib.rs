@@ -29,6 +29,8 @@ pub trait Book {
     async fn sign(&mut self, cx: &Context, text: String) -> Result<u64, Refused>;
     /// All lines.
     async fn lines(&self) -> Receiver<Line>;
+    /// A reference to this book.
+    async fn bookmark(&self, cx: &Context) -> qmesh::Remote<BookClient>;
     /// Removes all lines.
     #[oneway]
     async fn clear(&mut self);

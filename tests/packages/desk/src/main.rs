@@ -21,6 +21,10 @@ impl Book for Lines {
         Receiver::of(self.0.clone())
     }
 
+    async fn bookmark(&self, cx: &Context) -> qmesh::Remote<BookClient> {
+        cx.remote()
+    }
+
     async fn clear(&mut self) {
         self.0.clear();
     }
@@ -40,7 +44,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let book: BookClient = porch.client();
     assert_eq!(book.sign("hello").await?, 1);
     assert_eq!(book.sign("").await, Err(CallError::Service(Refused::Empty)));
-    let lines = book.lines().await?.collect().await?;
+    let lines = book.bookmark().await?.client(&porch).lines().await?.collect().await?;
     assert_eq!(lines, [Line { by: "porch".to_owned(), text: "hello".to_owned() }]);
     // Both nodes keep the call in one trace.
     let calls = porch.traces(&TraceFilter::default());

@@ -1,0 +1,45 @@
+//! The runs of nodes that the directory has seen end. They are remembered for longer than their records.
+
+use std::collections::VecDeque;
+
+use qmesh_transport::NodeId;
+
+use crate::{NodeRecord, NodeState};
+
+/// Nodes whose departure is remembered. The earliest departure is forgotten for a further one.
+const DEPARTURES_MAX: usize = 1024;
+
+/// The end of a node's run: see [`Directory::last_departure`](crate::Directory::last_departure).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Departure {
+    /// The incarnation of the run.
+    pub incarnation: u64,
+    /// Whether the node left in order, or was revoked. Otherwise it fell silent, and may return.
+    pub has_left: bool,
+}
+
+/// The last departure of each node, the earliest first.
+#[derive(Debug)]
+pub(super) struct Departures(VecDeque<(NodeId, Departure)>);
+
+impl Departures {
+    pub(super) const fn new() -> Self {
+        Self(VecDeque::new())
+    }
+
+    /// Notes that the run of this record has ended.
+    pub(super) fn add(&mut self, record: &NodeRecord) {
+        self.0.retain(|(id, _)| *id != record.id);
+        if self.0.len() >= DEPARTURES_MAX {
+            self.0.pop_front();
+        }
+        let departure =
+            Departure { incarnation: record.incarnation, has_left: record.state == NodeState::Gone };
+        self.0.push_back((record.id, departure));
+    }
+
+    pub(super) fn of(&self, node: NodeId) -> Option<Departure> {
+        self.0.iter().find(|(id, _)| *id == node).map(|(_, departure)| *departure)
+    }
+}

@@ -1,0 +1,45 @@
+//! Makes the reference to the endpoint that a client calls.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::{
+    call::Failure,
+    client::{
+        CallOptions, Route,
+        attempts::{CallAttempts, ReachedEndpoint},
+        pinning::Pinning,
+    },
+    contract::Reference,
+    node::{NodeInner, Target},
+};
+
+/// The reference to the endpoint that a call on this route would go to now.
+///
+/// # Errors
+/// No endpoint was reached in the time of a call, or the key is invalid.
+pub(super) async fn of_route(
+    node: Arc<NodeInner>,
+    route: Arc<Route>,
+    pinning: Option<Arc<Pinning>>,
+) -> Result<Reference, Failure> {
+    let key = route.selection.key();
+    key.map(|key| key.check()).transpose()?;
+    let target = match route.spec.target {
+        Some(target) => target,
+        None => {
+            let terms = CallOptions::of(&route.selection).call_terms(0, node.config(), Instant::now())?;
+            let mut attempts = CallAttempts::new(Arc::clone(&node), Arc::clone(&route), terms);
+            let endpoint = match pinning {
+                Some(pinning) => pinning.wait_for_turn(&mut attempts).await?.endpoint,
+                None => attempts.reach_endpoint().await?,
+            };
+            match endpoint {
+                ReachedEndpoint::Local(_) => Target::here(&node, None),
+                ReachedEndpoint::Remote { remote, .. } => remote.target(),
+            }
+        }
+    };
+    Ok(target.reference(&route.spec.service, key.map(|key| &**key.text())))
+}

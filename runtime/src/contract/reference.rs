@@ -1,0 +1,127 @@
+//! What a [`Remote`](super::Remote) refers to, and its text: `SERVICE@NODE.INCARNATION`, followed by `/KEY` for an
+//! entity or by `#ID` for a callback.
+
+use std::{fmt, str::FromStr};
+
+use super::service_name::wrong_name;
+
+/// The longest key of a call in bytes.
+pub(crate) const KEY_BYTES_MAX: usize = 256;
+/// The characters of a node's id, and of a callback's id.
+const NODE_CHARACTERS: usize = 26;
+const CALLBACK_CHARACTERS: usize = 32;
+
+/// An endpoint in one life of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct Reference {
+    pub(crate) service: String,
+    /// The id of the node as text: the type of ids needs the feature `node`.
+    pub(crate) node: String,
+    pub(crate) incarnation: u64,
+    pub(crate) referent: Referent,
+}
+
+/// What is meant on the node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) enum Referent {
+    Service,
+    /// The entity with this key.
+    Key(String),
+    Callback(CallbackId),
+}
+
+/// The id of a callback. Whoever knows it can address the callback, so `Debug` does not show it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct CallbackId(pub(crate) u128);
+
+/// Why a text is no [`Remote`](crate::Remote).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseRemoteError {
+    /// The text lacks the `@` or the `.`.
+    #[error("a reference reads SERVICE@NODE.INCARNATION, and may end with /KEY or #CALLBACK")]
+    Form,
+    /// No service can have the name.
+    #[error("a reference begins with the name of a service: up to 100 letters, digits, `_` and `.`")]
+    Service,
+    /// The id of the node is malformed.
+    #[error("the node of a reference is an id: 26 characters of a-z and 2-7")]
+    Node,
+    /// The incarnation is malformed.
+    #[error("the incarnation of a reference is a number of 64 bits, without a sign or leading zeros")]
+    Incarnation,
+    /// The key is empty or too long.
+    #[error("the key of a reference has 1 to 256 bytes")]
+    Key,
+    /// The id of the callback is malformed.
+    #[error("the callback of a reference is 32 characters of 0-9 and a-f")]
+    Callback,
+}
+
+impl Reference {
+    pub(crate) fn key(&self) -> Option<&str> {
+        match &self.referent {
+            Referent::Key(key) => Some(key),
+            Referent::Service | Referent::Callback(_) => None,
+        }
+    }
+
+    /// Writes the text, without the id of a callback unless `shows_id`.
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, shows_id: bool) -> fmt::Result {
+        write!(f, "{}@{}.{}", self.service, self.node, self.incarnation)?;
+        match &self.referent {
+            Referent::Service => Ok(()),
+            Referent::Key(key) if shows_id => write!(f, "/{key}"),
+            Referent::Key(key) => write!(f, "/{}", key.escape_debug()),
+            Referent::Callback(CallbackId(id)) if shows_id => write!(f, "#{id:032x}"),
+            Referent::Callback(_) => f.write_str("#…"),
+        }
+    }
+}
+
+// === impl Reference, CallbackId ===
+
+/// Each reference has one text, so that programs in other languages can compare texts.
+impl FromStr for Reference {
+    type Err = ParseRemoteError;
+
+    fn from_str(text: &str) -> Result<Self, ParseRemoteError> {
+        let (service, rest) = text.split_once('@').ok_or(ParseRemoteError::Form)?;
+        let (node, rest) = rest.split_once('.').ok_or(ParseRemoteError::Form)?;
+        let (incarnation, rest) = rest.split_at(rest.find(['/', '#']).unwrap_or(rest.len()));
+        if wrong_name(service).is_some() {
+            return Err(ParseRemoteError::Service);
+        }
+        if !is_node_id(node) {
+            return Err(ParseRemoteError::Node);
+        }
+        let number = incarnation.parse::<u64>().ok().filter(|number| number.to_string() == incarnation);
+        let incarnation = number.ok_or(ParseRemoteError::Incarnation)?;
+        let referent = match rest.split_at_checked(1) {
+            None => Referent::Service,
+            Some(("/", key)) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Referent::Key(key.to_owned()),
+            Some(("/", _)) => return Err(ParseRemoteError::Key),
+            Some((_, id)) => Referent::Callback(callback_id(id).ok_or(ParseRemoteError::Callback)?),
+        };
+        Ok(Self { service: service.to_owned(), node: node.to_owned(), incarnation, referent })
+    }
+}
+
+impl fmt::Debug for CallbackId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CallbackId")
+    }
+}
+
+/// Whether a text is 16 bytes in base32. The last character has three bits of them, and two zeros.
+fn is_node_id(text: &str) -> bool {
+    text.len() == NODE_CHARACTERS
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7'))
+        && text.ends_with(['a', 'e', 'i', 'm', 'q', 'u', 'y', '4'])
+}
+
+fn callback_id(text: &str) -> Option<CallbackId> {
+    let is_plain = text.len() == CALLBACK_CHARACTERS
+        && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    u128::from_str_radix(text, 16).ok().filter(|_| is_plain).map(CallbackId)
+}

@@ -1,0 +1,229 @@
+//! The callbacks of a node: services that are in no directory, and that only their references reach.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    call::{Cancel, Failure, Reason},
+    contract::CallbackId,
+    node::{NodeInner, ROOT, services::probe},
+    random,
+    service::{AnyServer, Endpoint, SpawnableService},
+    supervisor::{ActorKind, ChildSpec},
+    task,
+};
+
+/// The callbacks of one node at a time. A peer that calls all of them needs half of the channels of its session.
+const CALLBACKS_MAX: usize = 2048;
+/// How often a callback that has ended is checked for calls that still run.
+const IDLE_CHECK: Duration = Duration::from_millis(10);
+
+/// The callbacks of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Callbacks(Mutex<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    /// Includes the callbacks that have ended, while their last calls run.
+    running: BTreeMap<CallbackId, Arc<RunningCallback>>,
+    started: u64,
+}
+
+#[derive(Debug)]
+struct RunningCallback {
+    /// The place in the order of starts. People see this number instead of the id.
+    number: u64,
+    endpoint: Arc<dyn Endpoint>,
+    /// Set when the callback takes no more calls.
+    ended: Cancel,
+    /// Set when the callback has left the table.
+    removed: Cancel,
+}
+
+/// Ends a callback when it is dropped.
+#[derive(Debug)]
+pub(crate) struct CallbackGuard {
+    pub(crate) id: CallbackId,
+    node: Arc<NodeInner>,
+    callback: Arc<RunningCallback>,
+}
+
+/// Why a node does not start a callback.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CallbackError {
+    /// The node has as many callbacks as it may have.
+    #[error("the node has {CALLBACKS_MAX} callbacks, which is its limit: drop those that are not needed")]
+    TooMany,
+    /// The server has [entities](crate::Server::per_key).
+    #[error("a callback has one state: make its server with `new`, not with `per_key`")]
+    Entities,
+    /// The node shuts down, or has ended.
+    #[error("the node stops")]
+    Stopping,
+    /// A setting of the server is wrong, or its factory has failed.
+    #[error("the callback does not start: {0}")]
+    Start(String),
+}
+
+impl NodeInner {
+    /// Starts a callback below the node's supervisor.
+    ///
+    /// # Errors
+    /// [`CallbackError`]. Nothing runs.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the callback ends.
+    pub(crate) async fn start_callback(
+        self: &Arc<Self>,
+        mut server: Box<dyn AnyServer>,
+    ) -> Result<CallbackGuard, CallbackError> {
+        server.check().map_err(|error| CallbackError::Start(error.to_string()))?;
+        let (id, restart) = (CallbackId(random::secret()), server.restart());
+        server.unlist(id);
+        let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
+        let callback =
+            self.add_callback(id, &endpoint).inspect_err(|_| endpoint.revoke(self.callback_gone()))?;
+        let guard = CallbackGuard { id, node: Arc::clone(self), callback: Arc::clone(&callback) };
+        let (failed, node_name) = (Arc::clone(&callback), self.name().to_owned());
+        let gave_up = move |_reason: &str| {
+            let detail = format!("the callback failed too often on {node_name}, and was given up");
+            failed.end(Failure::not_executed(Reason::Stale, detail));
+        };
+        let spec = ChildSpec {
+            name: callback.actor_name(),
+            kind: ActorKind::Callback,
+            restart: Some(restart),
+            spawn,
+            gave_up: Some(Box::new(gave_up)),
+            look: Some(probe(endpoint)),
+        };
+        let (node, (to_starter, started)) = (Arc::clone(self), oneshot::channel());
+        // In a task, since a guard may be dropped where nothing can be awaited or spawned.
+        task::spawn_in(self.tasks(), async move {
+            // Fails if the start was cancelled, which has dropped the guard.
+            drop(to_starter.send(node.supervisor().start(spec).await));
+            node.remove_after_end(id, &callback).await;
+        });
+        match started.await {
+            Ok(Ok(())) => Ok(guard),
+            Ok(Err(why)) if !self.has_ended() => Err(CallbackError::Start(why)),
+            Ok(Err(_)) | Err(_) => Err(CallbackError::Stopping),
+        }
+    }
+
+    fn add_callback(
+        &self,
+        id: CallbackId,
+        endpoint: &Arc<dyn Endpoint>,
+    ) -> Result<Arc<RunningCallback>, CallbackError> {
+        if endpoint.entities().is_some() {
+            return Err(CallbackError::Entities);
+        }
+        let mut table = self.callbacks.0.lock();
+        // Asked under the lock, so that a shutdown finds every callback that was let in.
+        if self.has_ended() || self.is_draining() {
+            return Err(CallbackError::Stopping);
+        }
+        if table.running.len() >= CALLBACKS_MAX {
+            return Err(CallbackError::TooMany);
+        }
+        table.started += 1;
+        let (number, endpoint) = (table.started, Arc::clone(endpoint));
+        let callback = Arc::new(RunningCallback {
+            number,
+            endpoint,
+            ended: Cancel::default(),
+            removed: Cancel::default(),
+        });
+        table.running.insert(id, Arc::clone(&callback));
+        Ok(callback)
+    }
+
+    /// Waits until the callback has ended, and its last calls have. Then stops its actor.
+    async fn remove_after_end(&self, id: CallbackId, callback: &RunningCallback) {
+        callback.ended.cancelled().await;
+        self.tree().wake_followers();
+        let ended_at = Instant::now();
+        while callback.endpoint.depth() > 0 && ended_at.elapsed() < self.config().drain_timeout {
+            sleep(IDLE_CHECK).await;
+        }
+        callback.endpoint.end_handlers();
+        self.supervisor().kill(&callback.actor_name()).await;
+        let removed = self.callbacks.0.lock().running.remove(&id);
+        drop(removed);
+        callback.removed.cancel();
+    }
+
+    /// The endpoint of a callback of this name that takes calls.
+    pub(crate) fn callback(&self, service: &str, id: CallbackId) -> Option<Arc<dyn Endpoint>> {
+        self.living_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
+    }
+
+    /// The path of that callback's actor in the supervision tree.
+    pub(crate) fn callback_path(&self, service: &str, id: CallbackId) -> Option<String> {
+        self.living_callback(service, id).map(|callback| format!("{ROOT}/{}", callback.actor_name()))
+    }
+
+    fn living_callback(&self, service: &str, id: CallbackId) -> Option<Arc<RunningCallback>> {
+        let callback = self.callbacks.0.lock().running.get(&id).cloned();
+        callback.filter(|callback| !callback.ended.is_cancelled() && callback.endpoint.name() == service)
+    }
+
+    /// The endpoints of all services by name, and then those of the callbacks in the order of their starts.
+    pub(crate) fn endpoints_with_callbacks(&self) -> Vec<Arc<dyn Endpoint>> {
+        let mut callbacks: Vec<_> = self.callbacks.0.lock().running.values().cloned().collect();
+        callbacks.sort_unstable_by_key(|callback| callback.number);
+        let mut endpoints = self.endpoints();
+        endpoints.extend(callbacks.iter().map(|callback| Arc::clone(&callback.endpoint)));
+        endpoints
+    }
+
+    /// The failure of a call of a callback that this node does not have.
+    pub(crate) fn callback_gone(&self) -> Failure {
+        Failure::not_executed(Reason::Stale, format!("the callback on {} has ended", self.name()))
+    }
+}
+
+impl Callbacks {
+    /// Forgets all callbacks, when the node has ended.
+    pub(super) fn clear(&self) {
+        let running = std::mem::take(&mut self.0.lock().running);
+        running.values().for_each(|callback| callback.removed.cancel());
+    }
+}
+
+impl RunningCallback {
+    fn actor_name(&self) -> String {
+        format!("callback/{}/{}", self.endpoint.name(), self.number)
+    }
+
+    fn end(&self, failure: Failure) {
+        if !self.ended.is_cancelled() {
+            self.endpoint.revoke(failure);
+            self.ended.cancel();
+        }
+    }
+}
+
+impl CallbackGuard {
+    /// Ends the callback, and waits until its last calls have ended.
+    pub(crate) async fn close(self) {
+        let callback = Arc::clone(&self.callback);
+        drop(self);
+        callback.removed.cancelled().await;
+    }
+}
+
+// === impl CallbackGuard ===
+
+impl Drop for CallbackGuard {
+    fn drop(&mut self) {
+        self.callback.end(self.node.callback_gone());
+    }
+}

@@ -1,0 +1,137 @@
+//! The endpoint that a reference means, and what a node knows of that endpoint's life.
+
+use std::sync::Arc;
+
+use qmesh_discovery::{NodeRecord, NodeState, Snapshot};
+use qmesh_transport::NodeId;
+
+use crate::{
+    call::{Failure, Reason},
+    contract::{CallbackId, Reference, Referent},
+    node::NodeInner,
+    report::EndReason,
+    service::Endpoint,
+    wire::link::Link,
+};
+
+/// Where a reference leads, beside the name of its service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Target {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: u64,
+    pub(crate) callback: Option<CallbackId>,
+}
+
+/// What the directory says of the life that a target means.
+#[derive(Debug)]
+pub(crate) enum TargetLife {
+    /// The life goes on. This is its record.
+    Lives(Arc<NodeRecord>),
+    /// Gossip has not told of this life yet.
+    Unheard,
+    /// The life is over, or ends.
+    Over(EndReason),
+}
+
+impl Target {
+    pub(crate) fn of(reference: &Reference) -> Self {
+        let callback = match reference.referent {
+            Referent::Callback(id) => Some(id),
+            Referent::Service | Referent::Key(_) => None,
+        };
+        let node = reference.node.parse().expect("the id of a reference's node was checked");
+        Self { node, incarnation: reference.incarnation, callback }
+    }
+
+    /// The present life of this node.
+    pub(crate) fn here(node: &NodeInner, callback: Option<CallbackId>) -> Self {
+        Self { node: node.id(), incarnation: node.incarnation(), callback }
+    }
+
+    /// The reference to a service at this target. A callback has no keys.
+    pub(crate) fn reference(&self, service: &str, key: Option<&str>) -> Reference {
+        let referent = match (self.callback, key) {
+            (Some(id), _) => Referent::Callback(id),
+            (None, Some(key)) => Referent::Key(key.to_owned()),
+            (None, None) => Referent::Service,
+        };
+        Reference {
+            service: service.to_owned(),
+            node: self.node.to_string(),
+            incarnation: self.incarnation,
+            referent,
+        }
+    }
+
+    /// What is known of the life. A node that drains takes no new calls from other nodes, and never will again.
+    pub(crate) fn life(&self, node: &NodeInner, snapshot: &Snapshot) -> TargetLife {
+        let is_own = self.node == node.id();
+        if is_own && self.incarnation != node.incarnation() {
+            return TargetLife::Over(EndReason::Replaced);
+        }
+        match snapshot.node(self.node) {
+            Some(record) if record.incarnation > self.incarnation => TargetLife::Over(EndReason::Replaced),
+            Some(record) if record.incarnation < self.incarnation => TargetLife::Unheard,
+            Some(record) if record.state == NodeState::Draining && !is_own => {
+                TargetLife::Over(EndReason::Left)
+            }
+            Some(record) => TargetLife::Lives(Arc::clone(record)),
+            None => match node.directory().last_departure(self.node) {
+                Some(last) if last.incarnation > self.incarnation => TargetLife::Over(EndReason::Replaced),
+                Some(last) if last.incarnation == self.incarnation => {
+                    TargetLife::Over(if last.has_left { EndReason::Left } else { EndReason::Silent })
+                }
+                _ => TargetLife::Unheard,
+            },
+        }
+    }
+
+    /// The endpoint, if it is on this node and takes calls.
+    pub(crate) fn local(&self, node: &NodeInner, service: &str) -> Option<Arc<dyn Endpoint>> {
+        if *self != Self::here(node, self.callback) {
+            return None;
+        }
+        self.callback.map_or_else(|| node.service(service), |id| node.callback(service, id))
+    }
+
+    /// The endpoint on this node, which is the target's node.
+    ///
+    /// # Errors
+    /// The reference is stale, or its service warms up: *not executed*.
+    pub(crate) fn find_here(&self, node: &NodeInner, service: &str) -> Result<Arc<dyn Endpoint>, Failure> {
+        if self.incarnation != node.incarnation() {
+            return Err(stale(&EndReason::Replaced));
+        }
+        // Asked first: a service that gets ready between the two questions is found by the second.
+        let was_warming = node.is_warming(service);
+        self.local(node, service).ok_or_else(|| match self.callback {
+            Some(_) => node.callback_gone(),
+            None if was_warming || node.is_warming(service) => {
+                Failure::not_executed(Reason::Unavailable, format!("{service} warms up on {}", node.name()))
+            }
+            None => stale(&EndReason::Withdrawn),
+        })
+    }
+
+    /// Checks that a session is one with the life that is meant. A node of an older version would not check that.
+    ///
+    /// # Errors
+    /// The session is with a later life: *not executed*. It is with an earlier life: *not sent*.
+    pub(crate) fn check_session(&self, link: &Link) -> Result<(), Failure> {
+        if link.incarnation() > self.incarnation {
+            return Err(stale(&EndReason::Replaced));
+        }
+        if link.incarnation() < self.incarnation {
+            return Err(Failure::not_sent(
+                Reason::Unreachable,
+                "the session is with an earlier life of the node",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The failure of a call by a reference whose endpoint has ended.
+pub(crate) fn stale(why: &EndReason) -> Failure {
+    Failure::not_executed(Reason::Stale, format!("the reference is stale: {why}"))
+}

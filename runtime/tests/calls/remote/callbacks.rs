@@ -1,0 +1,201 @@
+//! A callback is a service that only its reference reaches, for as long as its handle lives.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use qmesh::{
+    Callback, CallbackError, Caller, Codec, EndReason, NodeRef, Reason, Remote, RestartPolicy,
+    description::Description,
+    prelude::*,
+    raw::{RawAnswer, RawBody, RawCall, RawClient, RawError, RawRequest, RawServer, RawService},
+    testing::Mesh,
+};
+use tokio::time::{Instant, sleep};
+
+use super::{Count, CounterClient, CounterContract, CounterServer, SOON, assert_stale, counters, until};
+
+async fn start(node: &Node) -> Callback<CounterClient> {
+    node.callback(CounterServer::new(Count::default)).await.unwrap()
+}
+
+fn actors(node: &Node, kind: &str) -> Vec<String> {
+    node.tree().into_iter().filter(|actor| actor.kind == kind).map(|actor| actor.path).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_callback_is_reached_from_a_third_node_and_by_its_reference_alone() {
+    let mesh = counters().await;
+    let version = |node: &Node| node.directory().snapshot().node(node.id()).unwrap().version;
+    let before = version(&mesh.node(0));
+    let with_job = CounterServer::new(Count::default).started(async |count: &mut Count, _: &Context| {
+        sleep(Duration::from_secs(1)).await;
+        count.0 = 100;
+    });
+    let (first, second) = (start(&mesh.node(0)).await, mesh.node(0).callback(with_job).await.unwrap());
+    let counters: CounterClient = mesh.client(0);
+    assert_eq!(counters.at("node-1").add_at(first.remote(), 1).await.unwrap(), 1);
+    assert_eq!(counters.at("node-2").add_at(second.remote(), 1).await.unwrap(), 101);
+    assert_eq!(counters.add_at(first.remote(), 1).await.unwrap(), 2);
+    assert_eq!(counters.add(0).await.unwrap(), 0, "the service of that name is another one");
+    assert_eq!(version(&mesh.node(0)), before, "nothing goes into gossip");
+    assert_eq!(
+        actors(&mesh.node(0), "callback"),
+        [1, 2].map(|n| format!("node/callback/remote.Counter/{n}"))
+    );
+
+    let counter = first.remote().client(&mesh.node(2));
+    assert_eq!(counter.myself().await.unwrap(), first.remote());
+    assert_eq!(counter.doubled(Receiver::of([4])).await.unwrap().collect().await.unwrap(), [8]);
+    counter.bump().await.unwrap();
+    assert_eq!(counter.add(0).await.unwrap(), 3);
+    assert_eq!(counter.by_key("ada").add(0).await.unwrap_err().reason(), Reason::BadArguments);
+
+    let text = first.remote().to_string();
+    let (place, id) = text.split_once('#').unwrap();
+    assert!(!format!("{first:?} {counter:?} {:?}", mesh.node(0).tree()).contains(id));
+    for wrong in [format!("{place}#{}", "0".repeat(32)), text.replace("remote.Counter", "remote.Other")] {
+        assert_stale(&wrong.parse::<Remote<CounterClient>>().unwrap().client(&mesh.node(1))).await;
+    }
+    drop((first, second));
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_callback_finishes_its_running_calls_and_leaves_nothing_behind() {
+    let mesh = Mesh::builder().build().await;
+    let channels = || [0, 1].map(|number| actors(&mesh.node(number), "channel").len());
+    let (before, held) = (channels(), Arc::new(()));
+    let in_factory = Arc::clone(&held);
+    let server = CounterServer::new(move || Count(Arc::strong_count(&in_factory) as u64));
+    let callback = mesh.node(0).callback(server).await.unwrap();
+    let [here, there] = [0, 1].map(|number| callback.remote().client(&mesh.node(number)));
+    let mut monitor = there.monitor();
+    monitor.ready().await;
+    here.add(0).await.unwrap();
+    let running = tokio::spawn(there.slow(1000));
+    sleep(Duration::from_millis(100)).await;
+
+    drop(callback);
+    let dropped_at = Instant::now();
+    assert_eq!(monitor.await.why, EndReason::Withdrawn);
+    assert!(dropped_at.elapsed() < Duration::from_millis(50));
+    for counter in [&here, &there] {
+        assert_eq!(assert_stale(counter).await, "the callback on node-0 has ended");
+    }
+    assert_eq!(here.bump().try_send().unwrap_err().reason(), Reason::Stale);
+    assert_eq!(running.await.unwrap(), Ok(1000));
+    until(|| Arc::strong_count(&held) == 1 && channels() == before).await;
+    assert!(actors(&mesh.node(0), "callback").is_empty());
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_way_sends_alone_learn_that_a_callback_has_ended() {
+    let mesh = Mesh::builder().build().await;
+    let callback = start(&mesh.node(0)).await;
+    let counter = callback.remote().client(&mesh.node(1));
+    counter.bump().await.unwrap();
+    callback.close().await;
+    sleep(Duration::from_millis(10)).await;
+    assert_eq!(counter.bump().await.unwrap_err().reason(), Reason::Stale);
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_does_not_end_is_dropped_with_its_callback_after_the_time_of_a_drain() {
+    let mesh = Mesh::builder().build().await;
+    let callback = start(&mesh.node(0)).await;
+    let hour = Duration::from_secs(3600);
+    let running = tokio::spawn(callback.remote().client(&mesh.node(1)).slow(3_000_000).timeout(hour));
+    sleep(Duration::from_millis(100)).await;
+    let begun = Instant::now();
+    callback.close().await;
+    assert_eq!(running.await.unwrap().unwrap_err().outcome(), Outcome::Unknown);
+    assert!(begun.elapsed() < Config::local().drain_timeout + Duration::from_secs(1));
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_callback_restarts_after_a_panic_until_it_is_given_up() {
+    let mesh = Mesh::builder().build().await;
+    let server =
+        CounterServer::new(Count::default).restart(RestartPolicy { intensity: 1, ..Default::default() });
+    let callback = mesh.node(0).callback(server).await.unwrap();
+    let counter = callback.remote().client(&mesh.node(1));
+    counter.add(7).await.unwrap();
+    counter.explode().await.unwrap_err();
+    assert_eq!(counter.add(1).await.unwrap(), 1);
+    counter.explode().await.unwrap_err();
+    until(|| actors(&mesh.node(0), "callback").is_empty()).await;
+    assert_stale(&counter).await;
+    drop(callback);
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_callback_ends_with_the_life_of_its_node() {
+    let mesh = Mesh::builder().build().await;
+    let old = mesh.node(0);
+    let callback = start(&old).await;
+    let counter = callback.remote().client(&mesh.node(1));
+    counter.add(1).await.unwrap();
+    mesh.restart(0).await;
+    mesh.agree(SOON).await;
+    assert_eq!(assert_stale(&counter).await, "the reference is stale: its node has restarted");
+    callback.close().await;
+    assert_eq!(old.callback(CounterServer::new(Count::default)).await.unwrap_err(), CallbackError::Stopping);
+    drop(old);
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_has_2048_callbacks_at_most_and_a_failed_start_takes_no_place() {
+    let mesh = Mesh::builder().nodes(1).build().await;
+    let (node, server) = (mesh.node(0), || CounterServer::new(Count::default));
+    let entities = node.callback(CounterServer::per_key(|_| Count::default())).await;
+    assert_eq!(entities.unwrap_err(), CallbackError::Entities);
+    let failing = node.callback(CounterServer::try_new(|| Err::<Count, _>("no disk"))).await;
+    assert_eq!(failing.unwrap_err(), CallbackError::Start("no disk".to_owned()));
+    assert!(node.callback(server()).now_or_never().is_none(), "the start is cancelled halfway");
+    sleep(Duration::from_millis(10)).await;
+
+    let mut callbacks = Vec::new();
+    for _ in 0..2048 {
+        callbacks.push(start(&node).await);
+    }
+    assert_eq!(node.callback(server()).await.unwrap_err(), CallbackError::TooMany);
+    callbacks.pop().unwrap().close().await;
+    callbacks.push(start(&node).await);
+    drop(node);
+    mesh.stop(0).await;
+}
+
+/// Answers `add` in JSON.
+struct Answers42;
+
+impl RawService for Answers42 {
+    async fn call(&self, _: &Context, _: RawCall) -> Result<RawAnswer, RawError> {
+        Ok(RawAnswer { body: RawBody::Value(Bytes::from_static(b"42")), metadata: <_>::default() })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn programs_without_a_contract_start_and_call_callbacks() {
+    let mesh = Mesh::builder().build().await;
+    let server = RawServer::new(Description::of::<CounterContract>(), &[Codec::Json], || Answers42).unwrap();
+    let callback = NodeRef::from(&mesh.node(0)).callback(server).await.unwrap();
+    let remote: Remote<RawClient> = callback.remote().to_string().parse().unwrap();
+    let typed = remote.cast::<CounterClient>().client(&mesh.node(1)).with_codec(Codec::Json);
+    assert_eq!(typed.add(1).await.unwrap(), 42);
+
+    let raw = remote.raw(&mesh.node(2), Codec::Json, &Caller::outside("ada").unwrap());
+    let add =
+        || RawRequest { method: "add".into(), arguments: r#"{"amount":1}"#.into(), ..Default::default() };
+    assert!(matches!(raw.call(add()).await.unwrap().body, RawBody::Value(value) if value == "42"));
+    callback.close().await;
+    assert!(
+        matches!(raw.call(add()).await, Err(RawError::Failed(failure)) if failure.reason() == Reason::Stale)
+    );
+    mesh.shutdown().await;
+}
