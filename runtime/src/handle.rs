@@ -4,6 +4,7 @@ pub(crate) mod callback;
 pub(crate) mod drain_hold;
 pub(crate) mod node_ref;
 mod remote;
+pub(crate) mod served;
 mod streams;
 
 use std::{fmt, sync::Arc, time::Duration};

@@ -262,6 +262,7 @@ pub mod raw {
             raw::{OwnError, RawAnswer, RawBody, RawError},
         },
         client::{RawClient, RawRequest},
+        handle::served::{ServeError, Served},
         service::{RawCall, RawContract, RawServer, RawServerError, RawService},
     };
 }

@@ -40,6 +40,7 @@ mod state;
 mod stream_reply;
 mod streams;
 mod streams_by_name;
+pub(crate) mod untyped;
 mod vital;
 mod warm_up;
 mod withdrawal;

@@ -119,7 +119,7 @@ impl CallAttempts {
         }
     }
 
-    /// As [`call_local`](Self::call_local). `None` if the call is to be tried again, since its key moves.
+    /// As [`call_local`](Self::call_local). `None` if the call is to be tried again.
     async fn call_own(
         &mut self,
         local: &Arc<dyn Endpoint>,
@@ -127,7 +127,7 @@ impl CallAttempts {
     ) -> Result<Option<RawReply>, Failure> {
         match self.call_local(local, arguments).await {
             // *Not sent* means that the caller would wait for itself.
-            Err(failure) if self.terms.key().is_some() && failure.outcome() != Outcome::NotSent => {
+            Err(failure) if failure.outcome() != Outcome::NotSent && self.retries_own(&**local) => {
                 self.retry_after_own(&**local, failure).map(|()| None)
             }
             answer => answer.map(Some),

@@ -330,7 +330,19 @@ fn call_local<C: Contract, A, R: Returns>(
 fn decode<R: Returns>((value, error): Forms<R>, codec: Codec, raw: &RawReply) -> CallResult<R> {
     match raw.status {
         status::VALUE => value.read(codec, &raw.body).map(Ok).map_err(unreadable),
-        _ => error.read(codec, &raw.body).map(Err).map_err(unreadable),
+        _ => error.read(codec, &raw.body).map(Err).map_err(|why| unreadable_error(why, codec, raw)),
+    }
+}
+
+/// The service's own error does not fit the type. An untyped method fails with a text, whatever the caller's
+/// contract says, and the text must not be lost.
+#[cold]
+pub(super) fn unreadable_error(why: BadArguments, codec: Codec, raw: &RawReply) -> Failure {
+    match codec.decode::<String>(&raw.body) {
+        Ok(text) => {
+            Failure::unknown(Reason::BadReply, format!("the service answered with the error {text:?}"))
+        }
+        Err(_no_text) => unreadable(why),
     }
 }
 

@@ -7,10 +7,10 @@ use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    call::{Failure, Outcome, Reason},
+    call::{Failure, Method, Outcome, Reason},
     client::{Remote, attempts::CallAttempts},
     node::offers,
-    service::{Endpoint, negotiate},
+    service::{Endpoint, negotiate, untyped},
     task::Following,
 };
 
@@ -36,8 +36,7 @@ impl CallAttempts {
         self.retry(failed)
     }
 
-    /// As [`retry_after`](Self::retry_after), for the endpoint on this node. Only calls for a key are
-    /// retried there: no other endpoint takes them.
+    /// As [`retry_after`](Self::retry_after), for the endpoint on this node.
     ///
     /// # Errors
     /// The call is not retried: the failure for its caller.
@@ -50,6 +49,14 @@ impl CallAttempts {
             may_run_twice,
             failure: failure.at(self.node.name()),
         })
+    }
+
+    /// Whether a call that fails at the endpoint on this node may be retried. A key may move. An untyped method
+    /// runs in another program, which may end while this node lives.
+    pub(super) fn retries_own(&self, local: &dyn Endpoint) -> bool {
+        let wanted = self.route.spec.methods.get(self.terms.method);
+        let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
+        self.terms.key().is_some() || local.methods().iter().find(is_wanted).is_some_and(untyped::is_untyped)
     }
 
     fn retry(&mut self, failed: FailedAttempt) -> Result<(), Failure> {

@@ -21,7 +21,7 @@ use crate::{
     client::{
         CallOptions, Choice, Client, Patience,
         attempts::{CallAttempts, DedicatedChannel, ReachedEndpoint, StreamEndpoint},
-        call::{downcast, unreadable},
+        call::{downcast, unreadable, unreadable_error},
         invocation::Invocation,
         open::{self, OpenChannel},
         outgoing_calls::AttemptResult,
@@ -251,7 +251,7 @@ fn decode<R: Answers>(
         status::VALUE => {
             R::arrived(streams_to_come, value_form, codec, &reply.body).map(Ok).map_err(unreadable)
         }
-        _ => error_form.read(codec, &reply.body).map(Err).map_err(unreadable),
+        _ => error_form.read(codec, &reply.body).map(Err).map_err(|why| unreadable_error(why, codec, reply)),
     }
 }
 

@@ -12,11 +12,11 @@ use std::{
     },
 };
 
-use dashmap::DashMap;
+use dashmap::{DashMap, Entry};
 use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 
 use crate::{
-    call::Caller,
+    call::{Caller, Failure, Reason},
     events::{EventLog, MeshEvent},
     node::NodeInner,
     service::{
@@ -111,7 +111,7 @@ impl NodeInner {
     }
 
     /// Updates this node's services in the directory. While the node starts, the builder does that.
-    fn announce_services(&self) -> Result<(), AnnounceError> {
+    pub(crate) fn announce_services(&self) -> Result<(), AnnounceError> {
         self.gopher_map().announce(|own| {
             if own.state != NodeState::Starting {
                 own.services = self.offered();
@@ -137,12 +137,9 @@ impl NodeInner {
     pub(crate) async fn start_service(
         self: &Arc<Self>,
         server: Box<dyn AnyServer>,
-    ) -> Result<(), ServiceStartError> {
+    ) -> Result<Arc<dyn Endpoint>, ServiceStartError> {
         server.check()?;
         let (name, record, restart) = (Arc::clone(server.name()), server.record(), server.restart());
-        if self.services.offers.contains_key(&*name) {
-            return Err(ServiceStartError::NameTaken(name));
-        }
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
         let gave_up = move |reason: &str| {
@@ -159,7 +156,12 @@ impl NodeInner {
             look: Some(probe(Arc::clone(&endpoint))),
         };
         let is_ready = endpoint.is_ready();
-        self.services.offers.insert(name.to_string(), OfferedService { endpoint, record });
+        match self.services.offers.entry(name.to_string()) {
+            Entry::Occupied(_) => return Err(ServiceStartError::NameTaken(name)),
+            Entry::Vacant(free) => {
+                drop(free.insert(OfferedService { endpoint: Arc::clone(&endpoint), record }))
+            }
+        }
         if !is_ready {
             // Reported before the actor starts, since the service may be ready soon after.
             self.report_ready(&name, false);
@@ -172,7 +174,24 @@ impl NodeInner {
             self.report_ready(&name, true);
         }
         self.services_changed();
-        Ok(())
+        Ok(endpoint)
+    }
+
+    /// Removes a service from the node and from the directory. Queued calls do not run.
+    pub(crate) async fn stop_service(&self, endpoint: &Arc<dyn Endpoint>) {
+        let name = endpoint.name();
+        self.services.given_up.remove_if(name, |_, given_up| Arc::ptr_eq(given_up, endpoint));
+        if self.services.offers.remove_if(name, |_, offer| Arc::ptr_eq(&offer.endpoint, endpoint)).is_none() {
+            return;
+        }
+        // Callers leave their channels, since another service may get the name.
+        let detail = format!("{} no longer serves {name}", self.name());
+        endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
+        self.services_changed();
+        if let Err(error) = self.announce_services() {
+            tracing::debug!(target: "qmesh::runtime", name, %error, "the service stays in the directory");
+        }
+        self.parts.supervisor.stop(&format!("service/{name}")).await;
     }
 
     /// Wakes calls that wait for an endpoint, and outdates the routes of clients.

@@ -104,7 +104,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn close(&self, why: &str);
     /// As [`close`](Self::close), and drops the running handlers.
     fn end(&self, why: &str);
-    /// Ends a callback: refuses all waiting and all later calls with `failure`, and tells the callers that have
+    /// Ends the service alone: refuses all waiting and all later calls with `failure`, and tells the callers that have
     /// channels. Running handlers go on.
     fn revoke(&self, failure: Failure);
     /// Drops the running handlers of a service that is closed.

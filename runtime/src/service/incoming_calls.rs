@@ -115,7 +115,7 @@ pub(crate) async fn run<C: Contract>(
     if agreed.takes_news && agreed.rights.send_news_by(&replies) {
         endpoint.send_news(&agreed.rights);
     }
-    if endpoint.core.callback.is_some() && endpoint.inbox.is_closed() {
+    if (endpoint.core.callback.is_some() || C::FROM_RAW.is_some()) && endpoint.inbox.is_closed() {
         agreed.rights.tell_of_end();
     }
     let batch_max = endpoint.inbox.capacity().min(BATCH);

@@ -8,6 +8,7 @@ use crate::{
     service::{
         ArgumentOrder, ArgumentOrders, Endpoint, authorize,
         rights::{ChannelCallers, ChannelRights, Rights},
+        untyped,
     },
     wire::{
         messages::{Open, OpenMethod, Opened, OpenedMethod},
@@ -163,7 +164,8 @@ pub(crate) fn find(asked: &OpenMethod, endpoint: &dyn Endpoint) -> Result<Number
         let detail = format!("{service} has no method `{}`; it has {}", asked.name, known.join(", "));
         return Err(Failure::not_executed(Reason::UnknownMethod, detail));
     };
-    if !asked.signature.is_empty() && asked.signature != method.to_string() {
+    let is_same = asked.signature.is_empty() || asked.signature == method.to_string();
+    if !is_same && !untyped::takes(method, &asked.signature) {
         let detail =
             format!("the method differs: the caller means `{}`, the service has `{method}`", asked.signature);
         return Err(Failure::not_executed(Reason::Incompatible, detail));

@@ -92,6 +92,10 @@ impl RawServer {
     /// Typed clients can call the methods whose signatures they share. When a call of a method that is
     /// described as `exclusive` has ended, watchers learn that the service has changed.
     ///
+    /// A method that returns `_` or `Receiver<_>` is *untyped*. `add(a: _, b: _) -> _` takes typed clients whose
+    /// parameters have these names in this order, whatever their types are. `add(args: ..) -> _` takes any
+    /// parameters.
+    ///
     /// # Errors
     /// [`RawServerError`].
     #[expect(clippy::new_ret_no_self, reason = "as with the servers that `#[qmesh::service]` writes")]

@@ -142,7 +142,7 @@ impl Rights {
         self.news.get().map(|replies| &**replies)
     }
 
-    /// Tells the caller that the callback has ended. Otherwise it would keep the channel, and send one way for ever.
+    /// Tells the caller that the endpoint has ended. Otherwise it would keep the channel, and send one way for ever.
     pub(crate) fn tell_of_end(&self) {
         if let Some(replies) = self.news() {
             replies.send_news(&Opened { has_ended: true, ..Opened::default() });

@@ -178,7 +178,7 @@ pub(crate) struct Opened {
     /// The largest metadata of a call in bytes: keys and values.
     #[prost(uint64, tag = "5")]
     pub(crate) metadata_bytes_max: u64,
-    /// In a further `Opened` frame: the callback has ended, so the caller begins no more calls on the channel.
+    /// In a further `Opened` frame: the endpoint has ended, so the caller begins no more calls on the channel.
     #[prost(bool, tag = "6")]
     pub(crate) has_ended: bool,
 }

@@ -1,0 +1,63 @@
+//! Methods whose signatures name no types, since a program in another language serves them.
+
+use crate::call::Method;
+
+/// The type of a parameter that stands for any number of arguments.
+const ANY_ARGUMENTS: &str = "..";
+/// How the type of a stream begins.
+const STREAM: &str = "Receiver<";
+
+/// Whether the method leaves its types to its callers. No Rust contract can have these outputs.
+pub(crate) fn is_untyped(method: &Method) -> bool {
+    matches!(method.output, "_" | "Receiver<_>")
+}
+
+/// Whether an untyped method takes a caller with this signature. Both have the same streams, and the same names
+/// of parameters in the same order, unless the method takes any arguments.
+pub(super) fn takes(method: &Method, signature: &str) -> bool {
+    let rest = signature.strip_prefix(method.name).and_then(|rest| rest.strip_prefix('('));
+    let Some((list, output)) = rest.and_then(|rest| rest.split_once(") -> ")) else { return false };
+    // Types are spelled without white space, so none has these separators.
+    let theirs = list.split(", ").filter_map(|parameter| parameter.split_once(": "));
+    let has_upload = theirs.clone().any(|(_, ty)| ty.starts_with(STREAM));
+    let their_names = theirs.filter(|(_, ty)| !ty.starts_with(STREAM)).map(|(name, _)| name);
+    let ours = method.parameters.iter().filter(|parameter| !parameter.ty.starts_with(STREAM));
+    let takes_any = ours.clone().any(|parameter| parameter.ty == ANY_ARGUMENTS);
+    is_untyped(method)
+        && (method.upload, method.download) == (has_upload, output.contains(STREAM))
+        && (takes_any || their_names.eq(ours.map(|parameter| parameter.name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::call::Parameter;
+
+    const NAMED: Method = Method {
+        name: "put",
+        parameters: &[Parameter { name: "a", ty: "_" }, Parameter { name: "b", ty: "_" }],
+        output: "_",
+        idempotent: false,
+        one_way: false,
+        upload: false,
+        download: false,
+        exclusive: false,
+    };
+    const ANY: Method = Method { parameters: &[Parameter { name: "args", ty: ANY_ARGUMENTS }], ..NAMED };
+
+    #[test]
+    fn an_untyped_method_takes_any_types_but_no_other_names_or_streams() {
+        assert!(takes(&NAMED, "put(a: u8, b: (u8,String)) -> Result<u8,String>"));
+        assert!(takes(&ANY, "put() -> ()") && takes(&ANY, "put(x: u8, y: u8, z: u8) -> u8"));
+        assert!(takes(&Method { upload: true, ..NAMED }, "put(a: u8, lines: Receiver<u8>, b: u8) -> u8"));
+        assert!(takes(&Method { download: true, ..ANY }, "put() -> Result<Receiver<u8>,String>"));
+        for other in ["put(b: u8, a: u8) -> u8", "put(a: u8) -> u8", "put(a: u8, b: u8, c: u8) -> u8"] {
+            assert!(!takes(&NAMED, other), "{other}");
+        }
+        for other in ["put() one-way", "put() -> Receiver<u8>", "put(a: Receiver<u8>) -> u8", "puts() -> u8"]
+        {
+            assert!(!takes(&ANY, other), "{other}");
+        }
+        assert!(!takes(&Method { output: "u8", ..NAMED }, "put(a: u8, b: u8) -> u16"));
+    }
+}
