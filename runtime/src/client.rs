@@ -57,7 +57,7 @@ pub(crate) use options::CallOptions;
 pub(crate) use patience::Patience;
 pub(crate) use raw::{NamedStreamCall, NamedStreams, attempts_by_name, terms_by_name};
 pub use raw::{RawClient, RawRequest};
-pub(crate) use remote::Remote;
+pub(crate) use remote::PeerEndpoint;
 pub(crate) use route::{Route, RouteSpec};
 pub(crate) use routes::Routes;
 pub use stream_call::StreamCall;
@@ -74,7 +74,7 @@ use crate::{
         route::EndpointTable, selection::Selection,
     },
     codec::Codec,
-    contract::{self, Reference},
+    contract::{Reference, Remote},
     handle::Node,
     layer::{CallLayer, LayerSide, Layers},
     node::{NodeInner, Target},
@@ -237,7 +237,7 @@ pub trait ServiceClient: Sized {
         Self::from_client(self.as_client().selecting(Selection::Key(CallKey::new(key))))
     }
 
-    /// A [reference](crate::Remote) to the endpoint that a call of this client would go to now, with the
+    /// A [reference](Remote) to the endpoint that a call of this client would go to now, with the
     /// [key](Self::by_key) of this client. After [`at`](Self::at) that is the instance on that node, after
     /// [`pinned`](Self::pinned) the pinned endpoint. Waits for an endpoint as a call does.
     ///
@@ -246,11 +246,11 @@ pub trait ServiceClient: Sized {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    fn remote(&self) -> impl Future<Output = Result<contract::Remote<Self>, Failure>> + Send {
+    fn remote(&self) -> impl Future<Output = Result<Remote<Self>, Failure>> + Send {
         let client = self.as_client();
         let (node, route) = (Arc::clone(client.node()), Arc::clone(client.route()));
         let finding = reference::of_route(node, route, client.pinning().cloned());
-        async { finding.await.map(contract::Remote::new) }
+        async { finding.await.map(Remote::new) }
     }
 
     /// A client whose calls to other nodes use this codec. The default is [`Codec::Exact`], or

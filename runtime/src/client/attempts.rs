@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     call::{Failure, Outcome, Reason},
     client::{
-        Choice, EncodedArguments, Remote, Route, RouteSpec,
+        Choice, EncodedArguments, PeerEndpoint, Route, RouteSpec,
         open::{self, OpenChannel},
         options::CallTerms,
         outgoing_calls::{AttemptResult, ChannelCaller, SendRoom, TrySend},
@@ -46,14 +46,14 @@ pub(crate) struct CallAttempts {
 /// An endpoint that the next attempt goes to.
 enum PickedEndpoint {
     Local(Arc<dyn Endpoint>),
-    Remote(Arc<Remote>),
+    Remote(Arc<PeerEndpoint>),
 }
 
 /// An endpoint that takes calls at once; on another node, by the open channel.
 #[derive(Clone, Debug)]
 pub(crate) enum ReachedEndpoint {
     Local(Arc<dyn Endpoint>),
-    Remote { remote: Arc<Remote>, channel: Arc<ChannelCaller> },
+    Remote { remote: Arc<PeerEndpoint>, channel: Arc<ChannelCaller> },
 }
 
 /// An endpoint for a call with streams; on another node, by a channel for this call alone.
@@ -66,7 +66,7 @@ pub(crate) enum StreamEndpoint {
 /// A channel for one call alone.
 #[derive(Debug)]
 pub(crate) struct DedicatedChannel {
-    pub(crate) remote: Arc<Remote>,
+    pub(crate) remote: Arc<PeerEndpoint>,
     pub(crate) codec: Codec,
     pub(crate) open: OpenChannel,
     /// Keeps the session open for as long as the call lives.
@@ -272,7 +272,10 @@ impl CallAttempts {
     }
 
     /// Opens a channel to this endpoint for this call alone.
-    pub(crate) async fn open_dedicated(&self, remote: &Arc<Remote>) -> Result<DedicatedChannel, Failure> {
+    pub(crate) async fn open_dedicated(
+        &self,
+        remote: &Arc<PeerEndpoint>,
+    ) -> Result<DedicatedChannel, Failure> {
         let link = remote.wait_for_session(&self.node, &self.route, self.deadline()).await?;
         let streams = remote.hold_session(&link);
         let codec = self.route.codec(&link);
@@ -343,7 +346,7 @@ impl CallAttempts {
             return Failure::not_sent(Reason::Unreachable, detail).at(node);
         }
         if let Some(referred) = self.route.referred() {
-            return match self.route.table(&self.node).remotes().next().map(Remote::name) {
+            return match self.route.table(&self.node).remotes().next().map(PeerEndpoint::name) {
                 Some(node) => {
                     Failure::not_sent(Reason::Unreachable, format!("{node} could not be reached in time"))
                         .at(node)

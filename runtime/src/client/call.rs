@@ -23,7 +23,7 @@ use crate::{
     __private::{CallResult, Forms, Returns},
     call::{Failure, Reason},
     client::{
-        CallOptions, Choice, Client, EncodedArguments, Remote,
+        CallOptions, Choice, Client, EncodedArguments, PeerEndpoint,
         attempts::{CallAttempts, ReachedEndpoint},
         invocation::Invocation,
         options::CallTerms,
@@ -64,7 +64,7 @@ enum State<A, R: Returns> {
     /// The first attempt was sent to another node.
     Sent {
         call: InFlight,
-        remote: Arc<Remote>,
+        remote: Arc<PeerEndpoint>,
         /// Encoded again if the call is retried.
         arguments: A,
         terms: CallTerms,
@@ -77,7 +77,7 @@ enum State<A, R: Returns> {
 /// An endpoint on another node with an open channel.
 #[derive(Clone, Copy)]
 struct OpenEndpoint<'a> {
-    remote: &'a Arc<Remote>,
+    remote: &'a Arc<PeerEndpoint>,
     channel: &'a Arc<ChannelCaller>,
 }
 
@@ -168,7 +168,7 @@ where
 
     /// The first attempt has failed: goes on with the next one, if the call may be retried.
     #[cold]
-    fn retry(&self, remote: &Remote, failure: Failure, arguments: &A, terms: CallTerms) -> State<A, R> {
+    fn retry(&self, remote: &PeerEndpoint, failure: Failure, arguments: &A, terms: CallTerms) -> State<A, R> {
         if self.invocation.client.pinning().is_some() {
             return State::failed(failure.at(remote.name()));
         }

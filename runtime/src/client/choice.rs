@@ -3,7 +3,7 @@
 use qmesh_transport::NodeId;
 
 use crate::{
-    client::{Remote, Route},
+    client::{PeerEndpoint, Route},
     node::NodeInner,
     telemetry::{Span, names},
 };
@@ -16,7 +16,7 @@ const CANDIDATES_MAX: usize = 8;
 pub(crate) struct Choice<'a> {
     node: &'a NodeInner,
     /// None for the endpoint on this node, which is always taken if there is one.
-    remote: Option<(&'a Route, &'a Remote)>,
+    remote: Option<(&'a Route, &'a PeerEndpoint)>,
     /// The nodes where the call has failed already.
     failed: &'a [NodeId],
     is_pinned: bool,
@@ -29,7 +29,7 @@ impl<'a> Choice<'a> {
     }
 
     /// An endpoint on another node.
-    pub(crate) const fn remote(node: &'a NodeInner, route: &'a Route, remote: &'a Remote) -> Self {
+    pub(crate) const fn remote(node: &'a NodeInner, route: &'a Route, remote: &'a PeerEndpoint) -> Self {
         Self { remote: Some((route, remote)), ..Self::local(node) }
     }
 
@@ -88,7 +88,7 @@ impl<'a> Choice<'a> {
         span.set_texts(names::CANDIDATES, named);
     }
 
-    fn state(&self, remote: &Remote) -> CandidateState {
+    fn state(&self, remote: &PeerEndpoint) -> CandidateState {
         if self.failed.contains(&remote.node()) {
             CandidateState::Tried
         } else if !remote.is_usable() {

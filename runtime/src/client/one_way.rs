@@ -16,7 +16,7 @@ use crate::{
     __private::Never,
     call::{Failure, Reason},
     client::{
-        CallOptions, Client, EncodedArguments, Remote,
+        CallOptions, Client, EncodedArguments, PeerEndpoint,
         attempts::{CallAttempts, ReachedEndpoint},
         call::{downcast, in_turn},
         invocation::Invocation,
@@ -213,7 +213,7 @@ where
     /// Picks the endpoint, and passes it to `send` if it is on another node and its channel is open. The
     /// calls of a pinned client wait meanwhile.
     #[inline]
-    fn with_open_channel<T>(&self, send: impl FnOnce(&Remote, &ChannelCaller) -> T) -> Option<T> {
+    fn with_open_channel<T>(&self, send: impl FnOnce(&PeerEndpoint, &ChannelCaller) -> T) -> Option<T> {
         let client = &self.invocation.client;
         let (pinned, table);
         let (remote, channel) = if let Some(pinning) = client.pinning() {

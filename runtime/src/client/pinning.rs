@@ -19,7 +19,7 @@ use tokio::{
 use crate::{
     call::{Failure, Reason},
     client::{
-        Remote,
+        PeerEndpoint,
         attempts::{CallAttempts, ReachedEndpoint},
         outgoing_calls::ChannelCaller,
     },
@@ -110,7 +110,7 @@ impl Pinning {
 /// channel. Every call on the retired channel is answered before, which keeps the order.
 async fn replace_channel(
     attempts: &CallAttempts,
-    remote: &Remote,
+    remote: &PeerEndpoint,
     retired: &ChannelCaller,
 ) -> Result<Arc<ChannelCaller>, Failure> {
     timeout_at(attempts.deadline(), retired.wait_until_idle()).await.map_err(turn_timed_out)?;

@@ -29,7 +29,7 @@ const LINK_MAX: Duration = Duration::from_secs(1);
 
 /// An endpoint on another node, and the channel to it once that is open.
 #[derive(Debug)]
-pub(crate) struct Remote {
+pub(crate) struct PeerEndpoint {
     peer: Arc<Peer>,
     name: String,
     incarnation: u64,
@@ -46,7 +46,7 @@ pub(crate) struct SessionPath {
     pub(crate) round_trip_us: i64,
 }
 
-impl Remote {
+impl PeerEndpoint {
     pub(crate) fn new(peer: Arc<Peer>, record: &NodeRecord, weight: u32) -> Self {
         Self {
             peer,
@@ -210,9 +210,9 @@ impl Remote {
     }
 }
 
-// === impl Remote ===
+// === impl PeerEndpoint ===
 
-impl Drop for Remote {
+impl Drop for PeerEndpoint {
     fn drop(&mut self) {
         if let Some(channel) = self.channel.load_full() {
             channel.retire();

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     call::{Failure, Method, Outcome, Reason},
-    client::{Remote, attempts::CallAttempts},
+    client::{PeerEndpoint, attempts::CallAttempts},
     node::offers,
     service::{Endpoint, negotiate, untyped},
     task::Following,
@@ -27,7 +27,7 @@ impl CallAttempts {
     ///
     /// # Errors
     /// The call is not retried: the failure for its caller.
-    pub(super) fn retry_after(&mut self, remote: &Remote, failure: Failure) -> Result<(), Failure> {
+    pub(super) fn retry_after(&mut self, remote: &PeerEndpoint, failure: Failure) -> Result<(), Failure> {
         let failed = FailedAttempt {
             node: remote.node(),
             may_run_twice: remote.is_idempotent(self.terms.method),

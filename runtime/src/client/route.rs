@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::{
     call::{Caller, Method},
     client::{
-        Remote, load::QUICK_CALL_MAX, outgoing_calls::ChannelCaller, referred::Referred,
+        PeerEndpoint, load::QUICK_CALL_MAX, outgoing_calls::ChannelCaller, referred::Referred,
         retry_budget::RetryBudget, selection::Selection,
     },
     codec::Codec,
@@ -116,7 +116,7 @@ struct CallGroup {
 /// An endpoint on another node, and the channel to it if that was open when the table was built.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteEndpoint {
-    pub(crate) remote: Arc<Remote>,
+    pub(crate) remote: Arc<PeerEndpoint>,
     channel: Option<Arc<ChannelCaller>>,
 }
 
@@ -291,13 +291,13 @@ impl Route {
                 // If the record lacks the service, its node has to say why, on a new channel.
                 let known = known.filter(|_| target.callback.is_some() || offers(record, &self.spec.service));
                 return Some(RemoteEndpoint::of(
-                    known.unwrap_or_else(|| Arc::new(Remote::new(peer, record, 1))),
+                    known.unwrap_or_else(|| Arc::new(PeerEndpoint::new(peer, record, 1))),
                 ));
             }
             let offered = record.services.iter().find(|service| service.name == *self.spec.service)?;
             // An endpoint of weight 0 is not used, unless this node uses it already or asks for it.
             let is_used = offered.weight > 0 || self.selection.is_explicit();
-            let new = || is_used.then(|| Arc::new(Remote::new(peer, record, offered.weight)));
+            let new = || is_used.then(|| Arc::new(PeerEndpoint::new(peer, record, offered.weight)));
             known.or_else(new).map(RemoteEndpoint::of)
         };
         self.records(node, snapshot).iter().filter(is_selected).filter_map(remote).collect()
@@ -377,7 +377,7 @@ impl EndpointTable {
     }
 
     /// The endpoints on other nodes.
-    pub(crate) fn remotes(&self) -> impl Iterator<Item = &Remote> {
+    pub(crate) fn remotes(&self) -> impl Iterator<Item = &PeerEndpoint> {
         self.remotes.iter().map(|target| &*target.remote)
     }
 
@@ -388,7 +388,7 @@ impl EndpointTable {
 }
 
 impl RemoteEndpoint {
-    fn of(remote: Arc<Remote>) -> Self {
+    fn of(remote: Arc<PeerEndpoint>) -> Self {
         Self { channel: remote.channel(), remote }
     }
 

@@ -188,7 +188,8 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
     assert_eq!(entities[0].1.client(&mesh.node(1)).add(1).await.unwrap(), 1, "put away, and made anew");
 
     mesh.restart(2).await;
-    mesh.agree(SOON).await;
+    let instances = |node: &Node| node.directory().snapshot().endpoints("remote.Counter").len();
+    until(|| mesh.nodes().iter().all(|node| instances(node) == 3)).await;
     let mut moved = 0;
     for (key, remote) in &entities {
         let (place, entity) = (counters.by_key(key).place().await.unwrap(), remote.client(&mesh.node(1)));

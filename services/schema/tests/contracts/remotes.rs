@@ -54,7 +54,7 @@ fn every_output_has_a_reference_as_a_string() {
     let room = Contract::new(Description::of::<RoomContract>(), &Lock::default()).unwrap();
     assert!(room.rust_only().is_empty());
     for (output, expected) in [
-        (proto(&room), "string guest = 1;"),
+        (proto(&room), "optional string guest ="),
         (typescript(&[&room]), "guest: string"),
         (graphql(&[&room]), "guest: String!"),
         (openapi(&[&room]).to_string(), r#""format":"qmesh-remote:chat.Guest""#),
