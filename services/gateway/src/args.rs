@@ -142,7 +142,7 @@ impl GatewayArgs {
         let port = gateway.listen(node, address).await;
         port.map(Some).map_err(|why| {
             let hint = if why.kind() == std::io::ErrorKind::AddrInUse { "; name another port" } else { "" };
-            ProgramError::usage(format!("the gateway at {address} cannot be opened: {why}{hint}"))
+            ProgramError::usage(format!("the gateway cannot be opened: {why}{hint}"))
         })
     }
 

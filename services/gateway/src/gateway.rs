@@ -6,7 +6,6 @@ use bytes::Bytes;
 use qmesh::{NodeRef, Rules, outside::PortCertificate};
 use qmesh_schema::Lock;
 use qmesh_services::outside::Callers;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -17,7 +16,8 @@ use crate::{
     files::Files,
     limits::Limits,
     origins::Origins,
-    port::Port,
+    port::{Port, PortAddress, Ports},
+    room::Shares,
     shared::Shared,
 };
 
@@ -121,13 +121,27 @@ impl Gateway {
     /// # Errors
     /// A setting is wrong, the files of the certificate cannot be read, or the system refuses the address.
     pub async fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
+        Ok(Port::new(self.open(node, [PortAddress::Http(address)]).await?))
+    }
+
+    /// As [`listen`](Self::listen), for any number of ports and protocols. They share the callers, the rules,
+    /// the certificate and the metrics.
+    ///
+    /// # Errors
+    /// As [`listen`](Self::listen). No port stays open then.
+    pub async fn open(
+        self,
+        node: impl Into<NodeRef>,
+        addresses: impl IntoIterator<Item = PortAddress>,
+    ) -> io::Result<Ports> {
+        let addresses = addresses.into_iter().collect();
         let certificate = Certificate::open(self.certificate.clone()).await?;
         let shared =
             self.into_shared(node.into()).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
-        let port = Port::open(TcpListener::bind(address).await?, &shared, certificate)?;
+        let ports = Box::pin(Ports::open(addresses, &shared, certificate)).await?;
         counters::export(&shared);
         shared.catalog.settled().await;
-        Ok(port)
+        Ok(ports)
     }
 
     /// # Errors
@@ -147,6 +161,7 @@ impl Gateway {
             files: self.files,
             limits: self.limits,
             counters: Counters::default(),
+            shares: Shares::default(),
             drain_begun: CancellationToken::new(),
             streams_cut: CancellationToken::new(),
             closed: CancellationToken::new(),

@@ -18,7 +18,9 @@
 //! - `origins`, `router`: which requests are let in, and which way in serves them
 //! - `catalog`: the contracts of the services in the directory
 //! - `shared`, `access`, `call`, `metadata`, `status`: what all ways in share: names, rules, calls and their failures
-//! - `body`, `websocket`, `counters`: bodies of HTTP, upgrades, and what is counted
+//! - `positional`, `value_types`: methods and arguments as Go names them, and the types of the parts of a value
+//! - `body`, `websocket`, `cbor`: bodies of HTTP, upgrades, and values in CBOR
+//! - `counters`, `room`: what is counted, and how callers share the memory of sessions
 //! - [`import`]: the other direction, a service of a gRPC server as an endpoint of the mesh
 //! - `args`, `run`: the flags of a gateway, and a program that has them
 //! - `json`: HTTP with JSON
@@ -35,6 +37,7 @@ mod asked;
 mod body;
 mod call;
 mod catalog;
+mod cbor;
 mod certificate;
 mod connection;
 mod counters;
@@ -50,12 +53,15 @@ mod limits;
 mod metadata;
 mod origins;
 mod port;
+mod positional;
+mod room;
 mod router;
 #[cfg(feature = "run")]
 mod run;
 mod shared;
 mod socket;
 mod status;
+mod value_types;
 mod websocket;
 
 pub mod import;
@@ -63,7 +69,11 @@ pub mod import;
 pub use qmesh_schema::Lock;
 pub use qmesh_services::outside::Callers;
 
-pub use crate::{gateway::Gateway, limits::Limits, port::Port};
+pub use crate::{
+    gateway::Gateway,
+    limits::Limits,
+    port::{Port, PortAddress, Ports},
+};
 #[cfg(feature = "run")]
 pub use run::run;
 

@@ -1,12 +1,22 @@
-//! The open port: accepts connections, and lets them finish when the node drains.
+//! The open ports: they accept connections, and let them finish when the node drains.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+mod address;
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use std::{future::pending, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, join_all},
+    stream::{self, BoxStream, FuturesUnordered},
+};
 use qmesh::outside::DrainHold;
-use tokio::{net::TcpListener, time::sleep};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::sleep,
+};
 use tokio_util::task::AbortOnDropHandle;
 
+pub use self::address::PortAddress;
 use crate::{certificate::Certificate, connection, router::Router, shared::Shared};
 
 /// The pause after the system has refused to accept a connection.
@@ -20,21 +30,26 @@ const DRAIN_CHECK: Duration = Duration::from_millis(10);
 #[must_use = "the port is closed when this is dropped"]
 pub struct Port {
     address: SocketAddr,
+    _ports: Ports,
+}
+
+/// As [`Port`], for the ports that [`Gateway::open`](crate::Gateway::open) has opened.
+#[derive(Debug)]
+#[must_use = "the ports are closed when this is dropped"]
+pub struct Ports {
+    addresses: Vec<PortAddress>,
     _serving: AbortOnDropHandle<()>,
 }
 
-type Connections = FuturesUnordered<AbortOnDropHandle<()>>;
+/// The connections that come to one port, each as the work that serves it to its end.
+pub(crate) type Arrivals = BoxStream<'static, BoxFuture<'static, ()>>;
 
 impl Port {
-    pub(crate) fn open(
-        listener: TcpListener,
-        shared: &Arc<Shared>,
-        certificate: Certificate,
-    ) -> io::Result<Self> {
-        let address = listener.local_addr()?;
-        let (router, hold) = (Arc::new(Router::new(shared)), shared.node.hold_drain());
-        let serving = shared.node.spawn(serve(listener, router, Arc::new(certificate), hold));
-        Ok(Self { address, _serving: AbortOnDropHandle::new(serving) })
+    pub(crate) fn new(ports: Ports) -> Self {
+        let [PortAddress::Http(address)] = ports.addresses[..] else {
+            unreachable!("`listen` opens one port")
+        };
+        Self { address, _ports: ports }
     }
 
     /// The address, with the port that the system has chosen.
@@ -44,57 +59,109 @@ impl Port {
     }
 }
 
-async fn serve(listener: TcpListener, router: Arc<Router>, certificate: Arc<Certificate>, hold: DrainHold) {
-    let shared = &router.shared;
-    let _closes = shared.closed.clone().drop_guard();
-    let mut connections = Connections::new();
-    tokio::select! {
-        biased;
-        () = hold.begun() => {}
-        () = Box::pin(shared.catalog.follow(&shared.node)) => {}
-        () = Box::pin(certificate.follow()) => {}
-        () = accept(listener, &router, &certificate, &mut connections) => {}
+impl Ports {
+    pub(crate) async fn open(
+        mut addresses: Vec<PortAddress>,
+        shared: &Arc<Shared>,
+        certificate: Certificate,
+    ) -> io::Result<Self> {
+        let (certificate, mut ports) = (Arc::new(certificate), Vec::new());
+        for address in &mut addresses {
+            let bound = bind(address, Arc::clone(shared), Arc::clone(&certificate)).await;
+            ports.push(bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?);
+        }
+        let serving = serve(ports, Arc::clone(shared), certificate, shared.node.hold_drain());
+        Ok(Self { addresses, _serving: AbortOnDropHandle::new(shared.node.spawn(serving)) })
     }
-    shared.drain_begun.cancel();
-    tokio::select! {
-        biased;
-        () = finished(&mut connections, shared) => return,
-        _ = hold.cut() => shared.streams_cut.cancel(),
+
+    /// The addresses in the order in which they were given, with the ports that the system has chosen.
+    #[must_use]
+    pub fn addresses(&self) -> &[PortAddress] {
+        &self.addresses
     }
-    // The streams tell their callers. The node ends this task if they take too long.
-    finished(&mut connections, shared).await;
 }
 
-async fn accept(
-    listener: TcpListener,
-    router: &Arc<Router>,
-    certificate: &Arc<Certificate>,
-    connections: &mut Connections,
-) {
-    let Shared { node, limits, .. } = &*router.shared;
-    loop {
-        tokio::select! {
-            biased;
-            // The panic hook reports a panic, which ends one connection.
-            Some(_ended) = connections.next() => {}
-            accepted = listener.accept(), if connections.len() < limits.connections => match accepted {
-                Ok((stream, remote)) => {
-                    let served = connection::serve(Arc::clone(router), Arc::clone(certificate), stream, remote);
-                    connections.push(AbortOnDropHandle::new(node.spawn(served)));
-                }
-                Err(error) => {
-                    tracing::debug!(target: "qmesh::gateway", %error, "no connection was accepted");
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            },
+/// Opens one port, and writes into `address` what the system has chosen.
+async fn bind(
+    address: &mut PortAddress,
+    shared: Arc<Shared>,
+    certificate: Arc<Certificate>,
+) -> io::Result<Arrivals> {
+    match address {
+        PortAddress::Http(address) => {
+            let router = Arc::new(Router::new(&shared));
+            let serve = move |stream, remote| {
+                connection::serve(Arc::clone(&router), Arc::clone(&certificate), stream, remote)
+            };
+            tcp(address, serve).await
         }
     }
 }
 
-/// Resolves when all connections and WebSockets have ended.
-async fn finished(connections: &mut Connections, shared: &Shared) {
-    while connections.next().await.is_some() {}
-    while shared.counters.websockets.now() > 0 {
-        sleep(DRAIN_CHECK).await;
+async fn tcp<F: Future<Output = ()> + Send + 'static>(
+    address: &mut SocketAddr,
+    serve: impl Fn(TcpStream, SocketAddr) -> F + Send + 'static,
+) -> io::Result<Arrivals> {
+    let listener = TcpListener::bind(*address).await?;
+    *address = listener.local_addr()?;
+    let accepted = stream::unfold(listener, |listener| async move {
+        loop {
+            match listener.accept().await {
+                Ok(accepted) => return Some((accepted, listener)),
+                Err(error) => {
+                    tracing::debug!(target: "qmesh::gateway", %error, "no connection was accepted");
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    });
+    Ok(accepted.map(move |(stream, remote)| serve(stream, remote).boxed()).boxed())
+}
+
+async fn serve(ports: Vec<Arrivals>, shared: Arc<Shared>, certificate: Arc<Certificate>, hold: DrainHold) {
+    let _closes = shared.closed.clone().drop_guard();
+    let mut finished = pin!(async {
+        join_all(ports.into_iter().map(|arrivals| accept(arrivals, &shared))).await;
+        shared.draining().await;
+        while shared.counters.websockets.now() > 0 {
+            sleep(DRAIN_CHECK).await;
+        }
+    });
+    let steer = async {
+        tokio::select! {
+            biased;
+            () = hold.begun() => {}
+            () = Box::pin(shared.catalog.follow(&shared.node)) => {}
+            () = Box::pin(certificate.follow()) => {}
+        }
+        shared.drain_begun.cancel();
+        hold.cut().await;
+        // The streams tell their callers. The node ends this task if they take too long.
+        shared.streams_cut.cancel();
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        () = steer => {}
+        () = &mut finished => {}
     }
+}
+
+/// Serves the connections of one port until the node drains and they have ended.
+async fn accept(mut arrivals: Arrivals, shared: &Shared) {
+    let (mut connections, mut draining) = (FuturesUnordered::new(), pin!(shared.draining()));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut draining => break,
+            // The panic hook reports a panic, which ends one connection.
+            Some(_ended) = connections.next() => {}
+            served = arrivals.next(), if connections.len() < shared.limits.connections => match served {
+                Some(served) => connections.push(AbortOnDropHandle::new(shared.node.spawn(served))),
+                None => break,
+            },
+        }
+    }
+    drop(arrivals);
+    while connections.next().await.is_some() {}
 }

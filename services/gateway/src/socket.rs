@@ -1,17 +1,14 @@
 //! WebSocket with binary frames, for browsers: the handshake, and the sessions that a client can resume.
 //!
-//! In reading order: `cbor` and `frame` are the bytes, `value` gives answers their types, `session` decides,
-//! `calls` runs the calls in the mesh, `link` is one connection, `room` bounds the memory, and `driver` is the
-//! task of a session.
+//! In reading order: `frame` is the bytes, `value` gives answers their types, `session` decides, `calls` runs
+//! the calls in the mesh, `link` is one connection, and `driver` is the task of a session.
 
 mod calls;
-mod cbor;
 mod driver;
 mod frame;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 mod link;
-mod room;
 mod session;
 mod value;
 
@@ -29,11 +26,11 @@ use self::{
     driver::Driver,
     frame::{FrameError, Hello, Outgoing, SessionId},
     link::{Farewell, Link},
-    room::{Room, Shares},
 };
 use crate::{
     access::Visit,
     body::Body,
+    room::Room,
     shared::Shared,
     status::Status,
     websocket::{self, Message, WebSocket},
@@ -50,7 +47,6 @@ const CLOSING_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Socket {
     shared: Arc<Shared>,
     sessions: Arc<Mutex<HashMap<SessionId, Entry>>>,
-    shares: Arc<Shares>,
 }
 
 /// A session, as a new connection finds it.
@@ -68,7 +64,7 @@ struct Listed {
 
 impl Socket {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), sessions: Arc::default(), shares: Arc::default() }
+        Self { shared: Arc::clone(shared), sessions: Arc::default() }
     }
 
     pub(crate) fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
@@ -162,7 +158,7 @@ impl Socket {
         // The generator of the thread is one for secrets.
         let id: SessionId = rand::random();
         let (links, later_links) = mpsc::channel(1);
-        let room = Room::new(&self.shared, &self.shares, caller.clone());
+        let room = Room::new(&self.shared, caller.clone());
         self.sessions.lock().insert(id, Entry { caller, links });
         let (listed, driver) =
             (Listed { socket: self.clone(), id }, Driver::new(&self.shared, id, link, room));

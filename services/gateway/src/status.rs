@@ -76,6 +76,14 @@ impl Status {
         Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
     }
 
+    /// The text for a caller whose errors are only texts. It begins with the outcome, unless it is the service's
+    /// own error.
+    pub(crate) fn sentence(&self) -> String {
+        let Some(outcome) = self.outcome else { return self.text.clone() };
+        // The text of a failure has the outcome behind the name of the method.
+        format!("{outcome}: {}", self.text.replacen(&format!("{outcome}: "), "", 1))
+    }
+
     /// The response of HTTP.
     pub(crate) fn problem(&self) -> Response<Body> {
         self.problem_as(self.http_status())

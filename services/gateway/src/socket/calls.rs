@@ -13,13 +13,13 @@ use qmesh_schema::{Form, Method};
 use qmesh_services::outside::Named;
 
 use super::{
-    cbor,
     frame::Call,
     session::{Ending, Piece, Session},
     value,
 };
 use crate::{
-    asked::Asked, call::OutsideCall, catalog::Service, metadata::is_metadata, shared::Shared, status::Status,
+    asked::Asked, call::OutsideCall, catalog::Service, cbor, metadata::is_metadata, shared::Shared,
+    status::Status,
 };
 
 /// The calls that have not ended. Dropping this cancels them.

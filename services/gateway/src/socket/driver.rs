@@ -19,10 +19,9 @@ use super::{
     calls::{Calls, Step},
     frame::{Incoming, Outgoing, SessionId, Welcome},
     link::{Farewell, Heard, Link},
-    room::Room,
     session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
 };
-use crate::{shared::Shared, status::Status};
+use crate::{room::Room, shared::Shared, status::Status};
 
 /// What a connected session may hold before it counts towards the bound of all sessions. So a few clients that
 /// do not read cannot end the sessions of those that do.

@@ -7,7 +7,7 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 
-use super::cbor::{Malformed, Reader, Writer};
+use crate::cbor::{Malformed, Reader, Writer};
 
 /// The version of the protocol that this gateway speaks.
 const VERSION: u64 = 1;

@@ -3,10 +3,10 @@
 use tokio::time::Instant;
 
 use super::{
-    cbor,
     frame::{Hello, Incoming},
     session::{Ending, Order, Piece, Session},
 };
+use crate::cbor;
 
 /// Reads the bytes as a hello and as a value, and then as frames with one byte of length each, which go through
 /// a session.

@@ -4,11 +4,8 @@ use data_encoding::HEXLOWER;
 use qmesh::{Code, Failure};
 use qmesh_schema::types::{Type, Types};
 
-use super::{
-    super::{cbor::to_json, value},
-    *,
-};
-use crate::status::Status;
+use super::{super::value, *};
+use crate::{cbor::to_json, status::Status};
 
 const SESSION: SessionId = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 

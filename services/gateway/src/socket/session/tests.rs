@@ -3,7 +3,8 @@
 use proptest::{collection::vec, prelude::*};
 use qmesh_trial::seeded;
 
-use super::{super::cbor::Reader, *};
+use super::*;
+use crate::cbor::Reader;
 
 /// How many items each stream of the model has.
 const ITEMS: u64 = 12;

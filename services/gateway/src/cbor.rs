@@ -24,15 +24,15 @@ const FLOAT: u8 = 0xfb;
 
 /// Reads items one after the other.
 #[derive(Debug)]
-pub(super) struct Reader<'a>(&'a [u8]);
+pub(crate) struct Reader<'a>(&'a [u8]);
 
 /// Writes items one after the other.
 #[derive(Debug, Default)]
-pub(super) struct Writer(Vec<u8>);
+pub(crate) struct Writer(Vec<u8>);
 
 /// Why bytes cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Malformed {
+pub(crate) enum Malformed {
     #[error("the bytes end in the middle of an item")]
     Cut,
     #[error("{0} was expected")]
@@ -42,7 +42,7 @@ pub(super) enum Malformed {
 }
 
 /// Turns one value into JSON: bytes become base64, and integers of more than 64 bits become strings.
-pub(super) fn to_json(value: &[u8]) -> Result<Vec<u8>, Malformed> {
+pub(crate) fn to_json(value: &[u8]) -> Result<Vec<u8>, Malformed> {
     let (mut reader, mut json) = (Reader(value), Vec::with_capacity(value.len()));
     reader.json(&mut json, 0)?;
     reader.end()?;
@@ -56,15 +56,15 @@ fn push_json(json: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
 // === impl Reader ===
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    pub(super) fn unsigned(&mut self) -> Result<u64, Malformed> {
+    pub(crate) fn unsigned(&mut self) -> Result<u64, Malformed> {
         self.head_of(UNSIGNED, "an integer without a sign")
     }
 
-    pub(super) fn boolean(&mut self) -> Result<bool, Malformed> {
+    pub(crate) fn boolean(&mut self) -> Result<bool, Malformed> {
         match self.array()? {
             [FALSE] => Ok(false),
             [TRUE] => Ok(true),
@@ -72,23 +72,23 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         let length = self.head_of(BYTES, "a byte string")?;
         self.take(length)
     }
 
-    pub(super) fn text(&mut self) -> Result<&'a str, Malformed> {
+    pub(crate) fn text(&mut self) -> Result<&'a str, Malformed> {
         let length = self.head_of(TEXT, "a text")?;
         str::from_utf8(self.take(length)?).or(Err(Malformed::Expected("UTF-8")))
     }
 
     /// Reads the head of a map, and returns the number of entries that the head claims.
-    pub(super) fn map(&mut self) -> Result<u64, Malformed> {
+    pub(crate) fn map(&mut self) -> Result<u64, Malformed> {
         self.head_of(MAP, "a map")
     }
 
     /// Reads null, or else what `read` reads.
-    pub(super) fn optional<T>(
+    pub(crate) fn optional<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Option<T>, Malformed> {
@@ -102,12 +102,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Takes all bytes that are left.
-    pub(super) fn rest(&mut self) -> &'a [u8] {
+    pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
     /// Checks that no byte is left.
-    pub(super) fn end(self) -> Result<(), Malformed> {
+    pub(crate) fn end(self) -> Result<(), Malformed> {
         if self.0.is_empty() { Ok(()) } else { Err(Malformed::Expected("the end")) }
     }
 
@@ -207,11 +207,11 @@ impl<'a> Reader<'a> {
 // === impl Writer ===
 
 impl Writer {
-    pub(super) fn unsigned(&mut self, value: u64) -> &mut Self {
+    pub(crate) fn unsigned(&mut self, value: u64) -> &mut Self {
         self.head(UNSIGNED, value)
     }
 
-    pub(super) fn integer(&mut self, value: i64) -> &mut Self {
+    pub(crate) fn integer(&mut self, value: i64) -> &mut Self {
         match u64::try_from(value) {
             Ok(value) => self.head(UNSIGNED, value),
             Err(_) => self.head(NEGATIVE, value.unsigned_abs() - 1),
@@ -220,7 +220,7 @@ impl Writer {
 
     /// Writes a big integer from its decimal digits. Returns `None`, and writes nothing, if the digits are
     /// no integer of 128 bits at most.
-    pub(super) fn big_integer(&mut self, digits: &str) -> Option<&mut Self> {
+    pub(crate) fn big_integer(&mut self, digits: &str) -> Option<&mut Self> {
         let (tag, magnitude) = match digits.parse::<i128>() {
             Ok(value @ ..0) => (TAG_NEGATIVE, value.unsigned_abs() - 1),
             _ => (TAG_UNSIGNED, digits.parse::<u128>().ok()?),
@@ -229,44 +229,44 @@ impl Writer {
         Some(self.head(TAG, tag).bytes(&magnitude.to_be_bytes()[zeros..]))
     }
 
-    pub(super) fn float(&mut self, value: f64) -> &mut Self {
+    pub(crate) fn float(&mut self, value: f64) -> &mut Self {
         self.encoded(&[FLOAT]).encoded(&value.to_be_bytes())
     }
 
-    pub(super) fn boolean(&mut self, value: bool) -> &mut Self {
+    pub(crate) fn boolean(&mut self, value: bool) -> &mut Self {
         self.encoded(&[if value { TRUE } else { FALSE }])
     }
 
-    pub(super) fn null(&mut self) -> &mut Self {
+    pub(crate) fn null(&mut self) -> &mut Self {
         self.encoded(&[NULL])
     }
 
-    pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.head(BYTES, bytes.len() as u64).encoded(bytes)
     }
 
-    pub(super) fn text(&mut self, text: &str) -> &mut Self {
+    pub(crate) fn text(&mut self, text: &str) -> &mut Self {
         self.head(TEXT, text.len() as u64).encoded(text.as_bytes())
     }
 
     /// Begins a list. Its items follow.
-    pub(super) fn list(&mut self, items: usize) -> &mut Self {
+    pub(crate) fn list(&mut self, items: usize) -> &mut Self {
         self.head(LIST, items as u64)
     }
 
     /// Begins a map. A text and a value follow for each entry.
-    pub(super) fn map(&mut self, entries: usize) -> &mut Self {
+    pub(crate) fn map(&mut self, entries: usize) -> &mut Self {
         self.head(MAP, entries as u64)
     }
 
     /// Appends bytes that are CBOR already.
-    pub(super) fn encoded(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(crate) fn encoded(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
     /// Takes what was written.
-    pub(super) fn finish(&mut self) -> bytes::Bytes {
+    pub(crate) fn finish(&mut self) -> bytes::Bytes {
         std::mem::take(&mut self.0).into()
     }
 

@@ -10,28 +10,27 @@ use parking_lot::Mutex;
 use crate::{counters::Taken, shared::Shared};
 
 /// The bytes that the sessions of each caller have taken, by its name.
-pub(super) type Shares = Mutex<HashMap<String, usize>>;
+pub(crate) type Shares = Mutex<HashMap<String, usize>>;
 
 /// One session's part of the bound, until it is dropped.
-pub(super) struct Room {
+pub(crate) struct Room {
     shared: Arc<Shared>,
-    shares: Arc<Shares>,
     caller: String,
     bytes: usize,
     taken: Option<Taken>,
 }
 
 impl Room {
-    pub(super) fn new(shared: &Arc<Shared>, shares: &Arc<Shares>, caller: String) -> Self {
-        Self { shared: Arc::clone(shared), shares: Arc::clone(shares), caller, bytes: 0, taken: None }
+    pub(crate) fn new(shared: &Arc<Shared>, caller: String) -> Self {
+        Self { shared: Arc::clone(shared), caller, bytes: 0, taken: None }
     }
 
     /// Returns whether the session may hold this much. It may always keep what it has.
-    pub(super) fn resize(&mut self, bytes: usize) -> bool {
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         if bytes == self.bytes {
             return true;
         }
-        let (mut shares, level) = (self.shares.lock(), &self.shared.counters.session_bytes);
+        let (mut shares, level) = (self.shared.shares.lock(), &self.shared.counters.session_bytes);
         let share = shares.get(&self.caller).copied().unwrap_or_default() - self.bytes + bytes;
         let free = self.shared.limits.sessions_bytes_max.saturating_sub(level.now() - self.bytes + bytes);
         if bytes > self.bytes && share > free {

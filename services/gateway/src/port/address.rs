@@ -1,0 +1,32 @@
+//! Where a port of a gateway listens, and which protocol it speaks.
+
+use std::{fmt, net::SocketAddr};
+
+/// A protocol, and where it is served. It displays as the address that a caller dials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PortAddress {
+    /// gRPC, HTTP with JSON, GraphQL and WebSocket.
+    Http(SocketAddr),
+}
+
+impl PortAddress {
+    /// The name of the protocol, such as `http`.
+    #[must_use]
+    pub const fn protocol(&self) -> &'static str {
+        match self {
+            Self::Http(_) => "http",
+        }
+    }
+}
+
+// === impl PortAddress ===
+
+impl fmt::Display for PortAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http(address) if address.ip().is_loopback() => write!(f, "http://{address}"),
+            Self::Http(address) => write!(f, "https://{address}"),
+        }
+    }
+}
