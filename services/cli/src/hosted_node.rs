@@ -6,7 +6,7 @@ use qmesh::{
     __cli::{args::NodeArgs, reload::Reloader, rules::read},
     DataDirError, Node, NodeBuilder, OpenConsole, StartError,
 };
-use qmesh_gateway::{__cli::GatewayArgs, Port};
+use qmesh_gateway::{__cli::GatewayArgs, Ports};
 
 use crate::{
     Process,
@@ -39,7 +39,7 @@ pub(crate) struct HostedNode {
     /// Open as long as the node runs.
     _console: Option<OpenConsole>,
     /// The node drains the gateway when it shuts down.
-    _gateway: Option<Port>,
+    gateway: Option<Ports>,
     log: HeldLog,
     output: OutputFormat,
 }
@@ -82,16 +82,7 @@ impl HostedNode {
         let started = Started::new(&plan, offer.services, &node, console.as_ref(), gateway.as_ref());
         let reloader =
             Reloader { settings, node: node.clone(), identity: identity.clone(), logs: log.filter };
-        Ok(Self {
-            node,
-            started,
-            signals,
-            reloader,
-            _console: console,
-            _gateway: gateway,
-            log: log.held,
-            output,
-        })
+        Ok(Self { node, started, signals, reloader, _console: console, gateway, log: log.held, output })
     }
 
     /// Prints that the node runs, and where.
@@ -113,14 +104,17 @@ impl HostedNode {
         Ok(signals::shut_down(&self.node, self.signals).await)
     }
 
-    /// Runs the node until a signal comes. Meanwhile, SIGHUP reads the settings again.
+    /// Runs the node until a signal comes, or its session on standard input ends. Meanwhile, SIGHUP reads the settings again.
     ///
     /// # Errors
     /// As [`run`](Self::run).
     pub(crate) async fn wait_for_signal(&mut self) -> anyhow::Result<()> {
         hosting::end_announcement(&self.log, self.output)?;
-        let Self { node, signals, reloader, .. } = self;
-        signals::work_until_signal(node, signals, || reloader.reload(), pending()).await;
+        let Self { node, signals, reloader, gateway, .. } = self;
+        tokio::select! {
+            () = signals::work_until_signal(node, signals, || reloader.reload(), pending()) => {}
+            () = hosting::input_ended(gateway.as_ref()) => {}
+        }
         Ok(())
     }
 

@@ -1,10 +1,10 @@
 //! What commands that run a node print when it has started.
 
-use std::io;
+use std::{future::pending, io};
 
 pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
 use qmesh::{Address, Node, NodeBuilder, OpenConsole};
-use qmesh_gateway::{__cli::url, Port};
+use qmesh_gateway::{PortAddress, Ports};
 use qmesh_services::Stock;
 use serde::Serialize;
 
@@ -29,6 +29,23 @@ pub(crate) struct Started {
     console: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     gateway: Option<String>,
+    /// The ports of other protocols. In JSON, each has a line of its own.
+    #[serde(skip)]
+    listeners: Vec<PortAddress>,
+}
+
+/// A port of another protocol than HTTP, as JSON has it.
+#[derive(Serialize)]
+struct Listening {
+    protocol: &'static str,
+    address: String,
+}
+
+/// Resolves when the node has to end because its peer on standard input has gone.
+pub(crate) async fn input_ended(gateway: Option<&Ports>) {
+    let Some(ports) = gateway else { return pending().await };
+    ports.input_ended().await;
+    tracing::info!(target: "qmesh::cli", "the session on standard input has ended: waiting for open calls");
 }
 
 /// Adds built-in services to a node.
@@ -56,8 +73,10 @@ impl Started {
         services: &[&str],
         node: &Node,
         console: Option<&OpenConsole>,
-        gateway: Option<&Port>,
+        gateway: Option<&Ports>,
     ) -> Self {
+        let ports = gateway.into_iter().flat_map(Ports::addresses).cloned();
+        let (http, listeners): (Vec<_>, _) = ports.partition(|port| matches!(port, PortAddress::Http(_)));
         Self {
             node: node.name().to_owned(),
             id: node.id().to_string(),
@@ -67,7 +86,8 @@ impl Started {
             data_dir: plan.data_dir.display().to_string(),
             metrics: plan.hosting.metrics.map(|address| address.url("metrics")),
             console: console.map(OpenConsole::url),
-            gateway: gateway.map(url),
+            gateway: http.first().map(PortAddress::to_string),
+            listeners,
         }
     }
 
@@ -77,7 +97,12 @@ impl Started {
     /// Standard output cannot be written to.
     pub(crate) fn announce(&self, output: OutputFormat) -> anyhow::Result<()> {
         match output {
-            OutputFormat::Json => output::json(self)?,
+            OutputFormat::Json => {
+                output::json(self)?;
+                for port in &self.listeners {
+                    output::json(&Listening { protocol: port.protocol(), address: port.to_string() })?;
+                }
+            }
             OutputFormat::Table => self.print()?,
         }
         Ok(())
@@ -86,7 +111,8 @@ impl Started {
     fn print(&self) -> anyhow::Result<()> {
         output::line(format!("The node {} is running.\n", bold(&self.node)))?;
         let mut facts = Table::new(["", "", ""]);
-        for (key, value) in [
+        let listeners = self.listeners.iter().map(|port| (port.protocol(), port.to_string()));
+        let of_node = [
             ("mesh", self.mesh.clone()),
             ("id", self.id.clone()),
             ("address", text::addresses(&self.addresses).join("\n")),
@@ -95,7 +121,8 @@ impl Started {
             ("metrics", self.metrics.clone().unwrap_or_default()),
             ("console", self.console.clone().unwrap_or_default()),
             ("gateway", self.gateway.clone().unwrap_or_default()),
-        ] {
+        ];
+        for (key, value) in of_node.into_iter().chain(listeners) {
             if value.is_empty() {
                 continue;
             }

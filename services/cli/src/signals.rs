@@ -2,9 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-pub(crate) use qmesh::__cli::signals::{
-    INTERRUPTED, Signals, TERMINATE, run_until_signal, shut_down, work_until_signal,
-};
+pub(crate) use qmesh::__cli::signals::{INTERRUPTED, Signals, TERMINATE, shut_down, work_until_signal};
 use tokio::time::sleep;
 
 use crate::exit::TERMINATED;

@@ -22,6 +22,8 @@ pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
     pub(crate) rules: Option<Rules>,
+    /// Who may publish which services. Only the names of the services count.
+    pub(crate) publishing: Rules,
     pub(crate) trusts_loopback: bool,
 }
 
@@ -86,6 +88,12 @@ impl Shared {
             None => self.node.has_rules(),
         };
         has_rule && self.node.decide(caller, service, method) == Decision::Allow
+    }
+
+    /// Whether the caller may publish a service under this name.
+    pub(crate) fn may_publish(&self, caller: &Caller, service: &str) -> bool {
+        (self.access.trusts_loopback && is_anonymous(caller))
+            || self.access.publishing.decide(caller, service, "publish") == Decision::Allow
     }
 
     /// # Errors

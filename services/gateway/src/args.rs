@@ -8,12 +8,17 @@ use std::{
 
 use qmesh::{
     __cli::parse::{encoding, paths},
-    Node, NodeRef, ProgramError, Rules,
+    Node, NodeRef, ProgramError, RuleError, Rules,
 };
+use qmesh_qtalk::Address;
 use qmesh_schema::Lock;
 use qmesh_services::outside::Callers;
 
-use crate::{gateway::Gateway, port::Port};
+use crate::{
+    gateway::Gateway,
+    port::{PortAddress, Ports},
+    qtalk::ListenAddress,
+};
 
 /// The file of field numbers that is read if no other is named.
 const LOCK_FILE: &str = "contracts.lock";
@@ -47,6 +52,15 @@ pub struct GatewayArgs {
     /// The file with the field numbers of Protobuf (default: contracts.lock, if it is there).
     #[arg(long, env = "QMESH_GATEWAY_CONTRACTS", value_name = "FILE", value_parser = paths::parser())]
     gateway_contracts: Option<PathBuf>,
+    /// Serve the mesh's services to qtalk peers: tcp://, tls://, ws://, wss:// or quic:// with HOST:PORT,
+    /// unix:///PATH, or stdio:. Add ?codec=cbor for CBOR. May be repeated. The --gateway-… flags apply.
+    #[arg(long, env = "QMESH_QTALK", value_name = "ADDRESS", value_delimiter = ',')]
+    qtalk: Vec<ListenAddress>,
+    /// Let qtalk peers publish services under these names: 'tools.*' for every peer with a name,
+    /// 'client/ci=tools.*' for one. May be repeated (default: none).
+    #[arg(long, env = "QMESH_QTALK_PUBLISH", value_name = "[CALLERS=]NAMES", value_delimiter = ',')]
+    #[arg(requires = "qtalk")]
+    qtalk_publish: Vec<String>,
     /// Who gets in.
     #[command(flatten)]
     pub callers: CallerArgs,
@@ -84,13 +98,6 @@ pub fn parse_address(typed: &str) -> Result<SocketAddr, String> {
     address.map_err(|_no_address| "write a port, or IP:PORT".to_owned())
 }
 
-/// Where a caller on this host, or else any caller, reaches a gateway.
-#[must_use]
-pub fn url(port: &Port) -> String {
-    let scheme = if port.address().ip().is_loopback() { "http" } else { "https" };
-    format!("{scheme}://{}", port.address())
-}
-
 fn wrong_file(path: &Path, why: impl Display) -> ProgramError {
     ProgramError::usage(format!("{}: {why}", path.display()))
 }
@@ -100,12 +107,19 @@ fn read(path: &Path) -> Result<String, ProgramError> {
 }
 
 impl GatewayArgs {
-    /// Opens the gateway, if `--gateway` asks for one. Shuts the node down if that fails, since its peers would
+    /// The ports that the flags ask for.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<PortAddress> {
+        let qtalk = self.qtalk.iter().cloned().map(PortAddress::Qtalk);
+        self.gateway.map(PortAddress::Http).into_iter().chain(qtalk).collect()
+    }
+
+    /// Opens the gateway, if the flags ask for a port. Shuts the node down if that fails, since its peers would
     /// otherwise report that it died.
     ///
     /// # Errors
     /// A flag or a file is wrong, no rule allows anything, or the port cannot be opened.
-    pub async fn open(&self, node: &Node, trusts_loopback: bool) -> Result<Option<Port>, ProgramError> {
+    pub async fn open(&self, node: &Node, trusts_loopback: bool) -> Result<Option<Ports>, ProgramError> {
         let opened = Box::pin(self.listen(node.into(), trusts_loopback)).await;
         if opened.is_err() {
             node.shutdown().await;
@@ -113,12 +127,16 @@ impl GatewayArgs {
         opened
     }
 
-    async fn listen(&self, node: NodeRef, trusts_loopback: bool) -> Result<Option<Port>, ProgramError> {
-        let Some(address) = self.gateway else { return self.check_unused().map(|()| None) };
+    async fn listen(&self, node: NodeRef, trusts_loopback: bool) -> Result<Option<Ports>, ProgramError> {
+        let addresses = self.addresses();
+        if addresses.is_empty() {
+            return self.check_unused().map(|()| None);
+        }
+        self.check_qtalk(trusts_loopback)?;
         let mut gateway = Gateway::new(self.callers.read()?).contracts(self.lock()?);
         if !self.gateway_allow.is_empty() {
             gateway = gateway.authorize_by(self.rules()?);
-        } else if !trusts_loopback && !node.has_rules() {
+        } else if !trusts_loopback && !node.has_rules() && self.qtalk_publish.is_empty() {
             let hint = "name the calls: --gateway-allow 'shop.Cart/*', or '*' for all\nor give the node rules: --authorize FILE";
             return Err(ProgramError::usage("no rule allows a call through the gateway").hint(hint));
         }
@@ -139,10 +157,38 @@ impl GatewayArgs {
         let gateway =
             self.gateway_origin.iter().map(|origin| origin.trim()).fold(gateway, Gateway::allow_origin);
         let gateway = self.gateway_host.iter().map(|host| host.trim()).fold(gateway, Gateway::allow_host);
-        let port = gateway.listen(node, address).await;
-        port.map(Some).map_err(|why| {
+        let ports = self.allow_publishing(gateway)?.open(node, addresses).await;
+        ports.map(Some).map_err(|why| {
             let hint = if why.kind() == std::io::ErrorKind::AddrInUse { "; name another port" } else { "" };
             ProgramError::usage(format!("the gateway cannot be opened: {why}{hint}"))
+        })
+    }
+
+    /// Refuses a listener at which no peer could get a name.
+    fn check_qtalk(&self, trusts_loopback: bool) -> Result<(), ProgramError> {
+        if self.qtalk.iter().filter(|settings| settings.address == Address::Stdio).count() > 1 {
+            return Err(ProgramError::usage("--qtalk stdio: is given twice").hint("leave one out"));
+        }
+        let is_shut = |settings: &&ListenAddress| match settings.address {
+            Address::Ws(..) => self.callers.need_certificates(),
+            _ => !settings.carries_proof() && self.callers.without_proof.is_none(),
+        };
+        let Some(shut) = self.qtalk.iter().find(is_shut).filter(|_| !trusts_loopback) else { return Ok(()) };
+        let hint = "name its peers: --without-proof NAME makes each of them client/NAME\n\
+                    or listen where they can show proof: a certificate at tls:// and quic://, --tokens at ws://";
+        Err(ProgramError::usage(format!("no qtalk peer could get in at {}", shut.address)).hint(hint))
+    }
+
+    fn allow_publishing(&self, gateway: Gateway) -> Result<Gateway, ProgramError> {
+        self.qtalk_publish.iter().try_fold(gateway, |gateway, rule| {
+            let (callers, names) = rule.split_once('=').unwrap_or(("*", rule));
+            gateway.allow_publishing(callers.trim(), names.trim()).map_err(|why| match why {
+                RuleError::Calls(_) => {
+                    ProgramError::usage(format!("--qtalk-publish: `{names}` names no services"))
+                        .hint("write a name or a pattern, such as tools.Upper or 'tools.*'")
+                }
+                _ => ProgramError::usage(format!("--qtalk-publish: {why}")),
+            })
         })
     }
 

@@ -17,6 +17,7 @@ use crate::shared::Shared;
 pub(crate) struct Counters {
     pub(crate) connections: Level,
     pub(crate) websockets: Level,
+    pub(crate) qtalk_sessions: Level,
     pub(crate) calls: Level,
     pub(crate) streams: Level,
     pub(crate) body_bytes: Level,
@@ -106,6 +107,9 @@ pub(crate) fn export(shared: &Arc<Shared>) {
     );
     observe("qmesh.gateway.websockets", Gauge, "{connection}", "Open WebSockets.", |shared| {
         shared.counters.websockets.reading()
+    });
+    observe("qmesh.gateway.qtalk.sessions", Gauge, "{session}", "Sessions of qtalk peers.", |shared| {
+        shared.counters.qtalk_sessions.reading()
     });
     observe(
         "qmesh.gateway.requests.refused",

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
-use qmesh::{NodeRef, Rules, outside::PortCertificate};
+use qmesh::{NodeRef, RuleError, Rules, outside::PortCertificate};
 use qmesh_schema::Lock;
 use qmesh_services::outside::Callers;
 use tokio_util::sync::CancellationToken;
@@ -57,6 +57,16 @@ impl Gateway {
     pub fn authorize_by(mut self, rules: Rules) -> Self {
         self.access.rules = Some(rules);
         self
+    }
+
+    /// Lets qtalk peers publish services. `callers` is a pattern as in [`Rules`], and `names` is one for the names of
+    /// services, such as `tools.*`. Without this, no peer may publish.
+    ///
+    /// # Errors
+    /// A pattern is not valid.
+    pub fn allow_publishing(mut self, callers: &str, names: &str) -> Result<Self, RuleError> {
+        self.access.publishing = self.access.publishing.allow([callers], [format!("{names}/*").as_str()])?;
+        Ok(self)
     }
 
     /// For development: a caller on this host that has no proof is `client/anonymous`, and needs no rule of the
@@ -165,6 +175,7 @@ impl Gateway {
             drain_begun: CancellationToken::new(),
             streams_cut: CancellationToken::new(),
             closed: CancellationToken::new(),
+            input_ended: CancellationToken::new(),
         }))
     }
 }

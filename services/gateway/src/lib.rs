@@ -27,6 +27,7 @@
 //! - `grpc`: gRPC, gRPC-Web and Connect
 //! - `socket`, `files`: WebSocket with binary frames for browsers, and the files of their pages
 //! - `graphql`: GraphQL, with live queries
+//! - [`qtalk`]: listeners for qtalk peers
 
 #![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
 
@@ -65,6 +66,7 @@ mod value_types;
 mod websocket;
 
 pub mod import;
+pub mod qtalk;
 
 pub use qmesh_schema::Lock;
 pub use qmesh_services::outside::Callers;
@@ -81,10 +83,14 @@ pub use run::run;
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub mod __cli {
-    pub use crate::args::{CallerArgs, GatewayArgs, parse_address, url};
+    pub use crate::args::{CallerArgs, GatewayArgs, parse_address};
 }
 
 /// The programs on the page for users compile.
 #[cfg(all(doctest, feature = "run"))]
 #[doc = include_str!("../../../docs/gateway.md")]
 struct Page;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/qtalk.md")]
+struct QtalkPage;

@@ -6,11 +6,12 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// How many connections of HTTP the port has at a time. Further ones wait. Default: 1024.
+    /// How many connections each port has at a time. Further ones wait. Default: 1024.
     pub connections: usize,
     /// How many WebSockets the port has beside those. Further ones are refused. Default: 4096.
     pub websockets: usize,
-    /// How many requests one connection of HTTP/2 has at a time. Further ones wait. Default: 256.
+    /// How many requests one connection of HTTP/2 has at a time, and how many calls one session of qtalk has.
+    /// Further requests wait, and further calls are refused. Default: 256.
     pub requests_per_connection: u32,
     /// How many calls without streams are under way. Further ones are refused. Default: 8192.
     pub calls: usize,

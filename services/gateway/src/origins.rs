@@ -83,7 +83,8 @@ impl Origins {
         if self.origins.iter().any(|allowed| origin == allowed) {
             return Ok(Some(origin.clone()));
         }
-        let origin = origin.to_str().unwrap_or_default();
+        // Go's dialer of WebSockets ends the origin with a slash.
+        let origin = origin.to_str().unwrap_or_default().trim_end_matches('/');
         // A proxy on this host may have taken the TLS off.
         let is_own = origin.split_once("://").is_some_and(|(scheme, host)| {
             (scheme == "https" || (scheme == "http" && is_plaintext))

@@ -14,10 +14,10 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
 };
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 pub use self::address::PortAddress;
-use crate::{certificate::Certificate, connection, router::Router, shared::Shared};
+use crate::{certificate::Certificate, connection, qtalk, router::Router, shared::Shared};
 
 /// The pause after the system has refused to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -38,6 +38,7 @@ pub struct Port {
 #[must_use = "the ports are closed when this is dropped"]
 pub struct Ports {
     addresses: Vec<PortAddress>,
+    input_ended: CancellationToken,
     _serving: AbortOnDropHandle<()>,
 }
 
@@ -71,13 +72,25 @@ impl Ports {
             ports.push(bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?);
         }
         let serving = serve(ports, Arc::clone(shared), certificate, shared.node.hold_drain());
-        Ok(Self { addresses, _serving: AbortOnDropHandle::new(shared.node.spawn(serving)) })
+        Ok(Self {
+            addresses,
+            input_ended: shared.input_ended.clone(),
+            _serving: AbortOnDropHandle::new(shared.node.spawn(serving)),
+        })
     }
 
     /// The addresses in the order in which they were given, with the ports that the system has chosen.
     #[must_use]
     pub fn addresses(&self) -> &[PortAddress] {
         &self.addresses
+    }
+
+    /// Resolves when the session at `stdio:` has ended. Without such a listener, it never resolves.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn input_ended(&self) {
+        self.input_ended.cancelled().await;
     }
 }
 
@@ -88,6 +101,7 @@ async fn bind(
     certificate: Arc<Certificate>,
 ) -> io::Result<Arrivals> {
     match address {
+        PortAddress::Qtalk(settings) => Box::pin(qtalk::bind(settings, shared, certificate)).await,
         PortAddress::Http(address) => {
             let router = Arc::new(Router::new(&shared));
             let serve = move |stream, remote| {

@@ -74,7 +74,8 @@ impl Found {
         Ok(object(fields, arguments.iter().map(|argument| argument.get())))
     }
 
-    fn takes_all_arguments(&self) -> bool {
+    /// Whether the only parameter is the list of all arguments.
+    pub(crate) fn takes_all_arguments(&self) -> bool {
         let (described, name) = (&self.service.contract.description().methods, &*self.method().name);
         let described = described.iter().find(|method| method.name == name);
         described

@@ -4,9 +4,9 @@ use std::{future::pending, process::ExitCode};
 
 use qmesh::{__cli::run_with_flags, NodeBuilder};
 
-use crate::args::{GatewayArgs, url};
+use crate::{args::GatewayArgs, port::PortAddress};
 
-/// As [`qmesh::run`], and the program has `--gateway ADDRESS` with the other flags of `qmesh gateway`:
+/// As [`qmesh::run`], and the program has `--gateway ADDRESS` and `--qtalk ADDRESS` with the other flags of `qmesh gateway`:
 ///
 /// ```no_run
 /// fn main() -> std::process::ExitCode {
@@ -19,10 +19,14 @@ use crate::args::{GatewayArgs, url};
 pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
     run_with_flags(async move |program, args: GatewayArgs| {
         let node = program.start(serve).await?;
-        let port = args.open(&node, false).await?;
-        if let Some(port) = &port {
-            tracing::info!(target: "qmesh::run", "gateway: {}", url(port));
+        let Some(ports) = args.open(&node, false).await? else { return pending().await };
+        for address in ports.addresses() {
+            let name = if matches!(address, PortAddress::Http(_)) { "gateway" } else { address.protocol() };
+            tracing::info!(target: "qmesh::run", "{name}: {address}");
         }
-        pending().await
+        ports.input_ended().await;
+        // The other ports stay until their calls have finished.
+        node.shutdown().await;
+        Ok(())
     })
 }

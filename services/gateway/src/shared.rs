@@ -26,6 +26,8 @@ pub(crate) struct Shared {
     pub(crate) streams_cut: CancellationToken,
     /// Cancelled when the port is gone.
     pub(crate) closed: CancellationToken,
+    /// Cancelled when the session on standard input has ended.
+    pub(crate) input_ended: CancellationToken,
 }
 
 impl Shared {

@@ -1,9 +1,9 @@
 //! `qmesh dev`: runs a node for development.
 
-use std::{io, process::ExitCode};
+use std::{future::pending, io, process::ExitCode};
 
 use qmesh::{__cli::console::ConsoleArgs, Node, OpenConsole, StartError};
-use qmesh_gateway::{__cli::GatewayArgs, Port};
+use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_services::Stock;
 
 use crate::{
@@ -28,7 +28,7 @@ const NEXT: [NextStep; 4] = [
 /// Which node to run.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "With --gateway, every program of this host may call every service, as client/anonymous."
+    after_help = "With --gateway or --qtalk, every program of this host may call every service, as client/anonymous."
 )]
 pub(crate) struct Args {
     /// The node's name, for example `$(hostname)`. Characters that a name cannot have are replaced.
@@ -54,7 +54,7 @@ pub(crate) struct Args {
 struct DevNode {
     node: Node,
     console: Option<OpenConsole>,
-    gateway: Option<Port>,
+    gateway: Option<Ports>,
 }
 
 /// Runs the node until a signal comes.
@@ -62,7 +62,7 @@ struct DevNode {
 /// # Errors
 /// The node does not start.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let signals = Signals::listen()?;
+    let mut signals = Signals::listen()?;
     let identity = args.data_dir.identity()?;
     let name = names::get(&args.name, output);
     let plan = Plan {
@@ -76,10 +76,14 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
     };
     let console = (!args.no_console).then(|| args.console.by_default());
-    let DevNode { node, console: _console, gateway: _gateway } =
+    let DevNode { node, console: _console, gateway } =
         start(plan, console.as_ref(), &args.gateway, &args.data_dir, output).await?;
     hosting::end_announcement(&process.log.held, output)?;
-    Ok(signals::run_until_signal(node, signals, || {}).await)
+    tokio::select! {
+        () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
+        () = hosting::input_ended(gateway.as_ref()) => {}
+    }
+    Ok(signals::shut_down(&node, signals).await)
 }
 
 async fn start(

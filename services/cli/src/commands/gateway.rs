@@ -27,7 +27,7 @@ For example, for the holders of tokens, and then a call:
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
-    /// Where to listen: PORT on 127.0.0.1, or IP:PORT (default: that of --gateway, or else 8080).
+    /// Where to listen: PORT on 127.0.0.1, or IP:PORT (default: 8080, unless a flag names a port).
     #[arg(value_name = "ADDRESS", value_parser = parse_address)]
     address: Option<SocketAddr>,
     #[command(flatten)]
@@ -43,7 +43,10 @@ pub(crate) struct Args {
 /// The node does not start, or its gateway does not open.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let Args { address, mut gateway, node } = args;
-    gateway.gateway = address.or(gateway.gateway).or_else(|| Some((Ipv4Addr::LOCALHOST, PORT).into()));
+    gateway.gateway = address.or(gateway.gateway);
+    if gateway.addresses().is_empty() {
+        gateway.gateway = Some((Ipv4Addr::LOCALHOST, PORT).into());
+    }
     let offer = Offer { name: "gateway", services: &[], gateway: &gateway };
     Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?.run().await
 }

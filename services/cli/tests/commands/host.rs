@@ -175,7 +175,7 @@ impl Host {
         written.unwrap_or_else(|_| panic!("{line} does not end")).unwrap().stdout
     }
 
-    fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = self.environment(Command::new(env!("CARGO_BIN_EXE_qmesh")));
         command.args(args);
         command

@@ -22,6 +22,7 @@ mod load;
 mod mailboxes;
 mod names;
 mod probes;
+mod qtalk_listeners;
 mod revocations;
 #[cfg(target_os = "linux")]
 mod screens;

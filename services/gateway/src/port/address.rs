@@ -2,12 +2,16 @@
 
 use std::{fmt, net::SocketAddr};
 
+use crate::qtalk::ListenAddress;
+
 /// A protocol, and where it is served. It displays as the address that a caller dials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PortAddress {
     /// gRPC, HTTP with JSON, GraphQL and WebSocket.
     Http(SocketAddr),
+    /// The calls of [qtalk peers](crate::qtalk).
+    Qtalk(ListenAddress),
 }
 
 impl PortAddress {
@@ -16,6 +20,7 @@ impl PortAddress {
     pub const fn protocol(&self) -> &'static str {
         match self {
             Self::Http(_) => "http",
+            Self::Qtalk(_) => "qtalk",
         }
     }
 }
@@ -27,6 +32,7 @@ impl fmt::Display for PortAddress {
         match self {
             Self::Http(address) if address.ip().is_loopback() => write!(f, "http://{address}"),
             Self::Http(address) => write!(f, "https://{address}"),
+            Self::Qtalk(settings) => settings.address.fmt(f),
         }
     }
 }

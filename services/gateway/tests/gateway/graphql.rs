@@ -6,4 +6,4 @@ mod live;
 mod queries;
 mod schema;
 mod socket;
-mod stage;
+pub(crate) mod stage;

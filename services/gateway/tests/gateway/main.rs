@@ -16,5 +16,6 @@ mod grpc;
 mod json;
 mod outcomes;
 mod port;
+mod qtalk;
 mod socket;
 mod uploads;

@@ -36,14 +36,14 @@ pub(super) struct Stage {
 pub(super) struct Client(TokioIo<Upgraded>);
 
 /// A token of `client/writer`, who may call `total` and `note`.
-pub(super) fn expiring_token(lifetime: Duration) -> String {
+pub(crate) fn expiring_token(lifetime: Duration) -> String {
     let expiry = (SystemTime::now() + lifetime).duration_since(UNIX_EPOCH).unwrap().as_secs();
     let claims = json!({"sub": "writer", "iss": "test", "aud": "test", "exp": expiry});
     jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(SIGNING_KEY).unwrap())
         .unwrap()
 }
 
-fn gateway() -> Gateway {
+pub(crate) fn gateway() -> Gateway {
     let keys = json!({"keys": [{"kty": "oct", "k": data_encoding::BASE64URL_NOPAD.encode(SIGNING_KEY)}]});
     let callers = Callers::new().tokens(&format!("reader {TOKEN}")).unwrap();
     let callers = callers.jwt(&keys.to_string(), "test", "test").unwrap();

@@ -1,0 +1,100 @@
+//! `--qtalk` of the commands that run a node.
+
+use std::{process::Stdio, time::Duration};
+
+use qmesh_qtalk::{Config, Dialer, Handlers, Peer, PeerConfig, Session};
+use serde_json::Value;
+use tokio::{process::Command, time::timeout};
+
+use crate::{
+    host::{Host, Running},
+    identities::{issue, office},
+};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn peer(session: Session, codec: &str) -> Peer {
+    Peer::new(session, PeerConfig::new(codec.parse().unwrap()), Handlers::new())
+}
+
+async fn caller_of(peer: &Peer) -> Value {
+    let answer: Value = timeout(PATIENCE, peer.call("echo.Echo.WhoAmI", &())).await.unwrap().unwrap();
+    answer["on_behalf_of"].clone()
+}
+
+/// The address of the next listener that the node prints.
+async fn next_address(node: &mut Running) -> String {
+    let line = node.next().await;
+    assert_eq!(line["protocol"], "qtalk");
+    line["address"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn a_node_for_development_prints_its_listeners_and_counts_their_sessions_once() {
+    let host = Host::new();
+    let words =
+        "dev --no-mdns --metrics 0 --gateway 0 --qtalk tcp://127.0.0.1:0 --qtalk ws://127.0.0.1:0?codec=cbor";
+    let (mut dev, mut peers) = (host.start(&words.split(' ').collect::<Vec<_>>()).await, Vec::new());
+    for codec in ["json", "cbor"] {
+        let address = next_address(&mut dev).await.parse().unwrap();
+        let peer = peer(Dialer::new().dial(&address).await.unwrap(), codec);
+        assert!(caller_of(&peer).await.as_str().unwrap().contains("anonymous"));
+        peers.push(peer);
+    }
+    let metrics = dev.metrics().await;
+    let sessions: Vec<_> =
+        metrics.lines().filter(|line| line.starts_with("qmesh_gateway_qtalk_sessions")).collect();
+    assert!(matches!(sessions[..], [line] if line.ends_with(" 2")), "{metrics}");
+    dev.signal("INT").await;
+    assert_eq!(dev.ended().await, 0);
+}
+
+#[tokio::test]
+async fn a_node_on_standard_input_prints_nothing_else_there_and_ends_with_its_input() {
+    let host = Host::new();
+    let serve = "serve echo.Echo --without-proof parent --gateway-allow client/parent=echo.Echo/*";
+    for (words, caller) in [(serve, "parent"), ("dev --no-mdns --no-console", "anonymous")] {
+        let words: Vec<_> = words.split(' ').chain(["--qtalk", "stdio:"]).collect();
+        let mut node = host.command(&words).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let pipes = tokio::io::join(node.stdout.take().unwrap(), node.stdin.take().unwrap());
+        let peer = peer(Session::new(pipes, Config::default()), "json");
+        assert!(caller_of(&peer).await.as_str().unwrap().contains(caller));
+        peer.session().close();
+        assert!(timeout(PATIENCE, node.wait()).await.unwrap().unwrap().success());
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_names_a_peer_until_it_is_revoked() {
+    let (office, host) = (office().await, Host::new());
+    issue(&office, "alpha", &[], &host).await;
+    issue(&office, "tool", &["--client"], &host).await;
+    let words = "serve echo.Echo --cert alpha.pem --qtalk tls://127.0.0.1:0 --gateway-allow client/tool=*";
+    let mut node = host.start(&words.split(' ').collect::<Vec<_>>()).await;
+    let address = next_address(&mut node).await.replace("tls://", "");
+    let mut tls = Command::new("openssl");
+    tls.current_dir(host.path()).stderr(Stdio::null());
+    tls.args(["s_client", "-quiet", "-cert", "tool.pem", "-key", "tool.key.pem", "-connect", &address]);
+    let peer = peer(Dialer::new().spawn(tls).unwrap(), "json");
+    assert!(caller_of(&peer).await.as_str().unwrap().contains("tool"));
+    office.json(&["ca", "revoke", "tool", "--client", "--node", node.url()]).await;
+    assert!(peer.call::<Value>("echo.Echo.WhoAmI", &()).await.is_err());
+    timeout(PATIENCE, peer.closed()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_listener_that_cannot_work_does_not_start_and_says_what_to_do() {
+    let host = Host::new();
+    for (words, hint) in [
+        ("tcp://127.0.0.1:0 --gateway-allow *", "--without-proof NAME"),
+        ("ws://127.0.0.1:0 --gateway-allow *", "--tokens at ws://"),
+        ("tcp://127.0.0.1:0 --without-proof tools", "--gateway-allow 'shop.Cart/*'"),
+        ("tcp://127.0.0.1:0?codec=gob", "write codec=json"),
+        ("tls://127.0.0.1:0 --qtalk-publish tools/upper", "such as tools.Upper"),
+        ("stdio: --qtalk stdio:", "leave one out"),
+    ] {
+        let ran =
+            host.run(&["gateway", "--qtalk"].into_iter().chain(words.split(' ')).collect::<Vec<_>>()).await;
+        assert!(ran.code == 2 && ran.stderr.contains(hint), "{words}: {ran:?}");
+    }
+}

@@ -1,0 +1,97 @@
+//! Listeners at which qtalk peers call the services of the mesh.
+//!
+//! [`Gateway::open`](crate::Gateway::open) opens a listener at a [`ListenAddress`]. The page `docs/qtalk.md` says how
+//! calls, values and streams look to a peer.
+//!
+//! In reading order: `address` is where a listener is, `session` is one peer, `exchange` is one call, and `streams`
+//! is what follows `Continue`. `arguments` and `values` convert what the frames hold.
+
+mod address;
+mod arguments;
+mod exchange;
+mod session;
+mod streams;
+mod values;
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use qmesh_qtalk::{Address, Config, ListenOptions, Listener, Room, UpgradeCheck};
+use tokio::sync::Mutex;
+
+pub use self::address::{ListenAddress, ListenAddressError};
+use crate::{certificate::Certificate, counters::Level, limits::Limits, port::Arrivals, shared::Shared};
+
+/// The unread bytes of all channels of a session, beyond the few that each channel always may have.
+const SESSION_WINDOW_BYTES_MAX: u32 = 2 << 20;
+/// How long a peer has to read the last answers of its session.
+const FAREWELL_MAX: Duration = Duration::from_secs(2);
+
+/// What the sessions of one listener share.
+struct Listening {
+    shared: Arc<Shared>,
+    certificate: Arc<Certificate>,
+    settings: ListenAddress,
+    sessions: Level,
+    /// Bounds the large frames that peers send.
+    room: Room,
+}
+
+/// Opens a listener, and writes into `settings` the port that the system has chosen.
+pub(crate) async fn bind(
+    settings: &mut ListenAddress,
+    shared: Arc<Shared>,
+    certificate: Arc<Certificate>,
+) -> io::Result<Arrivals> {
+    if !settings.carries_proof() && shared.callers.name(None, None).is_err() {
+        let text =
+            "nobody could get in, since peers show no proof there: name them by `Callers::without_proof`";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+    }
+    let options = ListenOptions {
+        config: config(&shared.limits),
+        certificate: None,
+        check_upgrade: Some(check_origin(&shared)),
+    };
+    let listener = Listener::bind(&settings.address, options).await?;
+    settings.address = listener.address().clone();
+    let (sessions, room) = (Level::default(), Room::new(shared.limits.bodies_bytes_max));
+    let listening = Listening { shared, certificate, settings: settings.clone(), sessions, room };
+    let next = |(listener, listening): (Arc<Mutex<Listener>>, Arc<Listening>)| async move {
+        let arrival = listener.lock().await.accept().await?;
+        // The sessions of QUIC end with their listener, and a drain has to let them finish.
+        let kept = matches!(listening.settings.address, Address::Quic(_)).then(|| Arc::clone(&listener));
+        let served = session::serve(Arc::clone(&listening), arrival).map(move |()| drop(kept));
+        Some((served.boxed(), (listener, listening)))
+    };
+    Ok(stream::unfold((Arc::new(Mutex::new(listener)), Arc::new(listening)), next).boxed())
+}
+
+fn config(limits: &Limits) -> Config {
+    let mut config = Config::default();
+    // A call that is one too many needs a channel to hear why.
+    config.channels_max = (limits.requests_per_connection as usize).saturating_mul(2);
+    config.accept_queue_max = config.channels_max;
+    config.shared_window_bytes = SESSION_WINDOW_BYTES_MAX;
+    (config.stall_timeout, config.close_timeout) = (limits.idle_time, FAREWELL_MAX);
+    config
+}
+
+/// Keeps the pages of other sites out, as the port for HTTP does.
+fn check_origin(shared: &Arc<Shared>) -> UpgradeCheck {
+    let shared = Arc::clone(shared);
+    Arc::new(move |request, is_plaintext| {
+        let checked = shared.origins.check(request, is_plaintext);
+        checked
+            .map(drop)
+            .map_err(|status| status.text)
+            .inspect_err(|_| shared.counters.count_refused_request())
+    })
+}
+
+impl ListenAddress {
+    /// Whether a peer can show a certificate or a token at this address.
+    pub(crate) const fn carries_proof(&self) -> bool {
+        !matches!(self.address, Address::Tcp(_) | Address::Unix(_) | Address::Stdio)
+    }
+}

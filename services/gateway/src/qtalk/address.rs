@@ -1,0 +1,69 @@
+//! The address of a listener, with the settings that qtalk has no handshake for.
+
+use std::{fmt, str::FromStr};
+
+use qmesh_qtalk::{Address, AddressError, Codec};
+
+/// Where a listener for qtalk peers is, and how they write values: `tcp://127.0.0.1:7000?codec=cbor`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListenAddress {
+    /// What peers dial.
+    pub address: Address,
+    /// `codec=json` or `codec=cbor`. Default: JSON.
+    pub codec: Codec,
+    /// With `bytes=frames`, a stream of bytes has frames as other streams do, so that a peer learns of its failure.
+    /// Default: `bytes=raw`.
+    pub frames_bytes: bool,
+}
+
+/// Why a text is no [`ListenAddress`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ListenAddressError {
+    /// The part before the `?` is no address.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    /// This part behind the `?` is no setting.
+    #[error("`{0}` is no setting of a listener: write codec=json, codec=cbor, bytes=raw or bytes=frames")]
+    Setting(String),
+}
+
+// === impl ListenAddress ===
+
+impl From<Address> for ListenAddress {
+    fn from(address: Address) -> Self {
+        Self { address, codec: Codec::Json, frames_bytes: false }
+    }
+}
+
+impl FromStr for ListenAddress {
+    type Err = ListenAddressError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (address, settings) = text.split_once('?').unwrap_or((text, ""));
+        let mut parsed = Self::from(address.parse::<Address>()?);
+        for setting in settings.split_terminator('&') {
+            match setting {
+                "codec=json" => parsed.codec = Codec::Json,
+                "codec=cbor" => parsed.codec = Codec::Cbor,
+                "bytes=raw" => parsed.frames_bytes = false,
+                "bytes=frames" => parsed.frames_bytes = true,
+                _ => return Err(ListenAddressError::Setting(setting.to_owned())),
+            }
+        }
+        Ok(parsed)
+    }
+}
+
+impl fmt::Display for ListenAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let settings = match (self.codec, self.frames_bytes) {
+            (Codec::Cbor, false) => "?codec=cbor",
+            (Codec::Cbor, true) => "?codec=cbor&bytes=frames",
+            (_, false) => "",
+            (_, true) => "?bytes=frames",
+        };
+        write!(f, "{}{settings}", self.address)
+    }
+}

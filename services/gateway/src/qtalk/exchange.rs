@@ -1,0 +1,122 @@
+//! One call of a peer: finds its method, calls the service, and sends the answer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use qmesh::{
+    Code, Failure, Outcome, Reason,
+    raw::{RawAnswer, RawBody},
+};
+use qmesh_qtalk::{Call, Codec, HandlerError};
+use qmesh_schema::Form;
+
+use super::{arguments, session::Served, streams, values};
+use crate::{call::OutsideCall, positional::Found, room::Room, shared::Shared, status::Status};
+
+/// The length of a selector.
+const SELECTOR_BYTES_MAX: usize = 512;
+/// Frames up to this size wait for a peer without counting. So large answers cannot keep small ones out.
+const FREE_FRAME_BYTES: usize = 16 << 10;
+
+/// A call whose method is known and allowed.
+pub(super) struct Exchange {
+    pub(super) served: Arc<Served>,
+    pub(super) found: Found,
+}
+
+/// Answers a call, unless the peer cancels it first. The error says why the answer did not reach the peer.
+pub(super) async fn answer(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
+    tokio::select! {
+        biased;
+        () = call.cancelled() => Ok(()),
+        answered = Box::pin(run(served, call)) => answered,
+    }
+}
+
+async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
+    let (exchange, arguments) = match Exchange::begin(served, call.selector(), call.arguments()).await {
+        Ok(begun) => begun,
+        Err(text) => return Ok(call.fail(&text).await?),
+    };
+    let method = exchange.found.method();
+    if method.upload || method.download {
+        return Box::pin(streams::run(Arc::new(exchange), arguments, call)).await;
+    }
+    let frames = exchange.call(arguments).await.and_then(|answer| match answer.body {
+        RawBody::Value(value) => Ok(exchange.return_values(value)?),
+        RawBody::Items(_) => unreachable!("only a method that returns a stream has items"),
+    });
+    let frames =
+        frames.and_then(|frames| Ok((exchange.room_for(frames.iter().map(Bytes::len).sum())?, frames)));
+    match frames {
+        Ok((_room, frames)) => Ok(call.answer_frames(&frames).await?),
+        Err(status) => Ok(call.fail(&status.sentence()).await?),
+    }
+}
+
+impl Exchange {
+    /// Finds the method, and converts the arguments. The error is the text for the peer.
+    async fn begin(
+        served: Arc<Served>,
+        selector: &str,
+        frame: &Bytes,
+    ) -> Result<(Self, OutsideCall), String> {
+        let (shared, named) = (&served.listening.shared, &served.named);
+        let refused = |status: Status| status.sentence();
+        if shared.drain_begun.is_cancelled() {
+            return Err(refused(Status::refusal(Code::Unavailable, "the gateway stops")));
+        }
+        shared.check_proof(&named.caller, named.until).map_err(refused)?;
+        let not_found =
+            || format!("not found: {}", &selector[..selector.floor_char_boundary(SELECTOR_BYTES_MAX)]);
+        let names = selector.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
+        let (service, method) =
+            names.filter(|_| selector.len() <= SELECTOR_BYTES_MAX).ok_or_else(not_found)?;
+        let found = shared.find(&named.caller, &service.replace('/', "."), method).await;
+        let found =
+            found.map_err(
+                |status| if status.code == Code::Unimplemented { not_found() } else { refused(status) },
+            )?;
+        let arguments =
+            arguments::parameters(&found, served.listening.settings.codec, frame).map_err(refused)?;
+        let call = OutsideCall { arguments, until: named.until, ..OutsideCall::default() };
+        Ok((Self { served, found }, call))
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.served.listening.shared
+    }
+
+    pub(super) fn codec(&self) -> Codec {
+        self.served.listening.settings.codec
+    }
+
+    /// Makes the call in the mesh.
+    pub(super) async fn call(&self, call: OutsideCall) -> Result<RawAnswer, Status> {
+        let (caller, found) = (&self.served.named.caller, &self.found);
+        Box::pin(self.shared().call(caller, &found.service, found.method(), Form::Json, call)).await
+    }
+
+    /// The frames of an answer.
+    pub(super) fn return_values(&self, json: Bytes) -> Result<Vec<Bytes>, Failure> {
+        let (types, method) = (self.found.service.contract.types(), self.found.method());
+        if method.one_way {
+            return Ok(vec![self.codec().null()]);
+        }
+        values::return_values(self.codec(), types, &method.answer, json)
+    }
+
+    /// Counts bytes that wait for the peer, which may never read them.
+    pub(super) fn room_for(&self, bytes: usize) -> Result<Option<Room>, Failure> {
+        if bytes <= FREE_FRAME_BYTES {
+            return Ok(None);
+        }
+        let mut room = Room::new(self.shared(), self.served.named.caller.to_string());
+        if room.resize(bytes) {
+            return Ok(Some(room));
+        }
+        let text =
+            format!("the gateway has no room for an answer of {bytes} bytes; read the earlier answers first");
+        Err(Failure::new(Outcome::Unknown, Reason::Overloaded, text))
+    }
+}

@@ -1,0 +1,139 @@
+//! Peers that send nonsense, send too much, fall silent or do not read. Others call meanwhile.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use qmesh_qtalk::{Config, Dialer, Peer};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use super::stage::{CBOR, Stage, TCP, call, in_time, proceed};
+use crate::fixture::eventually;
+
+const SHORT: Duration = Duration::from_millis(300);
+const SAY: &[u8] = b"\0\0\0\x15{\"S\":\"echo.Echo.Say\"}";
+
+async fn assert_served(peer: &Peer) {
+    assert_eq!(call(peer, "echo.Echo.Say", json!(["hi"])).await.unwrap(), "hi");
+}
+
+/// Sends bytes on a new channel, and reads the channel to its end.
+async fn answer_to(peer: &Peer, bytes: &[u8]) -> String {
+    let (mut channel, mut answer) = (peer.session().open().await.unwrap(), Vec::new());
+    channel.write(Bytes::copy_from_slice(bytes)).await.unwrap();
+    in_time(channel.read_to_end(&mut answer)).await.unwrap();
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+#[tokio::test]
+async fn what_is_no_qmux_costs_its_own_session() {
+    let stage = Stage::open(&[TCP]).await;
+    let other = stage.peer().await;
+    let huge_data = b"\x64\0\0\0\0\x40\0\0\0\x01\0\0\0\x68\0\0\0\0\xff\xff\xff\xff";
+    for bytes in [&b"POST /echo.Echo/Say HTTP/1.1\r\nhost: localhost\r\n\r\n"[..], &[0xff; 64], huge_data] {
+        let mut socket = TcpStream::connect(stage.socket()).await.unwrap();
+        socket.write_all(bytes).await.unwrap();
+        let _ended_or_reset = in_time(socket.read_to_end(&mut Vec::new())).await;
+        assert_served(&other).await;
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_is_malformed_too_large_or_unfinished_costs_only_itself() {
+    let stage = Stage::limited(|limits| (limits.message_bytes_max, limits.body_time) = (1000, SHORT)).await;
+    let (peer, other) = (stage.peer().await, stage.peer().await);
+    let cases = [
+        (b"\0\0\0\x02{]".to_vec(), "the call was not read"),
+        (b"\xff\xff\xff\xff".to_vec(), "longer than the limit"),
+        ([SAY, b"\0\0\x03\xe9"].concat(), "longer than the limit of 1000"),
+        (b"\0\0".to_vec(), "stalled"),
+        ([SAY, b"\0\0\0\x06[\""].concat(), "stalled"),
+    ];
+    let cases = cases.map(async |(bytes, why)| {
+        let answer = answer_to(&peer, &bytes).await;
+        assert!(answer.contains(why), "{answer}");
+    });
+    futures_util::future::join_all(cases).await;
+    assert_served(&other).await;
+    assert!(!peer.session().is_closed());
+}
+
+#[tokio::test]
+async fn deep_values_are_refused() {
+    let stage = Stage::open(&[TCP, CBOR]).await;
+    let json = format!("{}null{}", "[".repeat(50_000), "]".repeat(50_000));
+    for (index, deep) in
+        [json.into_bytes(), [vec![0x81; 50_000], vec![0xf6]].concat()].into_iter().enumerate()
+    {
+        let peer = stage.peer_at(index, Dialer::new()).await;
+        let error = in_time(peer.call_frame("tests.Kinds.Mirror", deep.into())).await.unwrap_err();
+        assert!(error.to_string().contains("not sent: "), "{error}");
+        assert_served(&peer).await;
+    }
+}
+
+#[tokio::test]
+async fn a_session_has_so_many_calls_and_the_gateway_so_many_streams() {
+    let stage = Stage::limited(|limits| (limits.requests_per_connection, limits.streams) = (2, 2)).await;
+    let (greedy, other) = (stage.peer().await, stage.peer().await);
+    let endless = || proceed(&greedy, "tests.Probe.Endless", Value::Null);
+    let open = [endless().await, endless().await];
+    let refused = call(&greedy, "echo.Echo.Say", json!(["hi"])).await.unwrap_err();
+    assert!(refused.contains("2 calls of this session are running"), "{refused}");
+    assert_served(&other).await;
+    let refused = call(&other, "shop.Cart.List", Value::Null).await.unwrap_err();
+    assert_eq!(refused, "not sent: the gateway has too many streams under way");
+    drop(open);
+    eventually("there is room", async || call(&greedy, "shop.Cart.List", Value::Null).await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn an_idle_session_makes_room_when_the_listener_is_full() {
+    let stage = Stage::limited(|limits| (limits.connections, limits.handshake_time) = (2, SHORT)).await;
+    let busy = stage.peer().await;
+    let _stream = proceed(&busy, "tests.Probe.Endless", Value::Null).await;
+    let mut silent = TcpStream::connect(stage.socket()).await.unwrap();
+    let waiting = stage.peer().await;
+    assert_served(&waiting).await;
+    assert_eq!(silent.read(&mut [0]).await.unwrap(), 0, "the third peer was served beside the silent one");
+    assert_served(&busy).await;
+}
+
+#[tokio::test]
+async fn large_frames_that_wait_are_bounded_in_sum_and_small_calls_pass() {
+    let stage =
+        Stage::limited(|limits| (limits.bodies_bytes_max, limits.sessions_bytes_max) = (100_000, 150_000))
+            .await;
+    let other = stage.peer().await;
+    let refusal =
+        async |selector, arguments| call(&other, selector, arguments).await.err().unwrap_or_default();
+
+    // Arguments that never end. A call of the other peer may hold the room at the wrong moment, so each try has its own.
+    let hoarder = stage.peer().await;
+    let unfinished = Bytes::from([SAY, &99_000_u32.to_be_bytes(), &[b' '; 90_000]].concat());
+    let held = parking_lot::Mutex::new(Vec::new());
+    eventually("the room for arguments is full", async || {
+        let mut channel = hoarder.session().open().await.unwrap();
+        let _refused = channel.write(unfinished.clone()).await;
+        held.lock().push(channel);
+        refusal("echo.Echo.Say", json!(["x".repeat(20_000)])).await.contains("send fewer large frames")
+    })
+    .await;
+    assert_served(&other).await;
+    drop(held);
+
+    // Answers that nobody reads.
+    let mut config = Config::default();
+    config.window_bytes_max = 1000;
+    let deaf = stage.peer_at(0, Dialer::new().config(config)).await;
+    let _unread = proceed(&deaf, "tests.Probe.Endless", json!([70_000])).await;
+    let is_full =
+        async || refusal("tests.Kinds.Text", json!([20_000])).await.contains("has no room for an answer");
+    eventually("the room for answers is full", is_full).await;
+    assert_served(&other).await;
+    deaf.session().close();
+    eventually("there is room again", async || !is_full().await).await;
+}
