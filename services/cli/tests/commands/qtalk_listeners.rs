@@ -19,7 +19,7 @@ fn peer(session: Session, codec: &str) -> Peer {
 
 async fn caller_of(peer: &Peer) -> Value {
     let answer: Value = timeout(PATIENCE, peer.call("echo.Echo.WhoAmI", &())).await.unwrap().unwrap();
-    answer["on_behalf_of"].clone()
+    answer["caller"].clone()
 }
 
 /// The address of the next listener that the node prints.
@@ -38,7 +38,7 @@ async fn a_node_for_development_prints_its_listeners_and_counts_their_sessions_o
     for codec in ["json", "cbor"] {
         let address = next_address(&mut dev).await.parse().unwrap();
         let peer = peer(Dialer::new().dial(&address).await.unwrap(), codec);
-        assert!(caller_of(&peer).await.as_str().unwrap().contains("anonymous"));
+        assert_eq!(caller_of(&peer).await, "anonymous");
         peers.push(peer);
     }
     let metrics = dev.metrics().await;
@@ -58,7 +58,7 @@ async fn a_node_on_standard_input_prints_nothing_else_there_and_ends_with_its_in
         let mut node = host.command(&words).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let pipes = tokio::io::join(node.stdout.take().unwrap(), node.stdin.take().unwrap());
         let peer = peer(Session::new(pipes, Config::default()), "json");
-        assert!(caller_of(&peer).await.as_str().unwrap().contains(caller));
+        assert_eq!(caller_of(&peer).await, caller);
         peer.session().close();
         assert!(timeout(PATIENCE, node.wait()).await.unwrap().unwrap().success());
     }
@@ -76,7 +76,7 @@ async fn a_certificate_names_a_peer_until_it_is_revoked() {
     tls.current_dir(host.path()).stderr(Stdio::null());
     tls.args(["s_client", "-quiet", "-cert", "tool.pem", "-key", "tool.key.pem", "-connect", &address]);
     let peer = peer(Dialer::new().spawn(tls).unwrap(), "json");
-    assert!(caller_of(&peer).await.as_str().unwrap().contains("tool"));
+    assert_eq!(caller_of(&peer).await, "tool");
     office.json(&["ca", "revoke", "tool", "--client", "--node", node.url()]).await;
     assert!(peer.call::<Value>("echo.Echo.WhoAmI", &()).await.is_err());
     timeout(PATIENCE, peer.closed()).await.unwrap();
