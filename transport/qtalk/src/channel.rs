@@ -31,8 +31,8 @@ pub struct ChannelReader {
 
 /// The half of a [`Channel`] that writes. Dropping it sends the queued data, then EOF.
 ///
-/// As [`AsyncWrite`], it queues one packet without waiting for window, and `flush` waits for that
-/// window. After a drop, such a packet waits for at most [`Config::stall_timeout`](crate::Config).
+/// As [`AsyncWrite`], it takes only the bytes for which the peer has given window. So a drop without
+/// `flush` loses nothing, however slowly the peer reads.
 #[derive(Debug)]
 pub struct ChannelWriter {
     half: seam::Writer,
@@ -152,7 +152,8 @@ impl ChannelWriter {
     /// # Cancel safety
     /// Writes never mix. The data of a dropped future is sent completely before the next write, or
     /// not at all. If the writer is dropped too, the rest of that data is thrown away, so that the
-    /// peer hears of the end without delay.
+    /// peer hears of the end without delay. The protocol cannot abort a channel, so the peer may
+    /// then read a part of that data and a normal EOF.
     pub async fn write(&mut self, data: Bytes) -> Result<(), ChannelError> {
         self.half.write(data).await
     }

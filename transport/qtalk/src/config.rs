@@ -30,8 +30,8 @@ pub struct Config {
     /// channel. Default: 4096.
     pub accept_queue_max: usize,
     /// How long the session waits for a program that does not accept, for a peer that provokes
-    /// replies and does not read them, and for window for the last data of a dropped channel.
-    /// Default: 30 s.
+    /// replies and does not read them, and for window for a write that
+    /// [`Machine::close`](crate::qmux::Machine::close) found unfinished. Default: 30 s.
     pub stall_timeout: Duration,
     /// How long a closed session tries to send its queued data. Default: 5 s.
     pub close_timeout: Duration,

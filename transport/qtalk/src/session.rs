@@ -124,7 +124,8 @@ impl Session {
     /// After [`close`](Self::close), [`SessionError::Closed`] says that all queued data was written.
     ///
     /// A program should wait for this before it exits. If the peer has not answered the closing of
-    /// every channel, the wait takes up to a second longer.
+    /// every channel, the wait goes on until the peer has been silent for a second, but for at most
+    /// another [`Config::close_timeout`].
     pub async fn closed(&self) -> SessionError {
         self.handle.closed().await
     }

@@ -24,6 +24,8 @@ struct Driver<C> {
     carrier: C,
     shared: Arc<Shared>,
     has_input_ended: bool,
+    /// Bytes have arrived since `settle` last looked.
+    has_heard: bool,
     sending: Sending,
     tick: Pin<Box<Sleep>>,
     is_ticking: bool,
@@ -53,8 +55,15 @@ pub(super) fn drive(
 ) -> impl Future<Output = ()> {
     let finish = Finish { shared: Arc::clone(&shared), outcome: SessionError::Closed };
     let tick = Box::pin(sleep(TICK));
-    let driver =
-        Driver { carrier, shared, has_input_ended: false, sending: Sending::Idle, tick, is_ticking: false };
+    let driver = Driver {
+        carrier,
+        shared,
+        has_input_ended: false,
+        has_heard: false,
+        sending: Sending::Idle,
+        tick,
+        is_ticking: false,
+    };
     async move { finish.with(driver.run(close_timeout).await) }
 }
 
@@ -71,9 +80,9 @@ impl<C: Carrier> Driver<C> {
         match self.reason() {
             SessionError::Closed => match timeout(close_timeout, self.flush()).await {
                 Ok(Ok(())) => {
-                    // A message that arrives at a closed TCP socket resets the connection, and the
-                    // system then drops the data that it has not sent.
-                    self.linger(|driver, machine| driver.has_input_ended || machine.is_settled()).await;
+                    if timeout(close_timeout.max(PARTING_TIME_MAX), self.settle()).await.is_err() {
+                        tracing::trace!("a peer of qtalk's qmux went on sending to a closed session");
+                    }
                     self.reason()
                 }
                 Ok(Err(failure)) => failure,
@@ -100,6 +109,23 @@ impl<C: Carrier> Driver<C> {
         self.failure().map_or(Ok(()), Err)?;
         self.sending = Sending::Ended(Ok(()));
         Ok(poll_fn(|cx| self.carrier.poll_close(cx)).await?)
+    }
+
+    /// Waits until the peer is done or silent. A message that arrives at a closed TCP socket resets
+    /// the connection, and the system then drops the data that it has not sent. A peer behind a slow
+    /// link sends WINDOW_ADJUST for as long as that data arrives.
+    async fn settle(&mut self) {
+        loop {
+            self.has_heard = false;
+            self.linger(|driver, machine| driver.has_heard || driver.has_input_ended || machine.is_settled())
+                .await;
+            if !self.has_heard || self.has_input_ended || self.shared.look(|state| state.machine.is_settled())
+            {
+                return;
+            }
+            // `until` returns at once while input is ready, and the timeout needs a turn.
+            tokio::task::yield_now().await;
+        }
     }
 
     async fn linger(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
@@ -162,6 +188,7 @@ impl<C: Carrier> Driver<C> {
                 Poll::Ready(Ok(None)) => SessionError::PeerClosed,
                 Poll::Ready(Err(error)) => error.into(),
                 Poll::Ready(Ok(Some(bytes))) => {
+                    self.has_heard = true;
                     let wants_input = self.shared.change(|state| {
                         state.machine.receive(bytes);
                         state.machine.wants_input()

@@ -26,6 +26,11 @@ pub(super) struct IdHasher(u64);
 // === impl Ids ===
 
 impl Ids {
+    #[cfg(test)]
+    pub(super) const fn after_one_round() -> Self {
+        Self { passed: 1 << 32 }
+    }
+
     pub(super) fn next(&mut self, is_in_use: impl Fn(ChannelId) -> bool) -> ChannelId {
         loop {
             #[expect(clippy::cast_possible_truncation, reason = "ids go in a circle")]

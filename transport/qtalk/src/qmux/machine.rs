@@ -47,6 +47,8 @@ use crate::Config;
 pub struct Machine {
     config: Config,
     decoder: Decoder,
+    /// The payload that is arriving was counted in the window of a channel.
+    is_payload_counted: bool,
     output: Output,
     events: VecDeque<Event>,
     ids: Ids,
@@ -77,7 +79,7 @@ pub enum Event {
     Incoming,
     /// [`Machine::read`] has data or the end.
     Readable(ChannelId),
-    /// [`Machine::opened`] or [`Machine::flushed`] has an answer, so the channel takes a write.
+    /// [`Machine::opened`] or [`Machine::flushed`] has an answer, or window has come for a write.
     Writable(ChannelId),
     /// The peer closed the channel. Nothing waits on it any longer.
     Closed(ChannelId),
@@ -92,6 +94,7 @@ impl Machine {
     pub fn new(config: Config) -> Self {
         Self {
             decoder: Decoder::default(),
+            is_payload_counted: false,
             output: Output::default(),
             events: VecDeque::new(),
             ids: Ids::default(),

@@ -158,10 +158,6 @@ impl SendWindow {
         Ok(())
     }
 
-    pub(super) const fn packet_max(&self) -> usize {
-        self.packet_max as usize
-    }
-
     /// Whether a write should wait until it can be one DATA.
     pub(super) fn keeps_whole(&self, bytes: usize) -> bool {
         !self.splits && bytes <= self.packet_max.min(self.first) as usize
@@ -171,6 +167,12 @@ impl SendWindow {
     pub(super) fn allows(&self, bytes: usize, is_whole: bool) -> u32 {
         let length = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.packet_max);
         if is_whole && !self.splits && length > self.open { 0 } else { length.min(self.open) }
+    }
+
+    /// The length of the next DATA for a writer that keeps the rest itself. Only qtalk-js is worth
+    /// a wait for more window.
+    pub(super) fn allows_now(&self, bytes: usize) -> usize {
+        self.allows(bytes, self.first >= JS_WINDOW_BYTES && self.keeps_whole(bytes)) as usize
     }
 
     pub(super) const fn spend(&mut self, length: u32) {

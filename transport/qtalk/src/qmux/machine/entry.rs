@@ -24,6 +24,8 @@ pub(super) struct Entry {
     pub(super) unsent: Bytes,
     /// `unsent` waits until it can be one DATA.
     pub(super) is_whole: bool,
+    /// A write was not taken for lack of window.
+    pub(super) wants_window: bool,
     /// A write will never be sent completely.
     pub(super) has_lost_data: bool,
     /// The channel waits in the queue for room in the output.
@@ -70,6 +72,7 @@ impl Entry {
             send_window: SendWindow::default(),
             unsent: Bytes::new(),
             is_whole: false,
+            wants_window: false,
             has_lost_data: false,
             is_queued: false,
             waited: Duration::ZERO,

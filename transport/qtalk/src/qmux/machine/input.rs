@@ -1,5 +1,7 @@
 //! What the machine does with each message of the peer.
 
+use std::mem;
+
 use super::{
     Event, Machine,
     entry::{Entry, Stage},
@@ -121,21 +123,27 @@ impl Machine {
     fn on_adjust(&mut self, id: ChannelId, bytes: u32) -> Result<(), Violation> {
         let Some(entry) = self.find_listening(id)? else { return Ok(()) };
         entry.send_window.add(bytes)?;
+        if mem::take(&mut entry.wants_window) {
+            self.events.push_back(Event::Writable(id));
+        }
         self.send(id);
         Ok(())
     }
 
     fn on_data(&mut self, id: ChannelId, length: u32) -> Result<(), Violation> {
         let packet_max = self.pool.packet_max();
-        match self.find_listening(id)? {
-            Some(entry) => entry.receive_window.announce(length),
-            None if length > packet_max => Err(Violation::PacketExceeded { length, packet_max }),
-            None => Ok(()),
-        }
+        self.is_payload_counted = match self.find_listening(id)? {
+            Some(entry) => entry.receive_window.announce(length).map(|()| true)?,
+            None if length > packet_max => return Err(Violation::PacketExceeded { length, packet_max }),
+            None => false,
+        };
+        Ok(())
     }
 
     fn on_payload(&mut self, id: ChannelId, bytes: &[u8]) {
-        let Some(entry) = self.channels.get_mut(&id).filter(|entry| entry.listens()) else { return };
+        // Once the ids have gone round, a new channel can get the id in the middle of a payload.
+        let is_wanted = |entry: &&mut Entry| self.is_payload_counted && entry.listens();
+        let Some(entry) = self.channels.get_mut(&id).filter(is_wanted) else { return };
         if entry.discards {
             return self.consumed(id, bytes.len());
         }
@@ -189,5 +197,20 @@ impl Machine {
     /// Go can send DATA after its own CLOSE.
     fn find_listening(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
         Ok(self.find(id)?.filter(|entry| entry.listens()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, qmux::ids::Ids};
+
+    #[test]
+    fn the_payload_for_a_freed_id_never_reaches_the_channel_that_gets_the_id_next() {
+        let mut machine = Machine { ids: Ids::after_one_round(), ..Machine::new(Config::default()) };
+        machine.receive(&[0x68, 0, 0, 0, 0, 0, 0, 0, 1]);
+        assert_eq!(machine.open().unwrap(), ChannelId(0));
+        machine.receive(b"z");
+        assert!(machine.read(ChannelId(0)).is_pending());
     }
 }

@@ -28,14 +28,18 @@ impl Machine {
         Poll::Ready(Ok(()))
     }
 
-    /// Does what [`write`](Self::write) does, with a copy of at most one packet. Returns its length.
+    /// Copies as much of `data` as one DATA can hold now, and returns its length. It takes nothing
+    /// that would have to wait for window, so closing the channel loses none of it.
     ///
     /// # Errors
     /// As for [`write`](Self::write).
     pub fn write_from(&mut self, id: ChannelId, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
         let entry = ready!(self.writable(id))?;
-        let length = data.len().min(entry.send_window.packet_max());
-        entry.is_whole = entry.send_window.keeps_whole(data.len());
+        let length = entry.send_window.allows_now(data.len());
+        entry.wants_window = length == 0 && !data.is_empty();
+        if entry.wants_window {
+            return Poll::Pending;
+        }
         entry.unsent = Bytes::copy_from_slice(&data[..length]);
         self.send(id);
         Poll::Ready(Ok(length))

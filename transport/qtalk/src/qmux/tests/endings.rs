@@ -31,18 +31,53 @@ async fn queued_data_arrives_after_the_last_handle_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn closed_waits_until_queued_data_has_got_its_window_and_is_written() {
     let (session, mut channel, mut peer) = accepted("64 00000007 00000000 01000000").await;
-    channel.write_all(b"zz").await.unwrap();
-    channel.close();
+    assert!(channel.write("zz".into()).now_or_never().is_none());
+    channel.close_write();
     session.close();
     assert!(session.is_closed() && timeout(Duration::from_secs(4), session.closed()).await.is_err());
     peer.write_all(&hex("67 00000000 00000002")).await.unwrap();
-    expect(&mut peer, "68 00000007 00000002 7a7a 69 00000007 6a 00000007").await;
+    expect(&mut peer, "68 00000007 00000002 7a7a 69 00000007").await;
     assert_eq!(peer.read(&mut [0]).await.unwrap(), 0);
-    // The answer to CLOSE saves the wait for the end of the peer's stream.
+    // The peer's CLOSE saves the wait for the end of the peer's stream.
     let start = Instant::now();
     peer.write_all(&hex("6a 00000000")).await.unwrap();
     assert!(matches!(session.closed().await, SessionError::Closed));
     assert_eq!(start.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_reader_gets_all_that_a_dropped_writer_has_taken() {
+    let (left, right) = pair(Config { window_bytes_max: 100, ..Config::default() });
+    let (mut near, mut far) = channel(&left, &right).await;
+    let writing = async move { near.write_all(&[7; 130]).await.unwrap() };
+    let reading = async {
+        sleep(LONG).await;
+        read_all(&mut far).await.unwrap()
+    };
+    let ((), read) = timeout(2 * LONG, async { tokio::join!(writing, reading) }).await.unwrap();
+    assert_eq!(read, [7; 130]);
+}
+
+/// On TCP, a WINDOW_ADJUST that met a closed socket would destroy the data that is still under way.
+#[tokio::test(start_paused = true)]
+async fn a_closed_session_keeps_its_stream_while_the_peer_still_reads_but_not_for_ever() {
+    for (adjusts, expected) in [(0, 1000), (4, 3800), (20, 5000)] {
+        let (session, mut channel, mut peer) = accepted(OPEN_7).await;
+        channel.write("zz".into()).await.unwrap();
+        channel.close();
+        session.close();
+        let start = Instant::now();
+        let adjusting = async {
+            for _ in 0..adjusts {
+                sleep(Duration::from_millis(700)).await;
+                if peer.write_all(&hex("67 00000000 00000000")).await.is_err() {
+                    break;
+                }
+            }
+        };
+        let (waited, ()) = tokio::join!(session.closed().map(|_| start.elapsed()), adjusting);
+        assert_eq!(waited, Duration::from_millis(expected));
+    }
 }
 
 #[tokio::test(start_paused = true)]
