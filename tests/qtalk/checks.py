@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from carriers import Carrier
-from functions import error, interop
+from functions import error, interop, mirror, wrap, wrap_each
 from peer import Call, Function, Peer, RemoteError, talking
 from spelling import Spelling
 
@@ -186,24 +186,6 @@ CHECKS = [
 def serve(peer: Peer, name: str, function: Function) -> None:
     """Makes the function the only one, under the name by which the dialect calls back."""
     peer.functions = {name + peer.spelling.dialect.callback_suffix: function}
-
-
-async def wrap(call: Call, arguments: object) -> None:
-    await call.answer({"got": arguments})
-
-
-async def wrap_each(call: Call, arguments: object) -> None:
-    await call.answer({"got": arguments}, continues=True)
-    async for value in call.values():
-        await call.send({"got": value})
-    await call.send("after your end")
-
-
-async def mirror(call: Call, arguments: object) -> None:
-    await call.answer({"got": arguments}, continues=True)
-    while data := await call.channel.read():
-        await call.channel.write(data)
-    await call.channel.write(b"after your end")
 
 
 def values_of(peer: Peer) -> list[object]:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""The functions of `qtalk_interop`, served by Python.
+"""The functions of `qtalk_interop`, and three that show what they got, served by Python.
 
-    functions.py CODEC DIALECT
+    functions.py CODEC DIALECT MANNER
 
 As a program, it serves them on its standard input and output.
 """
@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from carriers import of_this_process
-from manners import PLAIN
+from manners import MANNERS
 from peer import Call, Function, RemoteError, talking
 from qmux import ClosedError
 from spelling import DIALECTS, Spelling
@@ -63,8 +63,31 @@ def interop(callback_suffix: str) -> dict[str, Function]:
     }
 
 
-async def main(codec: str, dialect: str) -> None:
-    async with talking(await of_this_process(), Spelling(codec, DIALECTS[dialect], PLAIN), interop(DIALECTS[dialect].callback_suffix)) as peer:
+async def wrap(call: Call, arguments: object) -> None:
+    await call.answer({"got": arguments})
+
+
+async def wrap_each(call: Call, arguments: object) -> None:
+    await call.answer({"got": arguments}, continues=True)
+    async for value in call.values():
+        await call.send({"got": value})
+    await call.send("after your end")
+
+
+async def mirror(call: Call, arguments: object) -> None:
+    await call.answer({"got": arguments}, continues=True)
+    while data := await call.channel.read():
+        await call.channel.write(data)
+    await call.channel.write(b"after your end")
+
+
+# These call nothing back, so any caller can use them.
+WRAPPERS: dict[str, Function] = {"svc/Wrap": wrap, "svc/WrapEach": wrap_each, "svc/Mirror": mirror}
+
+
+async def main(codec: str, dialect: str, manner: str) -> None:
+    spelling = Spelling(codec, DIALECTS[dialect], MANNERS[manner])
+    async with talking(await of_this_process(), spelling, interop(spelling.dialect.callback_suffix) | WRAPPERS) as peer:
         await peer.session.ended.wait()
 
 

@@ -9,10 +9,11 @@ import sys
 from pathlib import Path
 
 from carriers import dial, of_child
-from checks import PATIENCE, agree, check_all, wrap
-from functions import interop
+from checks import PATIENCE, agree, check_all
+from functions import interop, wrap
 from manners import GO, JAVASCRIPT, NARROW, PLAIN, Manner
 from peer import serving, talking
+from processes import running
 from qmux import Kind, Message, ViolationError, take_message
 from spelling import SELECTOR, SHORT, Spelling
 
@@ -127,10 +128,9 @@ async def passes_against_itself() -> None:
     for scheme, spelling in zip(("tcp", "ws", "unix"), spellings, strict=True):
         async with serving(scheme, spelling, interop(spelling.dialect.callback_suffix)) as address:
             await check_all(await dial(address), spelling)
-    pipe = asyncio.subprocess.PIPE
-    child = await asyncio.create_subprocess_exec(sys.executable, "-B", Path(__file__).with_name("functions.py"), "json", "short", stdin=pipe, stdout=pipe)
-    await check_all(of_child(child), Spelling("json", SHORT, JAVASCRIPT))
-    agree(await child.wait(), 0)
+    async with running(sys.executable, "-B", Path(__file__).with_name("functions.py"), "json", "short", "plain") as child:
+        await check_all(of_child(child), Spelling("json", SHORT, JAVASCRIPT))
+        agree(await asyncio.wait_for(child.wait(), PATIENCE), 0)
 
 
 async def main() -> None:

@@ -10,8 +10,8 @@ class Manner:
     name: str
     window: int = 1 << 30
     packet: int = 1 << 24
-    # The size of a large transfer: above the windows of both sides, where the packets are large enough for that.
-    bulk_bytes: int = 5 << 20
+    # The size of a large transfer. It is above every window but the largest.
+    bulk_bytes: int = 2 << 20
     reuses_ids: bool = False
     closes_without_eof: bool = False
     writes_after_close: bool = False
@@ -30,7 +30,8 @@ class Manner:
 
 PLAIN = Manner("plain")
 GO = Manner("Go", reuses_ids=True, closes_without_eof=True, writes_after_close=True, leaves_at_error=True)
-JAVASCRIPT = Manner("JavaScript", bulk_bytes=1 << 20, waits_for_close=True, sends_prefix_alone=True, spells_as_javascript=True)
+JAVASCRIPT = Manner("JavaScript", waits_for_close=True, sends_prefix_alone=True, spells_as_javascript=True)
 OLD_GO = Manner("Go of 2021", window=64 << 15, packet=1 << 15, bulk_bytes=3 << 20, reuses_ids=True, closes_without_eof=True)
 # Nine bytes is the smallest packet that is allowed.
 NARROW = Manner("narrow", window=31, packet=9, bulk_bytes=600)
+MANNERS = {manner.name: manner for manner in (PLAIN, GO, JAVASCRIPT, OLD_GO, NARROW)}

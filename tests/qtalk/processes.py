@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import json
+import tempfile
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,8 +23,8 @@ class Finished:
         assert self.code == 0, f"the program failed with {self.code}: {self.errors}"
         return self.output
 
-    def check_failure(self, words: str) -> None:
-        assert self.code != 0 and words in self.errors, f"no failure with {words!r}, but {self.code}: {self.errors}"
+    def check_failure(self, words: str, code: int = 1) -> None:
+        assert self.code == code and words in self.errors, f"no exit code {code} with {words!r}, but {self.code}: {self.errors}"
 
 
 @contextlib.asynccontextmanager
@@ -42,8 +44,8 @@ async def kill(process: asyncio.subprocess.Process) -> str:
     """Returns the errors that nobody has read."""
     with contextlib.suppress(ProcessLookupError):
         process.kill()
-    await process.wait()
-    return (await process.stderr.read()).decode(errors="replace") if process.stderr else ""
+    _, errors = await process.communicate()
+    return (errors or b"").decode(errors="replace")
 
 
 async def said(process: asyncio.subprocess.Process, words: str) -> str:
@@ -62,3 +64,27 @@ async def run(*command: str | Path, folder: str | Path | None = None, stdin: byt
     async with running(*command, folder=folder, errors=PIPE) as process, asyncio.timeout(patience):
         output, errors = await process.communicate(stdin)
         return Finished(await process.wait(), output, errors.decode(errors="replace"))
+
+
+@dataclass(frozen=True)
+class Node:
+    process: asyncio.subprocess.Process
+    folder: str
+    # The flag by which a command finds this node, and looks for no other.
+    flag: str
+    # The addresses of its qtalk ports, in the order of their flags.
+    ports: list[str]
+
+
+@contextlib.asynccontextmanager
+async def node(qmesh: str, command: str, *words: str | Path) -> AsyncIterator[Node]:
+    """A node on loopback, in a mesh of its own."""
+    with tempfile.TemporaryDirectory() as folder:
+        # On a busy machine, the default preset takes a slow node for a dead one.
+        async with running(qmesh, command, "--listen", "127.0.0.1:0", "--preset", "lan", "-o", "json", *words, folder=folder, errors=PIPE) as process:
+            assert process.stdout
+            async with asyncio.timeout(PATIENCE):
+                lines = [json.loads(await process.stdout.readline()) for _ in range(1 + words.count("--qtalk"))]
+            (addresses,) = (line["addresses"] for line in lines if "addresses" in line)
+            ports = [line["address"] for line in lines if line.get("protocol") == "qtalk"]
+            yield Node(process, folder, f"--node={addresses[0].removeprefix('quic://')}", ports)

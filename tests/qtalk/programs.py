@@ -23,7 +23,7 @@ from checks import PATIENCE, agree
 from manners import NARROW
 from peer import Call, Function, RemoteError, serving
 from playwright.async_api import async_playwright, expect
-from processes import PIPE, run, running, said
+from processes import PIPE, Node, node, run, running, said
 from spelling import SELECTOR, Spelling
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -107,14 +107,14 @@ async def the_page_calls_echo(allowed: str, other: str, ws: str) -> None:
     print("a page calls echo.Echo, and a page of an origin that is not allowed does not")
 
 
-async def the_go_program_is_a_service_while_it_runs(qmesh: str, folder: str, tcp: str) -> None:
+async def the_go_program_is_a_service_while_it_runs(qmesh: str, folder: str, here: Node) -> None:
     async def is_listed() -> bool:
-        return b"text.Text" in (await run(qmesh, "services", folder=folder)).success()
+        return b"text.Text" in (await run(qmesh, "services", here.flag, folder=here.folder)).success()
 
-    async with running(f"{folder}/publish", "-node", tcp.removeprefix("tcp://"), errors=PIPE) as program:
+    async with running(f"{folder}/publish", "-node", here.ports[0].removeprefix("tcp://"), errors=PIPE) as program:
         await said(program, "text.Text is published")
         agree(await is_listed(), True)
-        agree(json.loads((await run(qmesh, "call", "text.Text/Upper", '{"text":"hello"}', folder=folder)).success()), "HELLO")
+        agree(json.loads((await run(qmesh, "call", "text.Text/Upper", '{"text":"hello"}', here.flag, folder=here.folder)).success()), "HELLO")
     async with asyncio.timeout(PATIENCE):
         while await is_listed():
             await asyncio.sleep(0.05)
@@ -140,18 +140,11 @@ async def main(built: str) -> None:
         await build_go(folder)
         await the_clients_pass_against_the_strict_peer(folder)
         ports = ("--qtalk", "tcp://127.0.0.1:0", "--qtalk", "ws://127.0.0.1:0", "--gateway-origin", allowed)
-        alone = ("--no-mdns", "--no-console", "--listen", "127.0.0.1:0", "--preset", "lan")
-        async with running(qmesh, "dev", *ports, *alone, "-o", "json", folder=folder) as node:
-            assert node.stdout
-            addresses: list[str] = []
-            async with asyncio.timeout(PATIENCE):
-                while len(addresses) < 2:
-                    line = json.loads(await node.stdout.readline())
-                    addresses += [line["address"]] if line.get("protocol") == "qtalk" else []
-            tcp, ws = sorted(addresses)
+        async with node(qmesh, "dev", "--no-mdns", "--no-console", *ports) as here:
+            tcp, ws = here.ports
             await the_programs_call_echo(folder, tcp, ws)
             await the_page_calls_echo(allowed, other, ws)
-            await the_go_program_is_a_service_while_it_runs(qmesh, folder, tcp)
+            await the_go_program_is_a_service_while_it_runs(qmesh, folder, here)
 
 
 if __name__ == "__main__":
