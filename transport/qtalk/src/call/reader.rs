@@ -75,6 +75,11 @@ impl FrameReader {
         self.splitter.waiting()
     }
 
+    /// Gives up the bytes that wait, and their room.
+    pub(super) fn into_channel(self) -> ChannelReader {
+        self.channel
+    }
+
     pub(super) fn codec(&self) -> Codec {
         self.codec
     }

@@ -1,60 +1,79 @@
 //! Serves one channel: reads the call, runs its handler, and answers if the handler did not.
 
-use std::{any::Any, panic::AssertUnwindSafe, sync::atomic::Ordering::Relaxed};
+use std::{any::Any, panic::AssertUnwindSafe, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     Call, Dialect, FrameError, FrameReader, FrameWriter, Peer, clean_selector,
     header::{Answer, CALL_HEADER_BYTES_MAX, CallHeader},
     incoming::Unanswered,
 };
-use crate::Channel;
+use crate::{Channel, ChannelReader};
+
+/// The longest pause in the rest of a refused frame.
+const REST_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A call that still needs an answer, and the error that it gets.
 struct Failure {
     writer: FrameWriter,
     text: String,
+    /// The other half, if the caller may still be writing a frame that was refused.
+    rest: Option<ChannelReader>,
 }
 
 pub(super) async fn channel(peer: Peer, channel: Channel) {
     let mut dialect = peer.dialect();
-    let Some(Failure { mut writer, text }) = run(&peer, channel, &mut dialect).await else { return };
+    let Some(Failure { mut writer, text, rest }) = run(&peer, channel, &mut dialect).await else { return };
     let answer = async {
         let frames = Answer::failure(peer.codec(), dialect, &text)?;
         writer.write_answer(frames, peer.0.config.answer_timeout).await
     };
     if let Err(why) = answer.await {
         tracing::debug!(%why, "the error of a call did not reach its caller");
+    } else if let Some(rest) = rest {
+        writer.close_write();
+        if timeout(peer.0.config.request_timeout, skip(rest)).await.is_err() {
+            tracing::debug!("a caller went on with a refused frame until the timeout");
+        }
     }
+}
+
+/// Throws the rest of a refused frame away. A caller in Go reads the error only if its write succeeds.
+async fn skip(mut rest: ChannelReader) {
+    while let Ok(Ok(Some(_))) = timeout(REST_PAUSE_MAX, rest.read()).await {}
 }
 
 async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Failure> {
     let (mut reader, writer) = peer.frames(channel);
-    let (state, timeout) = (&peer.0, peer.0.config.request_timeout);
+    let (state, time) = (&peer.0, peer.0.config.request_timeout);
     let mut held = peer.hold();
-    let request = tokio::time::timeout(timeout, read(peer, &mut reader, dialect)).await;
-    let request = request.unwrap_or(Err(FrameError::Stalled(timeout))).and_then(|(spelling, arguments)| {
+    let request = timeout(time, read(peer, &mut reader, dialect)).await;
+    let request = request.unwrap_or(Err(FrameError::Stalled(time))).and_then(|(spelling, arguments)| {
         held.grow_to(arguments.len() + reader.waiting())?;
         Ok((spelling, arguments))
     });
     let (spelling, arguments) = match request {
         Ok(request) => request,
-        Err(why) => return Some(Failure { writer, text: format!("the call was not read: {why}") }),
+        Err(why) => {
+            let is_refused = matches!(why, FrameError::TooLong { .. } | FrameError::NoRoom { .. });
+            let rest = is_refused.then(|| reader.into_channel());
+            return Some(Failure { writer, text: format!("the call was not read: {why}"), rest });
+        }
     };
 
     let selector = clean_selector(&spelling);
     let callback = state.callbacks.lock().get(&selector).cloned();
     let Some(handler) = callback.as_ref().or_else(|| state.handlers.find(&selector)) else {
-        return Some(Failure { writer, text: format!("not found: {selector}") });
+        return Some(Failure { writer, text: format!("not found: {selector}"), rest: None });
     };
     let Ok(_running) = state.calls.try_acquire() else {
         let limit = state.config.calls_max;
         let text =
             format!("the call was not run: {limit} calls of this session are running; try again later");
-        return Some(Failure { writer, text });
+        return Some(Failure { writer, text, rest: None });
     };
 
     let (tx, unanswered) = oneshot::channel();
@@ -66,9 +85,9 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
     };
     // The handler may have given the call to another task.
     match (unanswered.await, error) {
-        (Ok(writer), Some(text)) => Some(Failure { writer, text }),
+        (Ok(writer), Some(text)) => Some(Failure { writer, text, rest: None }),
         (Ok(writer), None) => {
-            Some(Failure { writer, text: "the function ended without an answer".to_owned() })
+            Some(Failure { writer, text: "the function ended without an answer".to_owned(), rest: None })
         }
         (Err(_), Some(why)) => {
             tracing::debug!(why, "a handler failed after it began to answer");

@@ -137,6 +137,24 @@ async fn a_caller_hears_why_its_arguments_were_too_long() {
     assert!(refusal.contains("longer than the limit of 1000"), "{refusal}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_refused_frame_can_be_written_to_its_end_but_not_for_ever() {
+    let (session, _responder) =
+        serving(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
+    let whole = opened(&session, &[framed(HEADER), framed(&vec![b'1'; 8 << 20])].concat()).await;
+    assert!(refusal(whole).await.contains("longer than the limit of 1000"));
+
+    let start = Instant::now();
+    let silent = opened(&session, &unfinished(0)).await;
+    silent.closed().await;
+    assert_eq!(start.elapsed().as_secs(), 1);
+    let mut endless = opened(&session, &unfinished(0)).await;
+    while endless.write(" ".into()).await.is_ok() {
+        tokio::time::sleep(Duration::from_millis(700)).await;
+    }
+    assert_eq!(start.elapsed().as_secs(), 31);
+}
+
 #[tokio::test]
 async fn a_bad_answer_leaves_the_outcome_unknown() {
     let (session, caller) = serving(PeerConfig::default(), Handlers::new());
