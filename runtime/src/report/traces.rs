@@ -189,6 +189,7 @@ impl TraceFilter {
         "protocol",
         "too_many_hops",
         "moving",
+        "stale",
         "other",
     ];
 }
