@@ -23,7 +23,8 @@ pub(crate) fn handlers(dialect: Option<Dialect>) -> Handlers {
             Ok(call.fail(&text).await?)
         })
         .raw("Unary", move |call| async move {
-            let value = call_back(&call, unary).await?.value;
+            // The value counts in the session's room for as long as its reader lives.
+            let Reply { value, reader: _counting, .. } = call_back(&call, unary).await?;
             Ok(call.answer_frames(&[value]).await?)
         })
         .raw("Stream", move |call| relay(call, frames, Stream::Frames))

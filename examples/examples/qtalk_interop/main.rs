@@ -39,6 +39,8 @@ async fn main() -> anyhow::Result<()> {
 fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<(Address, PeerConfig)> {
     let (mut address, mut config) = (None, PeerConfig::default());
     config.dialect = Some(Dialect::Selector);
+    // Go has no bounds. These take a value of 16 MiB, and a call on each channel of a session.
+    (config.frame_bytes_max, config.held_bytes_max, config.calls_max) = (32 << 20, 128 << 20, 4096);
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("`{word}` needs a value"));
         match word.as_str() {

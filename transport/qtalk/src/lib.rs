@@ -34,6 +34,6 @@ pub use self::{
 };
 
 /// The programs on the page for users compile and run.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "carriers"))]
 #[doc = include_str!("../../../docs/qtalk-library.md")]
 struct Library;

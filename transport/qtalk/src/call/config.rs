@@ -17,7 +17,8 @@ pub struct PeerConfig {
     /// The longest frame that is received. Default: 16 MiB.
     pub frame_bytes_max: usize,
     /// How many bytes the unfinished frames and the arguments of running handlers may hold together. A frame that
-    /// finds no room fails its call. Default: 64 MiB.
+    /// came in several parts counts until its reader reads on or is dropped. A frame that finds no room fails its
+    /// call. Default: 64 MiB.
     pub held_bytes_max: usize,
     /// A second bound on those bytes, for all peers that are given this room. Small frames do not count in it, so
     /// they pass when others have filled it. Default: none.

@@ -1,5 +1,7 @@
 //! Frames, without I/O: four bytes of length in big-endian order, then one value.
 
+use std::fmt;
+
 use bytes::{Buf, Bytes};
 use serde::Serialize;
 
@@ -12,12 +14,13 @@ const PREFIX_BYTES: usize = 4;
 const FAILURE: u8 = 0x1c;
 
 /// Finds the frames in the chunks of a channel.
-#[derive(Debug)]
 pub(super) struct Splitter {
     /// What has arrived and was not looked at.
     chunk: Bytes,
     /// The beginning of a frame that did not arrive in one chunk, with its prefix.
     unfinished: Vec<u8>,
+    /// Counts the unfinished frame. It goes on counting that frame until the next read, because a program that does
+    /// not read on is usually waiting to pass the frame on.
     held: Held,
 }
 
@@ -95,6 +98,7 @@ impl Splitter {
 
     /// Returns the body of the next frame, or `None` if the chunk is used up. An error loses no byte.
     pub(super) fn next(&mut self, limit: usize) -> Result<Option<Bytes>, FrameError> {
+        self.release();
         if self.unfinished.is_empty()
             && let Some(whole) = length(&self.chunk, limit)?
             && whole <= self.chunk.len()
@@ -119,7 +123,15 @@ impl Splitter {
         if !self.unfinished.is_empty() {
             self.chunk = [&self.take_unfinished()[..], &self.chunk[..]].concat().into();
         }
+        self.release();
         self.take(limit.min(self.chunk.len()))
+    }
+
+    /// Gives back the room of the last frame that was returned.
+    pub(super) fn release(&mut self) {
+        if self.unfinished.is_empty() {
+            self.held.release();
+        }
     }
 
     /// How many bytes have arrived and were not returned.
@@ -148,7 +160,13 @@ impl Splitter {
     }
 
     fn take_unfinished(&mut self) -> Bytes {
-        self.held.release();
         std::mem::take(&mut self.unfinished).into()
+    }
+}
+
+/// Leaves out the bytes, which may be secret.
+impl fmt::Debug for Splitter {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Splitter").field("waiting", &self.waiting()).finish_non_exhaustive()
     }
 }

@@ -100,7 +100,7 @@ impl Peer {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the call is not sent.
+    /// If the future is dropped, no arguments are sent. The header may have been sent.
     pub async fn open(&self, selector: &str) -> Result<Request, CallError> {
         let open = async {
             let header = frame::of_value(self.codec(), &CallHeader { dialect: self.dialect(), selector })?;

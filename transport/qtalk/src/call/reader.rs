@@ -70,6 +70,11 @@ impl FrameReader {
         self.receive_within(limit.min(self.frame_bytes_max)).await?.ok_or(FrameError::Missing(what))
     }
 
+    /// Gives back the room of the last frame. Each read does that, too.
+    pub(super) fn release(&mut self) {
+        self.splitter.release();
+    }
+
     /// How many bytes were taken from the channel and not returned yet.
     pub(super) fn waiting(&self) -> usize {
         self.splitter.waiting()
@@ -98,6 +103,7 @@ impl FrameReader {
     }
 
     fn poll_raw(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<Option<Bytes>, ChannelError>> {
+        self.release();
         while self.waiting() == 0 {
             let Some(chunk) = ready!(self.channel.poll_read_chunk(cx))? else { return Poll::Ready(Ok(None)) };
             self.splitter.push(chunk);

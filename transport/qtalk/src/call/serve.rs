@@ -80,7 +80,7 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
     let (peer, dialect, writer) = (peer.clone(), *dialect, Unanswered::new(writer, tx));
     let call = Call { peer, selector, spelling, dialect, arguments, reader, writer };
     let error = match AssertUnwindSafe(async { handler.run(call).await }).catch_unwind().await {
-        Ok(result) => result.err().map(|why| why.to_string()),
+        Ok(result) => result.err().map(|why| shortened(why.to_string())),
         Err(panic) => Some(format!("panic: {}", message(&*panic))),
     };
     // The handler may have given the call to another task.
@@ -112,7 +112,21 @@ async fn read(
     drop(header);
     *dialect = heard;
     peer.0.heard_short.store(heard == Dialect::Short, Relaxed);
-    Ok((selector, reader.require("the arguments", usize::MAX).await?))
+    let arguments = reader.require("the arguments", usize::MAX).await?;
+    // The arguments count for as long as the handler runs, and must not count twice.
+    reader.release();
+    Ok((selector, arguments))
+}
+
+/// The text of a handler's error may come from the other side, and nothing counts it while it waits for window.
+fn shortened(text: String) -> String {
+    /// The longest text of an error that a handler returns.
+    const ERROR_BYTES_MAX: usize = 16 << 10;
+
+    if text.len() <= ERROR_BYTES_MAX {
+        return text;
+    }
+    format!("{}…", &text[..text.floor_char_boundary(ERROR_BYTES_MAX)])
 }
 
 fn message(panic: &(dyn Any + Send)) -> &str {

@@ -79,6 +79,35 @@ async fn unfinished_frames_fill_their_room_and_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_frame_that_waits_to_be_passed_on_keeps_its_room() {
+    let room = Room::new(usize::MAX);
+    let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
+    let echo = Handlers::new().raw("Echo", |call| async {
+        let (mut reader, mut writer) = call.proceed("0".into()).await?;
+        while let Some(value) = reader.receive().await? {
+            writer.send(value).await?;
+        }
+        Ok(())
+    });
+    let (caller, _responder) = peers(config, echo);
+    let mut reply = caller.call_frame("Echo", vec![b'1'; 3 << 20].into()).await.unwrap();
+    assert_eq!(room.held() >> 20, 3, "the arguments count once");
+    reply.writer.send(vec![b'1'; 8 << 20].into()).await.unwrap();
+    settle().await;
+    assert_eq!(room.held() >> 20, 3 + 8);
+    reply.reader.receive().await.unwrap().unwrap();
+    settle().await;
+    assert_eq!(room.held() >> 20, 3);
+}
+
+#[tokio::test]
+async fn a_long_error_of_a_handler_is_cut() {
+    let handlers = Handlers::new().raw("Fail", |_| async { Err("€".repeat(100_000).into()) });
+    let (caller, _responder) = peers(PeerConfig::default(), handlers);
+    assert!(remote_error(caller.call::<()>("Fail", &()).await) == "€".repeat(5461) + "…");
+}
+
+#[tokio::test(start_paused = true)]
 async fn small_calls_pass_when_another_session_has_filled_the_shared_room() {
     let room = Room::new(60_004);
     let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
