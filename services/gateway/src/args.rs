@@ -61,6 +61,10 @@ pub struct GatewayArgs {
     #[arg(long, env = "QMESH_QTALK_PUBLISH", value_name = "[CALLERS=]NAMES", value_delimiter = ',')]
     #[arg(requires = "qtalk")]
     qtalk_publish: Vec<String>,
+    /// Serve the mesh's services to Go programs that use GopherPipe: PORT on 127.0.0.1, or IP:PORT. The port speaks
+    /// TLS, and to this host also plaintext. The --gateway-… flags apply.
+    #[arg(long, env = "QMESH_GOPHERPIPE", value_name = "ADDRESS", value_parser = parse_address)]
+    gopherpipe: Option<SocketAddr>,
     /// Who gets in.
     #[command(flatten)]
     pub callers: CallerArgs,
@@ -111,7 +115,12 @@ impl GatewayArgs {
     #[must_use]
     pub fn addresses(&self) -> Vec<PortAddress> {
         let qtalk = self.qtalk.iter().cloned().map(PortAddress::Qtalk);
-        self.gateway.map(PortAddress::Http).into_iter().chain(qtalk).collect()
+        self.gateway
+            .map(PortAddress::Http)
+            .into_iter()
+            .chain(qtalk)
+            .chain(self.gopherpipe.map(PortAddress::GopherPipe))
+            .collect()
     }
 
     /// Opens the gateway, if the flags ask for a port. Shuts the node down if that fails, since its peers would

@@ -50,7 +50,7 @@ const PING_EVERY: Duration = Duration::from_secs(60);
 /// How long a connection without requests may take to close in order.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
 /// How long a connection takes requests on the strength of one check of the client's certificate.
-const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
+pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
 
 const NO_PLAINTEXT: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
@@ -98,17 +98,9 @@ async fn greet(
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
     let end = Instant::now() + shared.limits.handshake_time;
-    stream.set_nodelay(true)?;
-    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PING_EVERY))?;
-    let mut first = [0];
-    let peeked = shared.drain_begun.run_until_cancelled(timeout_at(end, stream.peek(&mut first))).await;
-    let Some(peeked) = peeked else { return Ok(()) };
-    if peeked?? == 0 {
-        // A probe that only looks whether the port is open.
-        return Ok(());
-    }
-    let is_on_loopback = is_loopback(remote) && is_loopback(stream.local_addr()?);
-    let mut peer = Peer { is_on_loopback, certificate: None, is_plaintext: first != [TLS_HANDSHAKE] };
+    let greeted = shared.drain_begun.run_until_cancelled(timeout_at(end, Peer::greet(&stream, remote))).await;
+    let Some(greeted) = greeted else { return Ok(()) };
+    let Some(mut peer) = greeted?? else { return Ok(()) };
     if !peer.is_plaintext {
         let certificate = certificate.current();
         let handshake =
@@ -118,7 +110,7 @@ async fn greet(
         peer.certificate = secured.peer;
         return Box::pin(speak(router, secured.stream, peer)).await;
     }
-    if is_on_loopback {
+    if peer.is_on_loopback {
         return Box::pin(speak(router, stream, peer)).await;
     }
     timeout_at(end, refuse_plaintext(&mut stream)).await??;
@@ -205,6 +197,25 @@ fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
         .max_concurrent_streams(limits.requests_per_connection)
         .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
     builder
+}
+
+impl Peer {
+    /// Waits for the first byte, which tells TLS from plaintext, and leaves it unread. `None` is a probe that only
+    /// looks whether the port is open. Cancel safe.
+    pub(crate) async fn greet(stream: &TcpStream, remote: SocketAddr) -> io::Result<Option<Self>> {
+        stream.set_nodelay(true)?;
+        SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PING_EVERY))?;
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Ok(None);
+        }
+        let is_on_loopback = Self::is_on_loopback(stream, remote)?;
+        Ok(Some(Self { is_on_loopback, certificate: None, is_plaintext: first != [TLS_HANDSHAKE] }))
+    }
+
+    pub(crate) fn is_on_loopback(stream: &TcpStream, remote: SocketAddr) -> io::Result<bool> {
+        Ok(is_loopback(remote) && is_loopback(stream.local_addr()?))
+    }
 }
 
 impl Served {

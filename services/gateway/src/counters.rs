@@ -18,6 +18,7 @@ pub(crate) struct Counters {
     pub(crate) connections: Level,
     pub(crate) websockets: Level,
     pub(crate) qtalk_sessions: Level,
+    pub(crate) gopherpipe_connections: Level,
     pub(crate) calls: Level,
     pub(crate) streams: Level,
     pub(crate) body_bytes: Level,
@@ -111,6 +112,13 @@ pub(crate) fn export(shared: &Arc<Shared>) {
     observe("qmesh.gateway.qtalk.sessions", Gauge, "{session}", "Sessions of qtalk peers.", |shared| {
         shared.counters.qtalk_sessions.reading()
     });
+    observe(
+        "qmesh.gateway.gopherpipe.connections",
+        Gauge,
+        "{connection}",
+        "Open connections of GopherPipe.",
+        |shared| shared.counters.gopherpipe_connections.reading(),
+    );
     observe(
         "qmesh.gateway.requests.refused",
         Counter,

@@ -2,6 +2,7 @@
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
 pub use crate::{
+    gopherpipe::fuzzing::gateway_gob,
     graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
     socket::fuzzing::gateway_socket,
 };
@@ -18,6 +19,7 @@ mod tests {
         try_all(
             "gateway_",
             &[
+                target("gateway_gob", gateway_gob, 2 << 20),
                 target("gateway_graphql_document", gateway_graphql_document, 1 << 20),
                 target("gateway_graphql_request", gateway_graphql_request, 16 << 10),
                 target("gateway_graphql_socket", gateway_graphql_socket, 16 << 10),

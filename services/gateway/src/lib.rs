@@ -28,6 +28,7 @@
 //! - `socket`, `files`: WebSocket with binary frames for browsers, and the files of their pages
 //! - `graphql`: GraphQL, with live queries
 //! - [`qtalk`]: listeners for qtalk peers
+//! - `gopherpipe`: the port for GopherPipe, with Go's gob
 
 #![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
 
@@ -47,6 +48,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
+mod gopherpipe;
 mod graphql;
 mod grpc;
 mod json;

@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 pub use self::address::PortAddress;
-use crate::{certificate::Certificate, connection, qtalk, router::Router, shared::Shared};
+use crate::{certificate::Certificate, connection, gopherpipe, qtalk, router::Router, shared::Shared};
 
 /// The pause after the system has refused to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -106,6 +106,12 @@ async fn bind(
             let router = Arc::new(Router::new(&shared));
             let serve = move |stream, remote| {
                 connection::serve(Arc::clone(&router), Arc::clone(&certificate), stream, remote)
+            };
+            tcp(address, serve).await
+        }
+        PortAddress::GopherPipe(address) => {
+            let serve = move |stream, remote| {
+                gopherpipe::serve(Arc::clone(&shared), Arc::clone(&certificate), stream, remote)
             };
             tcp(address, serve).await
         }

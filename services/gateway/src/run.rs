@@ -6,7 +6,8 @@ use qmesh::{__cli::run_with_flags, NodeBuilder};
 
 use crate::{args::GatewayArgs, port::PortAddress};
 
-/// As [`qmesh::run`], and the program has `--gateway ADDRESS` and `--qtalk ADDRESS` with the other flags of `qmesh gateway`:
+/// As [`qmesh::run`], and the program has `--gateway`, `--qtalk` and `--gopherpipe` with the other flags of
+/// `qmesh gateway`:
 ///
 /// ```no_run
 /// fn main() -> std::process::ExitCode {

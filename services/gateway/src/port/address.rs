@@ -12,6 +12,8 @@ pub enum PortAddress {
     Http(SocketAddr),
     /// The calls of [qtalk peers](crate::qtalk).
     Qtalk(ListenAddress),
+    /// GopherPipe's unary calls. The port speaks TLS, and to callers on loopback also plaintext.
+    GopherPipe(SocketAddr),
 }
 
 impl PortAddress {
@@ -21,6 +23,7 @@ impl PortAddress {
         match self {
             Self::Http(_) => "http",
             Self::Qtalk(_) => "qtalk",
+            Self::GopherPipe(_) => "gopherpipe",
         }
     }
 }
@@ -33,6 +36,8 @@ impl fmt::Display for PortAddress {
             Self::Http(address) if address.ip().is_loopback() => write!(f, "http://{address}"),
             Self::Http(address) => write!(f, "https://{address}"),
             Self::Qtalk(settings) => settings.address.fmt(f),
+            Self::GopherPipe(address) if address.ip().is_loopback() => write!(f, "tcp://{address}"),
+            Self::GopherPipe(address) => write!(f, "tls://{address}"),
         }
     }
 }

@@ -1,0 +1,276 @@
+//! Turns the answer of a call from JSON into gob.
+//!
+//! Go's decoder finds a field by its exact name, and silently drops a field that it does not find. Programs
+//! spell `user_id` as `UserID` or as `UserId`, so such a field travels under both names.
+
+mod layout;
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use data_encoding::BASE64;
+use qmesh_schema::{
+    ValueError,
+    types::{Integer, Key, Length, Record, Shape, Tagging, Type, Types, Variant},
+};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use self::layout::{Layout, Place, in_field, is_byte};
+use super::gob::{self, Writer};
+
+/// How often each byte of an answer may be read. Each level reads it once, each spelling of a field does, and so
+/// does each variant of an untagged enum that is tried.
+const ANSWER_READS_MAX: usize = 256;
+/// The work that each answer may cause beside that.
+const FREE_WORK: usize = 1 << 20;
+
+type Written = Result<(), ValueError>;
+type Members<'j> = BTreeMap<String, &'j RawValue>;
+
+/// One answer on its way. Each `json` is the text of one valid value.
+struct Conversion<'a> {
+    types: &'a Types,
+    places: &'a BTreeMap<&'a str, Vec<Place>>,
+    gob: Writer,
+    bytes_max: usize,
+    work_left: usize,
+    spelling: Spelling,
+    /// Whether a variant of an untagged enum is being tried. The value has to fit exactly then.
+    is_trial: bool,
+}
+
+/// Under which names fields travel. Inside of a field with two names, each copy keeps to its own spelling. So an
+/// answer grows to twice its size at most.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Spelling {
+    Both,
+    Styled,
+    Plain,
+}
+
+/// The stream of gob for an answer that `Contract::from_mesh` has written as `Form::Json`.
+///
+/// # Errors
+/// The answer does not fit its type, or its value has more than `bytes_max` bytes as gob.
+pub(super) fn to_gob(types: &Types, ty: &Type, json: &[u8], bytes_max: usize) -> Result<Vec<u8>, ValueError> {
+    let json: &RawValue = serde_json::from_slice(json).map_err(|why| ValueError::new(why.to_string()))?;
+    let layout = Layout::new(types, ty);
+    let mut conversion = Conversion {
+        types,
+        places: &layout.places,
+        gob: Writer::default(),
+        bytes_max,
+        work_left: json.get().len().saturating_mul(ANSWER_READS_MAX).saturating_add(FREE_WORK),
+        spelling: Spelling::Both,
+        is_trial: false,
+    };
+    conversion.value(ty, json.get())?;
+    Ok(gob::encode(&layout.go, layout.ty, &conversion.gob.0))
+}
+
+impl Conversion<'_> {
+    fn value(&mut self, ty: &Type, json: &str) -> Written {
+        self.work_left = self.work_left.saturating_sub(json.len());
+        if self.work_left == 0 {
+            return Err(ValueError::new("it takes too much work to convert"));
+        }
+        match ty {
+            Type::Unit => parse::<()>(json).map(|()| self.gob.uint(0))?,
+            Type::Bool => self.gob.uint(parse::<bool>(json)?.into()),
+            // `Form::Json` has wide integers as strings, and no others.
+            Type::Integer(integer) if integer.is_wide() => self.integer(*integer, parse(json)?)?,
+            Type::Integer(integer) => self.integer(*integer, json)?,
+            // Go refuses a float32 whose digits, read as 64 bits, are a little too large.
+            Type::Float => self.gob.float(self.float::<f32>(json)?.into()),
+            Type::Double => self.gob.float(self.float(json)?),
+            Type::String(_) => self.gob.bytes(parse::<String>(json)?.as_bytes()),
+            Type::Bytes => self.gob.bytes(&BASE64.decode(parse::<&str>(json)?.as_bytes()).map_err(misfit)?),
+            Type::Any => self.gob.bytes(json.as_bytes()),
+            Type::Optional(_) if json == "null" => self.gob.uint(0),
+            Type::Optional(inner) => {
+                let mut next = 0;
+                self.gob.field(&mut next, 0).uint(1);
+                self.field(&mut next, 1, inner, json)?;
+                self.gob.uint(0);
+            }
+            Type::List(item, length) => self.list(item, *length, json)?,
+            Type::Tuple(items) => self.tuple(items, json)?,
+            Type::Map(key, value) => self.map(*key, value, json)?,
+            Type::Named(name) => match layout::shape(self.types, name) {
+                Shape::Record(record) => self.record(name, record, parse(json)?)?,
+                // Protobuf has a number for a constant that the contract does not know.
+                Shape::Enum(_) if !self.is_trial && !json.starts_with('"') => self.gob.bytes(json.as_bytes()),
+                Shape::Enum(variants) => {
+                    self.gob.bytes(variants[position(variants, &parse::<String>(json)?)?].name.as_bytes());
+                }
+                Shape::Union(tagging, variants) => self.union(name, tagging, variants, json)?,
+            },
+        }
+        if self.gob.0.len() > self.bytes_max {
+            self.work_left = 0;
+            return Err(ValueError::new(format!("it has more than {} bytes as gob", self.bytes_max)));
+        }
+        Ok(())
+    }
+
+    fn integer(&mut self, integer: Integer, digits: &str) -> Written {
+        let spare = 128 - integer.bits;
+        let fits = match integer.signed {
+            true => digits.parse::<i128>().is_ok_and(|number| number << spare >> spare == number),
+            false => digits.parse::<u128>().is_ok_and(|number| number << spare >> spare == number),
+        };
+        match integer {
+            _ if !fits => return Err(misfit("no such integer")),
+            Integer { bits: 65.., .. } => self.gob.bytes(digits.as_bytes()),
+            Integer { signed: true, .. } => self.gob.int(digits.parse().map_err(misfit)?),
+            Integer { .. } => self.gob.uint(digits.parse().map_err(misfit)?),
+        }
+        Ok(())
+    }
+
+    /// For a float that is not finite, serde writes `null`, and Protobuf a string.
+    fn float<F: FromStr<Err: ToString>>(&self, json: &str) -> Result<F, ValueError> {
+        let digits = if self.is_trial { json } else { json.trim_matches('"') };
+        (if json == "null" { "NaN" } else { digits }).parse().map_err(misfit)
+    }
+
+    fn list(&mut self, item: &Type, length: Length, json: &str) -> Written {
+        let is_array = length.max == Some(length.min);
+        if is_byte(item) && !is_array {
+            self.gob.bytes(&parse::<Vec<u8>>(json)?);
+            return Ok(());
+        }
+        let items: Vec<&RawValue> = parse(json)?;
+        if is_array && items.len() as u64 != length.min {
+            return Err(misfit(format!("expected {length} items")));
+        }
+        self.gob.count(items.len());
+        items.iter().try_for_each(|json| self.value(item, json.get()))
+    }
+
+    fn tuple(&mut self, types: &[Type], json: &str) -> Written {
+        let (items, mut next) = (parse::<Vec<&RawValue>>(json)?, 0);
+        if items.len() != types.len() {
+            return Err(misfit(format!("expected {} items", types.len())));
+        }
+        for (number, (ty, json)) in types.iter().zip(items).enumerate() {
+            self.field(&mut next, number, ty, json.get())?;
+        }
+        self.gob.uint(0);
+        Ok(())
+    }
+
+    fn map(&mut self, key: Key, value: &Type, json: &str) -> Written {
+        let members: Members<'_> = parse(json)?;
+        self.gob.count(members.len());
+        for (name, json) in members {
+            match key {
+                Key::String => self.gob.bytes(name.as_bytes()),
+                Key::Integer(integer) => self.integer(integer, &name)?,
+            }
+            self.value(value, json.get())?;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, name: &str, record: &Record, mut members: Members<'_>) -> Written {
+        let mut next = 0;
+        for (field, place) in record.fields.iter().zip(&self.places[name]) {
+            match members.remove(&field.name) {
+                Some(json) => self.named_field(&mut next, *place, &field.ty, json.get())?,
+                None if field.always_sent && self.is_trial => return Err(misfit("a field is missing")),
+                None => {}
+            }
+        }
+        self.gob.uint(0);
+        if self.is_trial && !members.is_empty() { Err(misfit("a field is unknown")) } else { Ok(()) }
+    }
+
+    fn union(&mut self, name: &str, tagging: &Tagging, variants: &[Variant], json: &str) -> Written {
+        let places = &self.places[name];
+        let fields;
+        let (chosen, payload): (String, _) = match tagging {
+            Tagging::Untagged => return self.untagged(variants, places, json),
+            Tagging::External if json.starts_with('"') => (parse(json)?, "null"),
+            Tagging::External => {
+                let mut members: Members<'_> = parse(json)?;
+                let only = members.pop_first().filter(|_| members.is_empty());
+                only.map(|(name, json)| (name, json.get())).ok_or_else(|| misfit("expected one variant"))?
+            }
+            Tagging::Internal { tag } => {
+                let mut members: Members<'_> = parse(json)?;
+                let name = members.remove(tag).ok_or_else(|| misfit("the tag is missing"))?;
+                fields = serde_json::to_string(&members).map_err(misfit)?;
+                (parse(name.get())?, fields.as_str())
+            }
+        };
+        let index = position(variants, &chosen)?;
+        self.variant(&variants[index], places[index], payload)
+    }
+
+    /// The first variant that fits is meant.
+    fn untagged(&mut self, variants: &[Variant], places: &[Place], json: &str) -> Written {
+        let (start, spelling, was_trial) = (self.gob.0.len(), self.spelling, self.is_trial);
+        let mut tried = Ok(());
+        for (variant, place) in variants.iter().zip(places) {
+            self.gob.0.truncate(start);
+            (self.spelling, self.is_trial) = (spelling, true);
+            tried = self.variant(variant, *place, json);
+            if tried.is_ok() || self.work_left == 0 {
+                break;
+            }
+        }
+        self.is_trial = was_trial;
+        tried
+    }
+
+    fn variant(&mut self, variant: &Variant, place: Place, payload: &str) -> Written {
+        let mut next = 0;
+        self.gob.field(&mut next, 0).bytes(variant.name.as_bytes());
+        if let Some(ty) = &variant.payload {
+            self.named_field(&mut next, place, ty, payload)?;
+        }
+        self.gob.uint(0);
+        Ok(())
+    }
+
+    fn named_field(&mut self, next: &mut usize, place: Place, ty: &Type, json: &str) -> Written {
+        let Some(plain) = place.plain else { return self.field(next, place.styled, ty, json) };
+        let outer = self.spelling;
+        for (spelling, number) in [(Spelling::Styled, place.styled), (Spelling::Plain, plain)] {
+            if outer == Spelling::Both || outer == spelling {
+                self.spelling = spelling;
+                self.field(next, number, ty, json)?;
+            }
+        }
+        self.spelling = outer;
+        Ok(())
+    }
+
+    /// Omits `None`, and a zero as Go does. `Some(0)` travels, so that Go sets its pointer.
+    fn field(&mut self, next: &mut usize, number: usize, ty: &Type, json: &str) -> Written {
+        if matches!(ty, Type::Optional(_)) && json == "null" {
+            return Ok(());
+        }
+        let (before, next_before) = (self.gob.0.len(), *next);
+        let start = self.gob.field(next, number).0.len();
+        self.value(in_field(ty), json)?;
+        if self.gob.0[start..] == [0] && !matches!(ty, Type::Optional(_) | Type::Named(_) | Type::Tuple(_)) {
+            self.gob.0.truncate(before);
+            *next = next_before;
+        }
+        Ok(())
+    }
+}
+
+fn position(variants: &[Variant], name: &str) -> Result<usize, ValueError> {
+    variants.iter().position(|variant| variant.name == name).ok_or_else(|| misfit("no such variant"))
+}
+
+fn parse<'j, T: Deserialize<'j>>(json: &'j str) -> Result<T, ValueError> {
+    serde_json::from_str(json).map_err(misfit)
+}
+
+fn misfit(why: impl ToString) -> ValueError {
+    ValueError::new(format!("it does not fit the contract: {:.200}", why.to_string()))
+}

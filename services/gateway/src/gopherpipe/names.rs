@@ -1,0 +1,97 @@
+//! The names that the fields of a contract have in Go.
+
+use std::collections::BTreeSet;
+
+use heck::ToSnakeCase as _;
+use qmesh_schema::types::{Record, Variant};
+
+/// The first field of the struct of an enum. It has the name of the variant.
+pub(super) const VARIANT: &str = "Variant";
+/// The fields of the struct of an `Option`.
+pub(super) const OPTION_FIELDS: [&str; 2] = ["Valid", "Value"];
+
+/// The words that Go's style writes in capitals.
+const INITIALISMS: [&str; 36] = [
+    "acl", "api", "ascii", "cpu", "css", "db", "dns", "eof", "guid", "html", "http", "https", "id", "ip",
+    "json", "ok", "qps", "ram", "rpc", "sla", "smtp", "sql", "ssh", "tcp", "tls", "ttl", "udp", "ui", "uid",
+    "uri", "url", "utf8", "uuid", "vm", "xml", "xss",
+];
+
+/// An exported name.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct GoName {
+    /// As Go's style has it: `UserID`.
+    pub(super) styled: String,
+    /// As generated code has it, if that differs: `UserId`.
+    pub(super) plain: Option<String>,
+}
+
+/// What two spellings of a name have in common.
+pub(super) fn key(name: &str) -> String {
+    name.chars().filter(|letter| *letter != '_').flat_map(char::to_lowercase).collect()
+}
+
+/// A name for each field.
+pub(super) fn of_fields(record: &Record) -> Vec<GoName> {
+    distinct(record.fields.iter().map(|field| field.name.as_str()), BTreeSet::new())
+}
+
+/// A name for the payload of each variant.
+pub(super) fn of_variants(variants: &[Variant]) -> Vec<GoName> {
+    distinct(variants.iter().map(|variant| variant.name.as_str()), [key(VARIANT)].into())
+}
+
+/// A name whose key is taken gets a number at its end.
+fn distinct<'a>(names: impl Iterator<Item = &'a str>, mut taken: BTreeSet<String>) -> Vec<GoName> {
+    let exported = |(index, name): (usize, &str)| {
+        let (mut styled, mut plain) = (String::new(), String::new());
+        for word in name.to_snake_case().split('_') {
+            let mut letters = word.chars();
+            let capitalized: String =
+                letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
+            styled += &in_capitals(word).unwrap_or_else(|| capitalized.clone());
+            plain += &capitalized;
+        }
+        let start = if plain.starts_with(char::is_uppercase) { "" } else { "X" };
+        let mut end = String::new();
+        while !taken.insert(key(&format!("{start}{plain}{end}"))) {
+            end += &(index + 1).to_string();
+        }
+        let whole = |name: &str| format!("{start}{name}{end}");
+        GoName { styled: whole(&styled), plain: (plain != styled).then(|| whole(&plain)) }
+    };
+    names.enumerate().map(exported).collect()
+}
+
+/// `ID` for `id`, and `IDs` for `ids`.
+fn in_capitals(word: &str) -> Option<String> {
+    if INITIALISMS.contains(&word) {
+        return Some(word.to_uppercase());
+    }
+    word.strip_suffix('s').filter(|one| INITIALISMS.contains(one)).map(|one| one.to_uppercase() + "s")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_is_exported_and_distinct() {
+        let names = ["user_name", "userId", "ids", "https_url", "2fa", "", "größe", "a-b", "ab", "variant"];
+        let found = distinct(names.into_iter(), [key(VARIANT)].into());
+        let found: Vec<_> = found.iter().map(|name| (name.styled.as_str(), name.plain.as_deref())).collect();
+        let expected = [
+            ("UserName", None),
+            ("UserID", Some("UserId")),
+            ("IDs", Some("Ids")),
+            ("HTTPSURL", Some("HttpsUrl")),
+            ("X2fa", None),
+            ("X", None),
+            ("Größe", None),
+            ("AB", None),
+            ("Ab9", None),
+            ("Variant10", None),
+        ];
+        assert_eq!(found, expected);
+    }
+}
