@@ -1,6 +1,10 @@
 //! Serves `grpc.testing.TestService` on one node, with a gateway on another. Prints the address of the gateway,
 //! and ends with its standard input.
+//!
+//! With the flags of `qmesh gateway`, the program is one node of a mesh instead, and also serves `tests.Mirror`.
 
+#[cfg(has_protos)]
+mod mirror;
 #[cfg(has_protos)]
 mod orca;
 #[cfg(has_protos)]
@@ -14,9 +18,21 @@ fn main() -> anyhow::Result<()> {
 }
 
 #[cfg(has_protos)]
+fn main() -> anyhow::Result<std::process::ExitCode> {
+    if std::env::args_os().len() == 1 {
+        return serve_behind_gateway().map(|()| std::process::ExitCode::SUCCESS);
+    }
+    Ok(qmesh_gateway::run(|node| {
+        let interop = service::Interop(orca::Load::default());
+        let node = node.serve(service::TestServiceServer::new(move || interop.clone()));
+        node.serve(mirror::MirrorServer::new(|| mirror::Glass))
+    }))
+}
+
+#[cfg(has_protos)]
 #[expect(clippy::print_stdout, reason = "the test reads the address")]
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> anyhow::Result<()> {
+async fn serve_behind_gateway() -> anyhow::Result<()> {
     use qmesh::{Authority, Identity, MemoryNetwork, Node};
     use qmesh_gateway::{Callers, Gateway};
 

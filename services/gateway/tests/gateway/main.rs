@@ -11,6 +11,7 @@ mod probe;
 
 mod access;
 mod catalog;
+mod gopherpipe;
 mod graphql;
 mod grpc;
 mod json;

@@ -1,0 +1,185 @@
+//! The port for GopherPipe, with the bytes of real clients. `tests/gopherpipe` has Go itself check the values.
+
+mod client;
+mod limits;
+
+use qmesh::{NodeBuilder, Rules};
+use qmesh_gateway::{Callers, Gateway};
+
+use self::client::{CLOSE, DATA, ERROR, HEARTBEAT, Stage, call, call_as, frame, text};
+use crate::{
+    fixture::{eventually, open_gateway},
+    probe::Signals,
+};
+
+/// `true` as gob.
+const TRUE: &[u8] = &[3, 2, 0, 1];
+
+#[qmesh::service(name = "chat.Chat")]
+trait Chat {
+    async fn login(&self, user: String) -> bool;
+    /// A text of the length that `length` spells.
+    async fn long_text(&self, length: String) -> String;
+}
+
+#[qmesh::service(name = "other.ChatService")]
+trait Namesake {
+    async fn login(&self, user: String) -> bool;
+}
+
+struct Lobby;
+
+impl Chat for Lobby {
+    async fn login(&self, user: String) -> bool {
+        user == "alice"
+    }
+
+    async fn long_text(&self, length: String) -> String {
+        "x".repeat(length.parse().unwrap())
+    }
+}
+
+impl Namesake for Lobby {
+    async fn login(&self, _user: String) -> bool {
+        false
+    }
+}
+
+fn with_chat(node: NodeBuilder) -> NodeBuilder {
+    node.serve(ChatServer::new(|| Lobby))
+}
+
+fn with_namesakes(node: NodeBuilder) -> NodeBuilder {
+    with_chat(node).serve(NamesakeServer::new(|| Lobby))
+}
+
+fn login(id: u8) -> Vec<u8> {
+    call("ChatService", "Login", id, &text("alice"))
+}
+
+fn logged_in(id: u8) -> Vec<u8> {
+    call("ChatService", "Login", id, TRUE)
+}
+
+fn gopher() -> Callers {
+    Callers::new().without_proof("gopher").unwrap()
+}
+
+#[tokio::test]
+async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
+    let real = "010000007d55ff8503010108456e76656c6f706501ff86000105010752504354797065010600010b536572766963654e616d\
+                65010c00010a4d6574686f644e616d65010c00010643616c6c49440106000104426f6479010a00000026ff860101010b4368\
+                61745365727669636501054c6f67696e01010109080c0005616c69636500";
+    assert_eq!(data_encoding::HEXLOWER.encode(&login(1)), real);
+    let stage = Stage::start(open_gateway(), with_chat).await;
+    let mut client = stage.connect().await;
+    for byte in login(1) {
+        client.send(&[byte]).await;
+    }
+    let answer = client.frame().await;
+    assert!(answer.ends_with(b"\x01\x04\x03\x02\0\x01\0") && answer == logged_in(1), "{answer:x?}");
+}
+
+#[tokio::test]
+async fn answers_keep_their_order_and_an_error_costs_only_its_call() {
+    let signals = Signals::new();
+    let stage = Stage::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
+    let mut client = stage.connect().await;
+    let unanswered =
+        [frame(HEARTBEAT, b""), frame(ERROR, b"oh"), frame(5, b"name"), frame(6, b"name")].concat();
+    let refused = [
+        (frame(DATA, b"abc"), "not sent: the frame has no envelope: the gob ends too early"),
+        (frame(DATA, b""), "not sent: the frame has no envelope: the gob ends too early"),
+        (frame(DATA, &text("alice")), "not sent: the frame has no envelope: it is no struct"),
+        (call_as(3, "ChatService", "Login", 2, &text("alice")), "not sent: this port serves unary calls"),
+        (call("ChatService", "Login", 3, TRUE), "not sent: user: expected String, found a bool"),
+        (call("ChatService", "Logout", 4, TRUE), "not sent: chat.Chat has no method Logout"),
+        (call("Probe", "Relay", 5, b""), "not sent: tests.Probe/relay has a stream"),
+        (call("Probe", "Panic", 6, b""), "the handler panicked"),
+    ];
+    client.send(&[call("Probe", "Wait", 1, b""), unanswered].concat()).await;
+    for (bytes, _) in &refused {
+        client.send(bytes).await;
+    }
+    client.send(&[login(7), frame(CLOSE, b""), login(8)].concat()).await;
+    signals.begun().await;
+    signals.allow();
+    assert_eq!(client.frame().await, call("Probe", "Wait", 1, TRUE));
+    for (_, sentence) in refused {
+        client.hears(sentence).await;
+    }
+    assert_eq!(client.frame().await, logged_in(7));
+    assert_eq!(client.rest().await, frame(CLOSE, b""));
+}
+
+#[tokio::test]
+async fn a_short_name_has_to_mean_one_service_that_the_caller_may_call() {
+    let stage = Stage::start(open_gateway(), with_namesakes).await;
+    let mut client = stage.connect().await;
+    client.send(&login(1)).await;
+    client.hears("ChatService can mean chat.Chat or other.ChatService; write the whole name").await;
+    for service in ["Chat", "chat.Chat"] {
+        client.send(&call(service, "login", 2, &text("alice"))).await;
+        assert_eq!(client.frame().await, call(service, "login", 2, TRUE));
+    }
+
+    let rules = Rules::new().allow(["client/gopher"], ["chat.Chat/login"]).unwrap();
+    let ruled = stage.beside(Gateway::new(gopher()).authorize_by(rules)).await;
+    let mut client = client::connect(&ruled).await;
+    client.send(&login(1)).await;
+    assert_eq!(client.frame().await, logged_in(1));
+    // What is hidden looks like what is not there.
+    for (service, method) in [("other.ChatService", "Login"), ("Nobody", "Login"), ("Chat", "LongText")] {
+        client.send(&call(service, method, 2, &text("1"))).await;
+        client.hears(&format!("not sent: no rule of the gateway lets client/gopher call {service}/")).await;
+    }
+}
+
+#[tokio::test]
+async fn nobody_gets_in_without_a_name_and_a_rule() {
+    let everything = Rules::new().allow(["*"], ["*"]).unwrap();
+    let stage = Stage::start(Gateway::new(Callers::new()).authorize_by(everything), with_chat).await;
+    let mut client = stage.connect().await;
+    client.send(&login(1)).await;
+    client.hears("not sent: the caller has no name").await;
+    assert_eq!(client.rest().await, b"");
+    assert_eq!(stage.metric("requests_refused_total", ""), 1);
+
+    let unruled = stage.beside(Gateway::new(gopher())).await;
+    let mut client = client::connect(&unruled).await;
+    client.send(&call("chat.Chat", "Login", 1, &text("alice"))).await;
+    client.hears("not sent: no rule of the gateway lets client/gopher call chat.Chat/login").await;
+}
+
+#[tokio::test]
+async fn a_caller_that_goes_away_cancels_its_call() {
+    let signals = Signals::new();
+    let stage = Stage::start(open_gateway(), signals.serve()).await;
+    for further in [0, 3] {
+        let mut client = stage.connect().await;
+        client.send(&call("Probe", "Wait", 1, b"").repeat(1 + further)).await;
+        signals.begun().await;
+        drop(client);
+        // The node's timeout of calls would end the call, too, but with another code.
+        let cancelled = async || stage.metric("calls_ended_total", "CANCELLED") == 1 + u64::from(further > 0);
+        eventually("the call is cancelled", cancelled).await;
+        signals.dropped().await;
+    }
+}
+
+#[tokio::test]
+async fn a_drain_lets_the_running_call_finish_and_begins_no_other() {
+    let signals = Signals::new();
+    let stage = Stage::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
+    let (mut idle, mut busy) = (stage.connect().await, stage.connect().await);
+    idle.send(&login(1)).await;
+    assert_eq!(idle.frame().await, logged_in(1));
+    busy.send(&[call("Probe", "Wait", 1, b""), login(2)].concat()).await;
+    signals.begun().await;
+    let callers = async {
+        assert_eq!(idle.rest().await, frame(CLOSE, b""));
+        signals.allow();
+        assert_eq!(busy.rest().await, [call("Probe", "Wait", 1, TRUE), frame(CLOSE, b"")].concat());
+    };
+    tokio::join!(Box::pin(stage.node.shutdown()), callers);
+}

@@ -1,0 +1,108 @@
+// Calls tests.Mirror of qmesh-interop with Go's own encoding/gob, and checks the answers.
+//
+//	main ADDRESS CALLER [AUTHORITY CERTIFICATE KEY]
+//
+// CALLER is the name that the node has to give this program. With the three PEM files, the program speaks TLS.
+// tests/gateway/gopherpipe.py runs it.
+package main
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"reflect"
+	"strings"
+	"time"
+)
+
+const mirror = "tests.Mirror"
+
+var (
+	client           Client
+	checks, failures int
+)
+
+func main() {
+	client.Conn = dial(os.Args[1], os.Args[3:])
+	must(client.Conn.SetDeadline(time.Now().Add(2 * time.Minute)))
+	for _, service := range []string{mirror, "Mirror", "MirrorService"} {
+		answers(service, "WhoAmI", struct{}{}, os.Args[2])
+	}
+	scalars()
+	collections()
+	structs()
+	parameters()
+	options()
+	enums()
+	anyJSON()
+	protobuf()
+	refusals()
+	randomValues()
+	fmt.Printf("%d checks, %d failures\n", checks, failures)
+	if failures > 0 {
+		os.Exit(1)
+	}
+}
+
+func dial(address string, files []string) net.Conn {
+	if len(files) == 0 {
+		conn, err := net.Dial("tcp", address)
+		must(err)
+		return conn
+	}
+	authority, err := os.ReadFile(files[0])
+	must(err)
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(authority)
+	own, err := tls.LoadX509KeyPair(files[1], files[2])
+	must(err)
+	conn, err := tls.Dial("tcp", address, &tls.Config{RootCAs: roots, ServerName: "mirror", Certificates: []tls.Certificate{own}})
+	must(err)
+	return conn
+}
+
+func must(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func check(holds bool, format string, values ...any) {
+	checks++
+	if !holds {
+		failures++
+		log.Printf("%.1500s", fmt.Sprintf(format, values...))
+	}
+}
+
+// answers decodes the answer into the type of `expected`, and compares the two.
+func answers(service, method string, argument, expected any) {
+	found := reflect.New(reflect.TypeOf(expected))
+	err := client.Call(service, method, argument, found.Interface())
+	check(err == nil && reflect.DeepEqual(found.Elem().Interface(), expected),
+		"%s: error %v\n  sent     %.400s\n  found    %.400s\n  expected %.400s",
+		method, err, show(argument), show(found.Elem().Interface()), show(expected))
+}
+
+// returns checks that each value comes back as it was sent.
+func returns(method string, values ...any) {
+	for _, value := range values {
+		answers(mirror, method, value, value)
+	}
+}
+
+func fails(service, method string, argument any, sentence string) {
+	err := client.Call(service, method, argument, nil)
+	check(err != nil && strings.Contains(err.Error(), sentence), "%s: found the error %v, expected %q", method, err, sentence)
+}
+
+func show(value any) string {
+	return fmt.Sprintf("%#v", value)
+}
+
+func pointer[T any](value T) *T {
+	return &value
+}
