@@ -63,13 +63,13 @@ pub(crate) enum Command {
     Expose(commands::expose::Args),
     /// Open a port of this host that leads to an exposed server.
     Forward(commands::forward::Args),
-    /// Make a service of a gRPC server an endpoint of the mesh, by its reflection.
+    /// Make a service of a gRPC server, or a qtalk program, an endpoint of the mesh.
     Import(commands::import::Args),
     /// Send messages that wait for their recipient, read them, or run a node that keeps them.
     Mailbox(mailbox::Args),
     /// Publish and subscribe, or run a node for topics.
     Topic(topic::Args),
-    /// Call a method of any service of the mesh.
+    /// Call a method of any service of the mesh, or a function of a qtalk peer.
     Call(commands::call::Args),
     /// List the nodes of the mesh.
     Nodes(Target),

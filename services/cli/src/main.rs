@@ -7,6 +7,7 @@
 //! - The command line: `args` has the commands and flags, `command_line` parses them with `parse`,
 //!   and `commands` has a file for each command
 //! - Commands that ask a node: `connect`; for mailboxes and topics, `stock_calls` and `payload`
+//! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
 //! - What people see: `output`, `text`, `pretty`, `branches`, `next_steps`, `local_time`, `logs`,
@@ -30,6 +31,7 @@ mod next_steps;
 mod output;
 mod parse;
 mod payload;
+mod peer;
 mod pretty;
 mod rules;
 mod session_path;

@@ -19,6 +19,7 @@ pub(crate) struct Counters {
     pub(crate) websockets: Level,
     pub(crate) qtalk_sessions: Level,
     pub(crate) gopherpipe_connections: Level,
+    pub(crate) qtalk_callbacks: Level,
     pub(crate) calls: Level,
     pub(crate) streams: Level,
     pub(crate) body_bytes: Level,
@@ -111,6 +112,9 @@ pub(crate) fn export(shared: &Arc<Shared>) {
     });
     observe("qmesh.gateway.qtalk.sessions", Gauge, "{session}", "Sessions of qtalk peers.", |shared| {
         shared.counters.qtalk_sessions.reading()
+    });
+    observe("qmesh.gateway.qtalk.callbacks", Gauge, "{callback}", "Callbacks of qtalk peers.", |shared| {
+        shared.counters.qtalk_callbacks.reading()
     });
     observe(
         "qmesh.gateway.gopherpipe.connections",

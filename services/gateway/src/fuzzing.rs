@@ -4,6 +4,7 @@
 pub use crate::{
     gopherpipe::fuzzing::gateway_gob,
     graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
+    qtalk::publish::fuzzing::gateway_publish,
     socket::fuzzing::gateway_socket,
 };
 
@@ -23,6 +24,7 @@ mod tests {
                 target("gateway_graphql_document", gateway_graphql_document, 1 << 20),
                 target("gateway_graphql_request", gateway_graphql_request, 16 << 10),
                 target("gateway_graphql_socket", gateway_graphql_socket, 16 << 10),
+                target("gateway_publish", gateway_publish, 64 << 10),
                 target("gateway_socket", gateway_socket, 16 << 10),
             ],
         );

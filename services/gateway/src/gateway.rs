@@ -17,6 +17,7 @@ use crate::{
     limits::Limits,
     origins::Origins,
     port::{Port, PortAddress, Ports},
+    qtalk::publish::Publisher,
     room::Shares,
     shared::Shared,
 };
@@ -163,6 +164,7 @@ impl Gateway {
             self.callers = self.callers.without_proof(ANONYMOUS).map_err(|why| why.to_string())?;
         }
         Ok(Arc::new(Shared {
+            publisher: Publisher::new(node.clone()),
             node,
             callers: self.callers,
             access: self.access,

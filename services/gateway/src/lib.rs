@@ -96,3 +96,7 @@ struct Page;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/qtalk.md")]
 struct QtalkPage;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/qtalk-services.md")]
+struct QtalkServicesPage;

@@ -4,11 +4,15 @@
 //! calls, values and streams look to a peer.
 //!
 //! In reading order: `address` is where a listener is, `session` is one peer, `exchange` is one call, and `streams`
-//! is what follows `Continue`. `arguments` and `values` convert what the frames hold.
+//! is what follows `Continue`. `arguments` and `values` convert what the frames hold. `offers`,
+//! [`publish`] and `callbacks` are the other direction, in which the mesh calls a peer.
 
 mod address;
 mod arguments;
+mod callbacks;
 mod exchange;
+mod offers;
+pub mod publish;
 mod session;
 mod streams;
 mod values;
@@ -20,6 +24,9 @@ use qmesh_qtalk::{Address, Config, ListenOptions, Listener, Room, UpgradeCheck};
 use tokio::sync::Mutex;
 
 pub use self::address::{ListenAddress, ListenAddressError};
+#[cfg(feature = "run")]
+#[doc(hidden)]
+pub use self::values::{frame_of_json, json_of_frame};
 use crate::{certificate::Certificate, counters::Level, limits::Limits, port::Arrivals, shared::Shared};
 
 /// The unread bytes of all channels of a session, beyond the few that each channel always may have.

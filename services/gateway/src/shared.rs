@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     access::Access, catalog::Catalog, counters::Counters, files::Files, limits::Limits, origins::Origins,
-    room::Shares,
+    qtalk::publish::Publisher, room::Shares,
 };
 
 /// The state of one gateway.
@@ -19,6 +19,7 @@ pub(crate) struct Shared {
     pub(crate) files: Files,
     pub(crate) limits: Limits,
     pub(crate) counters: Counters,
+    pub(crate) publisher: Publisher,
     pub(crate) shares: Shares,
     /// Cancelled when the node begins to drain.
     pub(crate) drain_begun: CancellationToken,

@@ -1,10 +1,11 @@
-//! `qmesh call`: calls any method of any service.
+//! `qmesh call`: calls any method of any service, or a function of a qtalk peer.
 
+mod direct;
 mod input;
 mod signature;
 mod streams;
 
-use std::{process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode, str::FromStr, time::Duration};
 
 use qmesh::{
     CallError, ControlClient, ControlError, Failure, HumanDuration, Json, MethodInfo, Reason, ServiceError,
@@ -23,6 +24,7 @@ use crate::{
         method::Method,
         names::{self, Match},
     },
+    peer::Speech,
     pretty,
 };
 
@@ -34,16 +36,21 @@ use crate::{
   echo '{\"text\":\"hello\"}' | qmesh call echo.Echo/say
   qmesh call clock.Clock/ticks '{\"every_ms\":1000}'
   echo '\"one\" \"two\"' | qmesh call echo.Echo/repeat
+  qmesh call tcp://127.0.0.1:7000/svc/Upper '[\"hi\"]'
 
 The answer goes to standard output as JSON. If the method takes a stream, the JSON values of standard input are sent as its \
 items, and the end of the input ends the stream. If the method returns a stream, each item is printed when it comes, one JSON \
 value per line. The stream is complete if the exit code is 0, unless the reader of the output went away first.
 
+With the address of a qtalk peer, the call goes there without a node. The arguments are an array, and each value of the \
+answer is printed. After Continue, standard input goes to the peer, unless it is a terminal.
+
 `qmesh services SERVICE` shows which methods have streams. `qmesh help` lists the exit codes.")]
 pub(crate) struct Args {
-    /// What to call, for example echo.Echo/Say or echo.Echo/say.
+    /// What to call, for example echo.Echo/Say or echo.Echo/say. Or a function of a qtalk peer:
+    /// tcp://HOST:PORT/SELECTOR, also with tls, ws, wss or quic, or `unix:///PATH#SELECTOR`.
     #[arg(value_name = "SERVICE/METHOD")]
-    method: Method,
+    called: Called,
     /// The arguments: a JSON object with a field for each parameter that is not a stream. @FILE
     /// reads it from a file, `-` from standard input. If it is missing and the method needs
     /// arguments, they are read from standard input.
@@ -63,31 +70,64 @@ pub(crate) struct Args {
     by_key: Option<String>,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    speech: Speech,
+    /// After Continue, a qtalk peer sends and takes raw bytes instead of frames.
+    #[arg(long)]
+    raw: bool,
+    /// The certificate of the authority that vouches for a qtalk peer, as PEM [default: the public
+    /// authorities].
+    #[arg(long, value_name = "FILE")]
+    server_ca: Option<PathBuf>,
+    /// A file with a bearer token for a qtalk peer at ws:// or wss://.
+    #[arg(long, value_name = "FILE")]
+    server_token: Option<PathBuf>,
+}
+
+/// What a command line calls.
+#[derive(Clone, Debug)]
+enum Called {
+    Method(Method),
+    Function(qmesh_qtalk::Target),
 }
 
 /// Calls and prints the answer.
 ///
 /// # Errors
 /// A [`Problem`] with the exit code of what became of the call.
-pub(crate) async fn run(
-    mut args: Args,
+pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    match &args.called {
+        Called::Method(method) => Box::pin(call_service(method.clone(), &args, telemetry, output)).await,
+        Called::Function(target) => {
+            Box::pin(direct::run(target, &args, output)).await.map(|()| ExitCode::SUCCESS)
+        }
+    }
+}
+
+async fn call_service(
+    mut wanted: Method,
+    args: &Args,
     telemetry: Telemetry,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
+    if args.speech.is_given() || args.raw || args.server_ca.is_some() || args.server_token.is_some() {
+        let what = "--codec, --dialect, --raw, --server-ca and --server-token are for a qtalk peer";
+        return Err(Problem::usage(what).hint("name the peer: tcp://HOST:PORT/SELECTOR").into());
+    }
     let typed = Arguments::new(args.arguments.as_deref())?;
     let mut client = args.target.connect().await?;
     client.set_telemetry(telemetry);
     client.set_key(args.by_key.clone());
-    args.method.service = find_service(&mut client, &args, output).await?;
+    wanted.service = find_service(&mut client, &wanted.service, args, output).await?;
     let asked = Instant::now();
-    let known = client.methods(&args.method.service, args.timeout).await?;
+    let known = client.methods(&wanted.service, args.timeout).await?;
     let known = known.map_err(|failure| match failure.reason() {
         // A name that no service can have is refused at once.
         Reason::NoEndpoint if asked.elapsed() > args.timeout / 2 => unserved(failure, args.timeout),
         _ => failure.into(),
     })?;
     // The service itself refuses a method that it does not have.
-    let method = find_method(&mut args.method, known);
+    let method = find_method(&mut wanted, known);
     let patience = args.timeout.saturating_sub(asked.elapsed());
     let arguments = typed.complete(method.as_ref(), args.timeout).await?;
     let wrong = method.as_ref().and_then(|method| input::explain(&arguments, method));
@@ -99,9 +139,9 @@ pub(crate) async fn run(
         }
         known => {
             check_idle(args.idle, known.as_ref())?;
-            let Method { service, name } = &args.method;
+            let Method { service, name } = &wanted;
             let answer = client.call_text(service, name, arguments, patience).await;
-            print_result(answer, &args.method, output)
+            print_result(answer, &wanted, output)
         }
     };
     let trace = client.last_trace();
@@ -172,10 +212,10 @@ const GRACE: Duration = Duration::from_secs(1);
 /// There is no such service, but one with a similar name.
 async fn find_service(
     client: &mut ControlClient,
+    typed: &str,
     args: &Args,
     output: OutputFormat,
 ) -> anyhow::Result<String> {
-    let typed = &args.method.service;
     let Missing { known, near } = match services::find(client, typed).await? {
         Ok(name) => return Ok(name),
         Err(missing) => missing,
@@ -197,7 +237,7 @@ async fn find_service(
         );
         output::notice(&waits, output);
     }
-    Ok(typed.clone())
+    Ok(typed.to_owned())
 }
 
 /// The problem that no node has served the service. What [`find_service`] has said is not repeated.
@@ -221,5 +261,18 @@ fn problem(service: &str, name: &str, error: CallError<ServiceError<Json>>) -> P
             let what = format!("{service}/{name} answered with its own error: {error}");
             Problem::new(Exit::ServiceError, what).service_error(error)
         }
+    }
+}
+
+// === impl Called ===
+
+impl FromStr for Called {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        if text.contains("://") {
+            return Ok(Self::Function(qmesh_qtalk::Address::parse_with_selector(text)?));
+        }
+        text.parse().map(Self::Method).map_err(anyhow::Error::msg)
     }
 }

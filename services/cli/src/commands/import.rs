@@ -1,55 +1,107 @@
-//! `qmesh import`: makes a service of a gRPC server an endpoint of the mesh.
+//! `qmesh import`: makes a service of a gRPC server, or a qtalk program, an endpoint of the mesh.
 
-use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
+mod qtalk;
+
+use std::{ffi::OsString, fs, path::PathBuf, process::ExitCode, str::FromStr, time::Duration};
 
 use anyhow::Context as _;
 use qmesh::__cli::args::NodeArgs;
 use qmesh_gateway::{
     __cli::GatewayArgs,
     import::{Import, Target},
+    qtalk::publish::PeerMethod,
 };
+use qmesh_qtalk::Address;
 
+use self::qtalk::Program;
 use crate::{
     Process,
+    exit::Problem,
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
     parse::durations,
+    peer::Speech,
 };
 
 /// Which service to import.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "The server needs reflection. `qmesh services NAME` then shows the methods.")]
+#[command(after_help = "Examples:
+  qmesh import grpc://localhost:50051/orders.v1.Orders
+  qmesh import tcp://127.0.0.1:7000 --as text.Tools --method 'svc.Upper(text)'
+  qmesh import --as text.Tools --method svc.Upper -- ./tools
+
+A gRPC server needs reflection. `qmesh services NAME` then shows the methods. A qtalk program is dialled or started again \
+when its session ends.")]
 pub(crate) struct Args {
-    /// The service: grpcs://HOST:PORT/orders.v1.Orders, or grpc:// without TLS on localhost.
-    #[arg(value_name = "URL")]
-    target: Target,
-    /// The service's name in the mesh [default: its name at the server].
+    /// The service: grpcs://HOST:PORT/orders.v1.Orders, or grpc:// without TLS on localhost. Or
+    /// the address of a qtalk program: tcp://, unix://, ws://, tls://, wss:// or quic://.
+    #[arg(value_name = "URL", required_unless_present = "command", conflicts_with = "command")]
+    source: Option<Source>,
+    /// A qtalk program that speaks on its standard input and output, with its arguments.
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+    /// A function of the qtalk program, such as svc.Upper or 'add=svc.Sum(a,b):idempotent'. Repeat
+    /// it for each function. Streams are :download, :upload and :both.
+    #[arg(long = "method", value_name = "METHOD")]
+    methods: Vec<PeerMethod>,
+    #[command(flatten)]
+    speech: Speech,
+    /// The service's name in the mesh [default: its name at the gRPC server].
     #[arg(long = "as", value_name = "NAME")]
     service: Option<String>,
     /// The certificate of the authority that vouches for the server, as PEM [default: the public
     /// authorities].
     #[arg(long, value_name = "FILE")]
     server_ca: Option<PathBuf>,
-    /// A file with a bearer token for the server. It is read again at each check.
+    /// A file with a bearer token for the server. For gRPC it is read again at each check.
     #[arg(long, value_name = "FILE")]
     server_token: Option<PathBuf>,
-    /// How often to check whether the server answers.
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = durations::parse_nonzero_seconds)]
-    check_every: Duration,
+    /// How often to check whether a gRPC server answers [default: 10s].
+    #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
+    check_every: Option<Duration>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     gateway: GatewayArgs,
 }
 
+/// What a URL names.
+#[derive(Clone, Debug)]
+enum Source {
+    Grpc(Target),
+    Qtalk(Address),
+}
+
 /// Runs the node until a signal comes.
 ///
 /// # Errors
 /// The server does not describe the service, or the node does not start.
-pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Args { target, service, server_ca, server_token, check_every, node, gateway } = args;
+pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let program = match args.source.take() {
+        Some(Source::Grpc(target)) => return Box::pin(run_grpc(target, args, process, output)).await,
+        Some(Source::Qtalk(address)) => Program::Listening(address),
+        None => Program::Child(args.command.remove(0), std::mem::take(&mut args.command)),
+    };
+    Box::pin(qtalk::run(program, args, process, output)).await
+}
+
+async fn run_grpc(
+    target: Target,
+    args: Args,
+    process: Process,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
+    let Args { service, methods, speech, server_ca, server_token, check_every, node, gateway, .. } = args;
+    if !methods.is_empty() || speech.is_given() {
+        return Err(
+            Problem::usage("--method, --codec and --dialect are for a qtalk program, not for gRPC").into()
+        );
+    }
     let name = service.unwrap_or_else(|| target.service().to_owned());
-    let mut import = Import::of(target.clone()).check_every(check_every);
+    let mut import = Import::of(target.clone());
+    if let Some(period) = check_every {
+        import = import.check_every(period);
+    }
     if let Some(path) = server_ca {
         let pem = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         import = import.authorities(pem);
@@ -60,4 +112,18 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let server = import.server(&name).await.with_context(|| format!("cannot import {target}"))?;
     let offer = Offer { name: "import", services: &[name.as_str()], gateway: &gateway };
     Box::pin(HostedNode::start(node, process, offer, output, |node| node.serve(server))).await?.run().await
+}
+
+// === impl Source ===
+
+impl FromStr for Source {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let scheme = text.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+        Ok(match scheme.as_deref() {
+            Some("tcp" | "tls" | "unix" | "ws" | "wss" | "quic") => Self::Qtalk(text.parse()?),
+            _ => Self::Grpc(text.parse()?),
+        })
+    }
 }

@@ -23,6 +23,7 @@ mod mailboxes;
 mod names;
 mod probes;
 mod qtalk_listeners;
+mod qtalk_peers;
 mod revocations;
 #[cfg(target_os = "linux")]
 mod screens;

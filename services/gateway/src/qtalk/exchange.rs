@@ -7,10 +7,10 @@ use qmesh::{
     Code, Failure, Outcome, Reason,
     raw::{RawAnswer, RawBody},
 };
-use qmesh_qtalk::{Call, Codec, HandlerError};
+use qmesh_qtalk::{Call, Codec, HandlerError, Peer};
 use qmesh_schema::Form;
 
-use super::{arguments, session::Served, streams, values};
+use super::{arguments, offers::Offers, session::Served, streams, values};
 use crate::{call::OutsideCall, positional::Found, room::Room, shared::Shared, status::Status};
 
 /// The length of a selector.
@@ -34,7 +34,18 @@ pub(super) async fn answer(served: Arc<Served>, call: Call) -> Result<(), Handle
 }
 
 async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
-    let (exchange, arguments) = match Exchange::begin(served, call.selector(), call.arguments()).await {
+    let Some(offers) = served.offers.upgrade() else {
+        return Ok(call.fail("not sent: the session ends").await?);
+    };
+    let (peer, selector, frame) = (call.peer(), call.selector(), call.arguments());
+    let changed = offers.change(&served, peer, selector, frame).await;
+    let begun = match changed {
+        Some(Ok(())) => return Ok(call.answer(&()).await?),
+        Some(Err(text)) => Err(text),
+        None => Exchange::begin(served, &offers, peer, selector, frame).await,
+    };
+    drop(offers);
+    let (exchange, arguments) = match begun {
         Ok(begun) => begun,
         Err(text) => return Ok(call.fail(&text).await?),
     };
@@ -58,6 +69,8 @@ impl Exchange {
     /// Finds the method, and converts the arguments. The error is the text for the peer.
     async fn begin(
         served: Arc<Served>,
+        offers: &Offers,
+        peer: &Peer,
         selector: &str,
         frame: &Bytes,
     ) -> Result<(Self, OutsideCall), String> {
@@ -79,6 +92,8 @@ impl Exchange {
             )?;
         let arguments =
             arguments::parameters(&found, served.listening.settings.codec, frame).map_err(refused)?;
+        let arguments = offers.callbacks.refer(shared, &found, peer, &served.calls, arguments);
+        let arguments = Box::pin(arguments).await.map_err(refused)?;
         let call = OutsideCall { arguments, until: named.until, ..OutsideCall::default() };
         Ok((Self { served, found }, call))
     }

@@ -1,7 +1,7 @@
 //! One peer, from its handshake to the end of its session: its name, its bounds, and the drain.
 
 use std::sync::{
-    Arc,
+    Arc, Weak,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
@@ -11,7 +11,7 @@ use qmesh_services::outside::Named;
 use tokio::time::{sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Listening, exchange};
+use super::{Listening, exchange, offers::Offers};
 use crate::{
     access::{CHECK_EVERY, Visit},
     connection,
@@ -27,6 +27,8 @@ pub(super) struct Served {
     pub(super) named: Named,
     /// The calls under way. The drain waits for them.
     pub(super) calls: TaskTracker,
+    /// Weak, since the offers hold the peer, whose handlers hold this state.
+    pub(super) offers: Weak<Offers>,
     /// Whether a call has come since the last look.
     was_used: AtomicBool,
 }
@@ -102,7 +104,9 @@ async fn refuse(listening: &Listening, session: Session, why: Status) {
 
 /// Returns when the session has ended, or has to end.
 async fn answer_calls(listening: Arc<Listening>, session: Session, named: Named) {
-    let served = Arc::new(Served { listening, named, calls: TaskTracker::new(), was_used: false.into() });
+    let (offers, calls) = (Arc::<Offers>::default(), TaskTracker::new());
+    let served =
+        Arc::new(Served { listening, named, calls, offers: Arc::downgrade(&offers), was_used: false.into() });
     let handlers = Handlers::new().raw("", {
         let served = Arc::clone(&served);
         move |call: Call| {
@@ -128,7 +132,7 @@ async fn answer_calls(listening: Arc<Listening>, session: Session, named: Named)
         error = peer.closed() => error.to_string(),
         () = drained => "the gateway stops".to_owned(),
         why = lapsed => why,
-        () = served.is_in_the_way() => "the listener is full, and the session is idle".to_owned(),
+        () = served.is_in_the_way(&offers) => "the listener is full, and the session is idle".to_owned(),
     };
     tracing::debug!(target: "qmesh::gateway", %caller, why, "a qtalk session has ended");
 }
@@ -145,12 +149,13 @@ fn config(listening: &Listening) -> PeerConfig {
 
 impl Served {
     /// Resolves when the session is idle while new peers wait for a place. qtalk has no pings, so an idle session
-    /// may stay as long as the listener has room.
-    async fn is_in_the_way(&self) {
+    /// may stay as long as the listener has room. A peer with services or callbacks is never idle.
+    async fn is_in_the_way(&self, offers: &Offers) {
         let limits = &self.listening.shared.limits;
         loop {
             sleep(limits.handshake_time).await;
-            let is_idle = !self.was_used.swap(false, Relaxed) && self.calls.is_empty();
+            let is_idle =
+                !self.was_used.swap(false, Relaxed) && self.calls.is_empty() && offers.is_empty().await;
             if is_idle && self.listening.sessions.now() >= limits.connections {
                 return;
             }

@@ -38,6 +38,25 @@ pub(super) fn to_json(codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
     cbor::to_json(&plain).map(Bytes::from).map_err(|why| why.to_string())
 }
 
+/// The value of a frame as JSON. For the command line `qmesh`.
+///
+/// # Errors
+/// Says why the frame is no value.
+#[cfg(feature = "run")]
+pub fn json_of_frame(codec: Codec, frame: &Bytes) -> Result<qmesh::Json, String> {
+    serde_json::from_slice(&to_json(codec, frame)?).map_err(|why| why.to_string())
+}
+
+/// The frame of a value without a type. For the command line `qmesh`.
+///
+/// # Errors
+/// Says why the value cannot be written.
+#[cfg(feature = "run")]
+pub fn frame_of_json(codec: Codec, json: &qmesh::Json) -> Result<Bytes, String> {
+    to_frame(codec, &Types::default(), &Type::Any, json.to_string().into())
+        .map_err(|why| why.detail().to_owned())
+}
+
 /// The frame of a value.
 pub(super) fn to_frame(codec: Codec, types: &Types, ty: &Type, json: Bytes) -> Result<Bytes, Failure> {
     if codec == Codec::Json && matches!(ty, Type::Any | Type::String(_) | Type::Bytes) {

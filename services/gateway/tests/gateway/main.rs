@@ -17,6 +17,7 @@ mod grpc;
 mod json;
 mod outcomes;
 mod port;
+mod publish;
 mod qtalk;
 mod socket;
 mod uploads;

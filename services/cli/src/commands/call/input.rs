@@ -83,12 +83,7 @@ impl Arguments {
             Some("-" | "@-") => Ok(Self::Piped),
             Some(text) => match text.strip_prefix('@') {
                 None => parse_object(text, Origin::CommandLine).map(Self::Object),
-                Some(file) => {
-                    let text = encoding::read_file(Path::new(file)).map_err(|error| {
-                        Problem::usage(format!("cannot read the arguments in {file}: {error}"))
-                    })?;
-                    parse_object(&text, Origin::FileOrPipe).map(Self::Object)
-                }
+                Some(file) => parse_object(&read_file(file)?, Origin::FileOrPipe).map(Self::Object),
             },
         }
     }
@@ -126,18 +121,51 @@ impl Arguments {
     }
 }
 
+/// The arguments for a function of a qtalk peer: any one JSON value, and usually an array.
+///
+/// # Errors
+/// The text is not one JSON value, or cannot be read.
+pub(super) async fn positional(typed: Option<&str>) -> Result<Json, Problem> {
+    let (text, origin) = match typed.unwrap_or_default().trim() {
+        "-" | "@-" => (read_input().await?, Origin::FileOrPipe),
+        text => match text.strip_prefix('@') {
+            Some(file) => (read_file(file)?, Origin::FileOrPipe),
+            None => (text.to_owned(), Origin::CommandLine),
+        },
+    };
+    let wrong = |what: &dyn std::fmt::Display| {
+        Problem::usage(format!("the arguments are {what}{}", origin.quote("; what arrived is ", &text)))
+            .hint(r#"write one JSON array, on a command line in single quotes: '["hi", 2]'"#)
+    };
+    let mut values = Values::new(text.as_bytes());
+    let first = values.next().transpose().map_err(|error| wrong(&error))?;
+    if values.next().is_some() {
+        return Err(wrong(&"a JSON value, but more text follows it"));
+    }
+    first.as_deref().unwrap_or("[]").parse().map_err(|error| wrong(&format!("not JSON: {error}")))
+}
+
+fn read_file(file: &str) -> Result<String, Problem> {
+    encoding::read_file(Path::new(file))
+        .map_err(|error| Problem::usage(format!("cannot read the arguments in {file}: {error}")))
+}
+
 /// Reads the arguments from standard input.
 async fn read_piped(method: Option<&MethodInfo>) -> Result<Json, Problem> {
     if let Some(method) = method.filter(|method| method.upload) {
         let what = format!("standard input is the stream for {}/{}", method.service, method.name);
         return Err(Problem::usage(what).hint("write the arguments on the command line, or in a file: @FILE"));
     }
+    let text = read_input().await?;
+    parse_object(if text.trim().is_empty() { "{}" } else { &text }, Origin::FileOrPipe)
+}
+
+/// All of standard input.
+async fn read_input() -> Result<String, Problem> {
     let mut bytes = Vec::new();
     let input = tokio::io::stdin().take(2 * VALUE_MAX as u64).read_to_end(&mut bytes).await;
     let text = input.and_then(|_| encoding::read(&bytes[..]));
-    let text = text
-        .map_err(|error| Problem::usage(format!("cannot read the arguments from standard input: {error}")))?;
-    parse_object(if text.trim().is_empty() { "{}" } else { &text }, Origin::FileOrPipe)
+    text.map_err(|error| Problem::usage(format!("cannot read the arguments from standard input: {error}")))
 }
 
 /// Parses a text with exactly one JSON object.

@@ -55,7 +55,9 @@ impl<'a> Parameter<'a> {
 
     /// Whether a call has to give it.
     pub(super) fn is_needed(self) -> bool {
+        // A published peer may take any number of arguments.
         !self.is_stream()
+            && self.kind != ".."
             && !self.kind.split('<').next().is_some_and(|outer| outer.trim_end().ends_with("Option"))
     }
 }

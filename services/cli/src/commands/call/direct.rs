@@ -1,0 +1,230 @@
+//! Calls a function of a qtalk peer, without a node.
+
+use std::{
+    cell::Cell,
+    io::{IsTerminal as _, stdin},
+    pin::pin,
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use qmesh::{HumanDuration, Json, stream};
+use qmesh_gateway::qtalk::{frame_of_json, json_of_frame};
+use qmesh_qtalk::{CallError, Codec, FrameError, FrameReader, FrameWriter, Peer, Reply, Target};
+use tokio::{
+    io::AsyncReadExt as _,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::{Args, input, print_answer};
+use crate::{
+    exit::{Exit, Problem},
+    output::{OutputFormat, Printer},
+    peer,
+};
+
+/// How long the end of the session may take, which writes what waits for the peer.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// The bytes of standard input that are read at a time.
+const RAW_CHUNK_BYTES: usize = 32 << 10;
+
+const MAY_HAVE_RUN: &str = "it may have run: retry only if running it twice does no harm";
+
+/// Calls the function, and prints its values and its stream.
+///
+/// # Errors
+/// A [`Problem`] with the exit code of what became of the call.
+pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> anyhow::Result<()> {
+    if args.by_key.is_some() {
+        return Err(Problem::usage("a qtalk peer has no keys, so --by-key has no meaning").into());
+    }
+    let dialer = peer::dialer(&target.address, args.server_ca.as_deref(), args.server_token.as_deref())?;
+    let arguments = input::positional(args.arguments.as_deref()).await?;
+    let deadline = Instant::now() + args.timeout;
+    let session =
+        timeout_at(deadline, dialer.dial(&target.address)).await.unwrap_or_else(|late| Err(late.into()));
+    let peer =
+        args.speech.peer(session.map_err(|error| peer::unreachable(&target.address, &error, Exit::NotSent))?);
+    let called = call(&peer, target, &arguments, deadline, args, output).await;
+    peer.session().close();
+    let _late = timeout(FAREWELL, peer.closed()).await;
+    called
+}
+
+async fn call(
+    peer: &Peer,
+    target: &Target,
+    arguments: &Json,
+    deadline: Instant,
+    args: &Args,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let (codec, selector, waited) = (peer.codec(), &target.selector, HumanDuration(args.timeout));
+    let late = |_| broken(format!("{selector} has not answered within {waited}"));
+    let arguments = frame(codec, arguments)?;
+    let opened = timeout_at(deadline, peer.open(selector)).await;
+    let opened = opened.map_err(|_| not_sent(format!("the peer has taken no call within {waited}")))?;
+    let replied = async {
+        let mut request = opened?;
+        request.send(arguments).await?;
+        request.reply().await
+    };
+    let replied = timeout_at(deadline, replied).await.map_err(late)?;
+    let Reply { value, continues, mut reader, writer } = replied.map_err(|error| failed(selector, error))?;
+    let first = json(codec, &value)?;
+    if continues {
+        // Continue comes with a value, which is null unless it means something.
+        let first = Some(first).filter(|first| first.as_str() != "null");
+        return Box::pin(relay(first, reader, writer, codec, args)).await;
+    }
+    print_answer(&first, output)?;
+    while let Some(value) =
+        timeout_at(deadline, reader.receive()).await.map_err(late)?.map_err(|why| cut(&why))?
+    {
+        print_answer(&json(codec, &value)?, output)?;
+    }
+    Ok(())
+}
+
+/// Sends standard input, and prints what the peer sends, until both directions have ended or the peer closes the
+/// channel. A terminal is not read.
+async fn relay(
+    first: Option<Json>,
+    reader: FrameReader,
+    writer: FrameWriter,
+    codec: Codec,
+    args: &Args,
+) -> anyhow::Result<()> {
+    let (closed, mut writer) = (writer.closed(), writer);
+    let mut printing = pin!(print(first, reader, codec, args));
+    if stdin().is_terminal() {
+        return printing.await.map(drop);
+    }
+    let mut sending = pin!(async {
+        if args.raw { send_bytes(&mut writer).await } else { send_values(&mut writer, codec).await }
+    });
+    tokio::select! {
+        biased;
+        sent = &mut sending => {
+            sent?;
+            printing.await.map(drop)
+        }
+        reader = &mut printing => {
+            // Dropping the reader as well would close the channel.
+            let Some(_reader) = reader? else { return Ok(()) };
+            tokio::select! {
+                sent = sending => sent,
+                () = closed => Ok(()),
+            }
+        }
+    }
+}
+
+/// Prints a line for each frame, or the raw bytes. Returns the reader, unless the reader of the output went away.
+async fn print(
+    first: Option<Json>,
+    mut reader: FrameReader,
+    codec: Codec,
+    args: &Args,
+) -> anyhow::Result<Option<FrameReader>> {
+    let mut printer = Printer::new();
+    let mut is_read = match first.filter(|_| !args.raw) {
+        Some(first) => printer.json(&first).await?,
+        None => true,
+    };
+    while is_read {
+        let next = async { if args.raw { reader.read_raw().await } else { reader.receive().await } };
+        let next = match args.idle {
+            Some(idle) => timeout(idle, next)
+                .await
+                .map_err(|_| broken(format!("the peer has sent nothing for {}", HumanDuration(idle))))?,
+            None => next.await,
+        };
+        is_read =
+            match next.map_err(|why| cut(&why).more("the stream is not complete; raw bytes need --raw"))? {
+                Some(bytes) if args.raw => printer.bytes(&bytes).await?,
+                Some(frame) => printer.json(&json(codec, &frame)?).await?,
+                None => return Ok(Some(reader)),
+            };
+    }
+    Ok(None)
+}
+
+/// Sends a frame for each JSON value of standard input, and then the half-close.
+async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<()> {
+    let ((sender, mut items), is_list) = (stream(1), Cell::new(false));
+    let forwarding = async move {
+        let sent = loop {
+            let item = match items.recv().await {
+                Ok(Some(item)) => frame(codec, &item),
+                Ok(None) => break Ok(()),
+                Err(failure) => Err(Problem::usage(failure.detail())),
+            };
+            let sent = match item {
+                Ok(frame) => writer.send(frame).await,
+                Err(problem) => {
+                    // If the peer has closed the channel, it needs no warning.
+                    let _closed = writer.fail(&problem.to_string()).await;
+                    return Err(problem);
+                }
+            };
+            if sent.is_err() {
+                break sent;
+            }
+        };
+        // A peer may take no more items. The reader learns if the session has broken.
+        sent.inspect(|()| writer.close_write()).or(Ok(()))
+    };
+    let (read, forwarded) = tokio::join!(input::send(sender, &is_list), forwarding);
+    read.and(forwarded.map_err(Into::into))
+}
+
+/// Sends standard input as it is, and then the half-close.
+async fn send_bytes(writer: &mut FrameWriter) -> anyhow::Result<()> {
+    let mut input = tokio::io::stdin();
+    loop {
+        let mut chunk = BytesMut::with_capacity(RAW_CHUNK_BYTES);
+        // A peer may take no more bytes. The reader learns if the session has broken.
+        if input.read_buf(&mut chunk).await? == 0 || writer.write_raw(chunk.freeze()).await.is_err() {
+            writer.close_write();
+            return Ok(());
+        }
+    }
+}
+
+fn frame(codec: Codec, value: &Json) -> Result<Bytes, Problem> {
+    frame_of_json(codec, value).map_err(Problem::usage)
+}
+
+fn json(codec: Codec, frame: &Bytes) -> Result<Json, Problem> {
+    json_of_frame(codec, frame).map_err(|why| broken(format!("a value of the peer cannot be read: {why}")))
+}
+
+fn failed(selector: &str, error: CallError) -> Problem {
+    match error {
+        CallError::NotSent(why) => not_sent(format!("{selector} was not sent: {why}")),
+        CallError::Remote(text) => {
+            let problem =
+                Problem::new(Exit::ServiceError, format!("{selector} answered with an error: {text}"));
+            match serde_json::Value::from(text).to_string().parse() {
+                Ok(error) => problem.service_error(error),
+                Err(_no_json) => problem,
+            }
+        }
+        CallError::Unknown(why) => {
+            cut(&why).more("a peer with another --codec or --dialect fails like this, too")
+        }
+    }
+}
+
+fn not_sent(what: String) -> Problem {
+    Problem::new(Exit::NotSent, what).hint("the peer did not get the call: a retry is safe")
+}
+
+fn cut(why: &FrameError) -> Problem {
+    broken(format!("the call broke: {why}"))
+}
+
+fn broken(what: String) -> Problem {
+    Problem::new(Exit::Unknown, what).hint(MAY_HAVE_RUN)
+}

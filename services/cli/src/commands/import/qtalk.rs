@@ -1,0 +1,151 @@
+//! Publishes the functions of a qtalk program, and begins a new session whenever one has ended.
+
+use std::{ffi::OsString, fmt, future::pending, io, process::ExitCode, time::Duration};
+
+use qmesh::raw::ServeError;
+use qmesh_gateway::qtalk::publish::{PeerMethod, Publication, PublishError, Publisher};
+use qmesh_qtalk::{Address, Dialer, Peer};
+use tokio::{
+    process::Command,
+    time::{Instant, sleep},
+};
+
+use super::Args;
+use crate::{
+    Process,
+    exit::{Exit, Problem},
+    hosted_node::{HostedNode, Offer},
+    output::OutputFormat,
+    peer::{self, Speech},
+};
+
+/// The pause before a new session. It doubles while sessions fail, or end sooner than the longest pause.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The longest pause.
+const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Where the sessions come from.
+pub(super) enum Program {
+    Listening(Address),
+    /// The command of a child, with its arguments.
+    Child(OsString, Vec<OsString>),
+}
+
+/// A program, and the service that it becomes.
+struct Imported {
+    program: Program,
+    dialer: Dialer,
+    speech: Speech,
+    name: String,
+    methods: Vec<PeerMethod>,
+}
+
+/// Runs the node until a signal comes.
+///
+/// # Errors
+/// The first session does not begin, the methods cannot be published, or the node does not start.
+pub(super) async fn run(
+    program: Program,
+    args: Args,
+    process: Process,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
+    let Args { service, methods, speech, server_ca, server_token, check_every, node, gateway, .. } = args;
+    let Some(name) = service.filter(|_| !methods.is_empty()) else {
+        let what = "a qtalk program does not describe itself, so it needs --as and --method";
+        return Err(Problem::usage(what)
+            .hint("for example: --as text.Tools --method 'svc.Upper(text)'")
+            .into());
+    };
+    if check_every.is_some() {
+        return Err(Problem::usage("--check-every is for a gRPC server; qtalk has no checks").into());
+    }
+    let dialer = match &program {
+        Program::Listening(address) => peer::dialer(address, server_ca.as_deref(), server_token.as_deref())?,
+        Program::Child(..) if server_ca.is_none() && server_token.is_none() => Dialer::new(),
+        Program::Child(..) => {
+            return Err(Problem::usage("a child needs no --server-ca and no --server-token").into());
+        }
+    };
+    let imported = Imported { program, dialer, speech, name, methods };
+    let peer =
+        imported.begin().await.map_err(|error| peer::unreachable(&imported.program, &error, Exit::Failed))?;
+    let offer = Offer { name: "import", services: &[imported.name.as_str()], gateway: &gateway };
+    let hosted = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
+    let publisher = Publisher::new(&hosted.node);
+    let publication = imported.publish(&publisher, &peer).await.map_err(|error| match error {
+        PublishError::SessionEnded => {
+            Problem::new(Exit::Failed, format!("{} has ended its session", imported.program))
+        }
+        other => Problem::usage(other.to_string()),
+    })?;
+    tokio::select! {
+        ended = Box::pin(hosted.run()) => ended,
+        never = imported.keep(&publisher, peer, publication) => match never {},
+    }
+}
+
+impl Imported {
+    async fn begin(&self) -> io::Result<Peer> {
+        let session = match &self.program {
+            Program::Listening(address) => self.dialer.dial(address).await?,
+            Program::Child(program, arguments) => {
+                let mut command = Command::new(program);
+                command.args(arguments);
+                // Ctrl-C must not end the child before its last calls have ended.
+                #[cfg(unix)]
+                command.process_group(0);
+                self.dialer.spawn(command)?
+            }
+        };
+        Ok(self.speech.peer(session))
+    }
+
+    async fn publish(&self, publisher: &Publisher, peer: &Peer) -> Result<Publication, PublishError> {
+        publisher.publish(&self.name, self.methods.iter().cloned(), peer.clone()).await
+    }
+
+    /// Publishes the program again after the end of each session, until the node stops.
+    async fn keep(
+        &self,
+        publisher: &Publisher,
+        mut peer: Peer,
+        mut publication: Publication,
+    ) -> std::convert::Infallible {
+        let (program, mut pause) = (&self.program, PAUSE);
+        loop {
+            let since = Instant::now();
+            publication.ended().await;
+            let why = peer.closed().await;
+            tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; trying to begin a new one");
+            if since.elapsed() >= REDIAL_PAUSE_MAX {
+                pause = PAUSE;
+            }
+            (peer, publication) = loop {
+                sleep(pause).await;
+                pause = (pause * 2).min(REDIAL_PAUSE_MAX);
+                let why = match self.begin().await {
+                    Ok(peer) => match self.publish(publisher, &peer).await {
+                        Ok(publication) => break (peer, publication),
+                        Err(PublishError::Serve(ServeError::Stopping)) => return pending().await,
+                        Err(error) => error.to_string(),
+                    },
+                    Err(error) => error.to_string(),
+                };
+                tracing::info!(target: "qmesh::import", %program, why, "no session has begun");
+            };
+        }
+    }
+}
+
+// === impl Program ===
+
+/// Without the arguments of a child, which may hold secrets.
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Listening(address) => address.fmt(f),
+            Self::Child(program, _) => program.display().fmt(f),
+        }
+    }
+}

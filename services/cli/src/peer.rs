@@ -1,0 +1,75 @@
+//! How a command reaches a qtalk peer.
+
+use std::{fs, io, path::Path};
+
+use anyhow::Context as _;
+use qmesh_qtalk::{Address, Codec, Dialect, Dialer, Handlers, Peer, PeerConfig, Session};
+
+use crate::exit::{Exit, Problem};
+
+/// How the peer speaks. qtalk does not negotiate that.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Speech {
+    /// The codec of a qtalk peer: json or cbor [default: json].
+    #[arg(long, value_name = "CODEC")]
+    codec: Option<Codec>,
+    /// The dialect of a qtalk peer: selector (qtalk-go, qtalk-js) or short (duplex) [default: selector].
+    #[arg(long, value_name = "DIALECT")]
+    dialect: Option<Dialect>,
+}
+
+impl Speech {
+    pub(crate) const fn is_given(self) -> bool {
+        self.codec.is_some() || self.dialect.is_some()
+    }
+
+    /// The peer at the other end of a session. The command has no functions that the peer could call.
+    pub(crate) fn peer(self, session: Session) -> Peer {
+        let mut config = PeerConfig::new(self.codec.unwrap_or_default());
+        config.dialect = self.dialect;
+        Peer::new(session, config, Handlers::new())
+    }
+}
+
+/// A dialer that trusts the authorities of one file, and shows the token of another one.
+///
+/// # Errors
+/// A file cannot be read, or the address has no use for it.
+pub(crate) fn dialer(
+    address: &Address,
+    authorities: Option<&Path>,
+    token: Option<&Path>,
+) -> anyhow::Result<Dialer> {
+    let read =
+        |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
+    let mut dialer = Dialer::new();
+    if *address == Address::Stdio {
+        return Err(Problem::usage("stdio: is no address to dial")
+            .hint("write tcp://HOST:PORT, for example")
+            .into());
+    }
+    if let Some(path) = authorities {
+        if !matches!(address, Address::Tls(_) | Address::Wss(..) | Address::Quic(_)) {
+            return Err(Problem::usage(format!("{address} has no TLS, so --server-ca has no meaning")).into());
+        }
+        dialer = dialer.authorities(read(path)?);
+    }
+    if let Some(path) = token {
+        if !matches!(address, Address::Ws(..) | Address::Wss(..)) {
+            return Err(
+                Problem::usage("only ws:// and wss:// have a place for the token of --server-token").into()
+            );
+        }
+        dialer = dialer.token(read(path)?.trim());
+    }
+    Ok(dialer)
+}
+
+/// The problem that no session begins. Its code is `exit`, unless another attempt would fail in the same way.
+pub(crate) fn unreachable(peer: impl std::fmt::Display, error: &io::Error, exit: Exit) -> Problem {
+    let what = format!("cannot reach {peer}: {error}");
+    if error.kind() == io::ErrorKind::InvalidInput {
+        return Problem::usage(what);
+    }
+    Problem::new(exit, what).hint("start the qtalk program, or correct the address")
+}

@@ -1,0 +1,218 @@
+//! One call of the mesh as a call of a peer's function: its values, its streams, and what is known when it fails.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use qmesh::{
+    Context, Failure, Outcome, Reason, Receiver,
+    raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError},
+};
+use qmesh_qtalk::{CallError, FrameError, FrameReader, FrameWriter, Peer, Reply};
+use serde::de::IgnoredAny;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{PeerMethod, method::excerpt, values::Converter};
+
+/// The most values that a function returns.
+const RETURN_VALUES_MAX: usize = 64;
+/// The most bytes of these values together.
+const RETURN_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of a peer's error text.
+const ERROR_BYTES_MAX: usize = 4096;
+/// How long a peer may take for a one-way send, which has no deadline.
+const ONE_WAY_MAX: Duration = Duration::from_secs(60);
+
+/// The frames that a peer sends after Continue, while the caller's stream goes to the peer.
+struct Frames {
+    reader: FrameReader,
+    /// None once the caller's stream is complete.
+    uploading: Option<AbortOnDropHandle<Result<(), Failure>>>,
+}
+
+/// Calls the function of `method`. Dropping the future or the items closes the channel, and drops `hold`.
+///
+/// # Errors
+/// The peer's error text is the service's own error. A failure is *not executed* only if nothing of the call was
+/// sent; then `call` is as it was, for another peer.
+pub(crate) async fn call(
+    cx: &Context,
+    peer: &Peer,
+    method: &PeerMethod,
+    call: &mut RawCall,
+    hold: impl Send + 'static,
+) -> Result<RawAnswer, RawError> {
+    let has_streams = method.upload || method.download;
+    let deadline = cx.deadline().or_else(|| (!has_streams).then(|| Instant::now() + ONE_WAY_MAX));
+    let answer = exchange(cx, peer, method, call, hold);
+    let Some(deadline) = deadline else { return answer.await };
+    timeout_at(deadline, answer).await.unwrap_or_else(|_| {
+        Err(unknown(Reason::DeadlineExceeded, "the peer has not answered within the call's time").into())
+    })
+}
+
+async fn exchange(
+    cx: &Context,
+    peer: &Peer,
+    method: &PeerMethod,
+    call: &mut RawCall,
+    hold: impl Send + 'static,
+) -> Result<RawAnswer, RawError> {
+    let converter = Converter { mesh: call.codec, peer: peer.codec() };
+    let arguments =
+        converter.arguments(method.parameters.as_deref(), call.arguments.clone()).map_err(|why| {
+            let detail = format!("the service cannot read the arguments of `{}`: {why}", method.name);
+            Failure::new(Outcome::NotExecuted, Reason::BadArguments, detail)
+        })?;
+    let replied = peer.call_frame(&method.selector, arguments).await;
+    let Reply { value, continues, reader, writer, .. } =
+        replied.map_err(|error| failed(error, peer, converter))?;
+    if continues && !method.upload && !method.download {
+        let detail =
+            "the peer has answered with Continue, but the method has no streams: publish it with one";
+        return Err(unknown(Reason::BadReply, detail).into());
+    }
+    let upload = call.upload.take().filter(|_| continues);
+    // A peer may take the end of its input for a cancel, so a writer without a stream stays open.
+    let (uploading, idle_writer) = match upload {
+        Some(items) => {
+            (Some(AbortOnDropHandle::new(cx.node_ref().spawn(send(items, writer, converter)))), None)
+        }
+        None => (None, Some(writer)),
+    };
+    let frames = Frames { reader, uploading };
+    // Continue comes with a value, which is null unless it is an item.
+    let is_null = |value: &Bytes| matches!(peer.codec().decode::<Option<IgnoredAny>>(value), Ok(None));
+    let first = Some(value).filter(|value| !(method.upload || method.download) || !is_null(value));
+    if method.download {
+        let rest = stream::try_unfold((frames, hold, idle_writer), |mut state| async move {
+            Ok::<_, Failure>(state.0.next().await?.map(|frame| (frame, state)))
+        });
+        let frames = stream::iter(first.map(Ok::<_, Failure>)).chain(rest);
+        let items = frames.map(move |frame| converter.for_mesh(&frame?).map_err(|why| unreadable(&why)));
+        return Ok(RawBody::Items(Receiver::from_stream(items)).into());
+    }
+    let mut values = frames.return_values(first).await?;
+    values.extend(values.is_empty().then(|| peer.codec().null()));
+    Ok(RawBody::Value(converter.answer(&values).map_err(|why| unreadable(&why))?).into())
+}
+
+/// Sends a frame for each item, and then the half-close.
+async fn send(
+    mut items: Receiver<Bytes>,
+    mut writer: FrameWriter,
+    converter: Converter,
+) -> Result<(), Failure> {
+    let failure = loop {
+        let frame = match items.recv().await {
+            Ok(Some(item)) => converter.for_peer(item),
+            Ok(None) => return Ok(()),
+            Err(cut) => {
+                break unknown(cut.reason(), format!("the caller's stream was cut: {}", cut.detail()));
+            }
+        };
+        let sent = match frame {
+            Ok(frame) => writer.send(frame).await,
+            Err(why) => {
+                break unknown(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"));
+            }
+        };
+        match sent {
+            Ok(()) => {}
+            // The peer takes no more items, or is gone. The reader learns which.
+            Err(FrameError::Channel(_) | FrameError::Session(_)) => return Ok(()),
+            Err(error) => break broken(&error),
+        }
+    };
+    // The half-close that follows would look like the end of a complete stream.
+    if let Err(error) = writer.fail(failure.detail()).await {
+        tracing::debug!(target: "qmesh::gateway", %error, "a peer does not learn that its stream was cut");
+    }
+    Err(failure)
+}
+
+impl Frames {
+    /// The next frame. `None` when the peer has ended its stream.
+    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        if let Some(uploading) = &mut self.uploading {
+            let uploaded = tokio::select! {
+                biased;
+                uploaded = uploading => uploaded,
+                frame = self.reader.receive() => return frame.map_err(|error| broken(&error)),
+            };
+            self.uploading = None;
+            uploaded.map_err(|_| unknown(Reason::Unavailable, "the node has stopped"))??;
+        }
+        self.reader.receive().await.map_err(|error| broken(&error))
+    }
+
+    /// All frames until the end. Only the end shows how many values a function returns.
+    async fn return_values(mut self, first: Option<Bytes>) -> Result<Vec<Bytes>, Failure> {
+        let mut values = Vec::from_iter(first);
+        while let Some(value) = self.next().await? {
+            values.push(value);
+            if values.len() > RETURN_VALUES_MAX
+                || values.iter().map(Bytes::len).sum::<usize>() > RETURN_BYTES_MAX
+            {
+                let detail = format!(
+                    "the peer returns more than {RETURN_VALUES_MAX} values, or {RETURN_BYTES_MAX} bytes"
+                );
+                return Err(unknown(Reason::TooLarge, detail));
+            }
+        }
+        Ok(values)
+    }
+}
+
+/// What the caller learns of a call without an answer. No decision depends on the peer's text, so even `not found`
+/// is the service's own error.
+fn failed(error: CallError, peer: &Peer, converter: Converter) -> RawError {
+    match error {
+        CallError::NotSent(why) => {
+            let reason = match why {
+                _ if peer.session().is_closed() => Reason::Unavailable,
+                FrameError::TooLong { .. } => Reason::TooLarge,
+                _ => Reason::Overloaded,
+            };
+            Failure::new(Outcome::NotExecuted, reason, format!("the peer did not get the call: {why}")).into()
+        }
+        CallError::Unknown(why) => broken(&why).into(),
+        CallError::Remote(text) => {
+            let text = excerpt(&text, ERROR_BYTES_MAX);
+            match converter.mesh.encode(&text) {
+                Ok(value) => {
+                    OwnError { value: value.into(), text, code: None, metadata: AnswerMetadata::default() }
+                        .into()
+                }
+                Err(error) => unreadable(&error.to_string()).into(),
+            }
+        }
+    }
+}
+
+/// The failure of a call that the peer may have got.
+fn broken(error: &FrameError) -> Failure {
+    let reason = match error {
+        FrameError::Session(_) | FrameError::Channel(_) | FrameError::Missing(_) | FrameError::Cut => {
+            Reason::ConnectionLost
+        }
+        FrameError::Failed(text) => {
+            let detail =
+                format!("the peer has ended its stream with an error: {}", excerpt(text, ERROR_BYTES_MAX));
+            return unknown(Reason::BadReply, detail);
+        }
+        FrameError::TooLong { .. } => Reason::TooLarge,
+        FrameError::NoRoom { .. } => Reason::Overloaded,
+        _ => Reason::BadReply,
+    };
+    unknown(reason, format!("the call at the peer broke: {error}"))
+}
+
+fn unreadable(why: &str) -> Failure {
+    unknown(Reason::BadReply, format!("the peer's answer cannot be read: {why}"))
+}
+
+fn unknown(reason: Reason, detail: impl Into<String>) -> Failure {
+    Failure::new(Outcome::Unknown, reason, detail)
+}

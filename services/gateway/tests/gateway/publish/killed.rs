@@ -1,0 +1,194 @@
+//! A published peer is killed under load. What its callers learn is compared with what the peers ran.
+//!
+//! The peers are processes: this test binary, which then runs [`serve`] alone.
+
+use std::{
+    collections::BTreeMap,
+    env,
+    fs::{self, File},
+    future::pending,
+    io::Write as _,
+    path::Path,
+    process::Stdio,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use qmesh::{Failure, Outcome, Reason};
+use qmesh_qtalk::{Address, Codec, HandlerError, Handlers};
+use serde_json::json;
+use tokio::{
+    process::{Child, Command},
+    time::{sleep, timeout},
+};
+
+use super::stage::{Listeners, Stage, dial, endpoints, publish};
+use crate::fixture::{PATIENCE, eventually, open_gateway};
+
+/// The variables that make the test binary a peer: where it dials, and the file of the calls that it runs.
+const ADDRESS: &str = "TEST_PEER_ADDRESS";
+const LEDGER: &str = "TEST_PEER_LEDGER";
+const TEST: &str = "publish::killed::callers_of_a_killed_peer_fail_over_or_get_a_true_outcome";
+
+/// Calls with smaller ids never end at the first peer.
+const HELD: u64 = 4;
+/// The callers on each node.
+const CALLERS: usize = 4;
+
+#[qmesh::service(name = "peer.Ledger")]
+pub(super) trait Ledger {
+    async fn once(&self, id: u64) -> u64;
+    #[idempotent]
+    async fn again(&self, id: u64) -> u64;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Second {
+    AtTheSameNode,
+    AtAnotherNode,
+    Missing,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn callers_of_a_killed_peer_fail_over_or_get_a_true_outcome() {
+    if let (Ok(address), Ok(ledger)) = (env::var(ADDRESS), env::var(LEDGER)) {
+        return serve(&address.parse().unwrap(), Path::new(&ledger)).await;
+    }
+    for second in [Second::AtTheSameNode, Second::AtAnotherNode, Second::Missing] {
+        // Calls may take longer than this, so no deadline ends them.
+        timeout(2 * PATIENCE, Box::pin(kill_under_load(second))).await.expect("nobody waits");
+    }
+}
+
+/// Writes the id of each call into the ledger, before it answers. Ends with its session.
+async fn serve(address: &Address, ledger: &Path) {
+    let (file, holds) = (Arc::new(File::create(ledger).unwrap()), ledger.ends_with("first"));
+    let handlers = Handlers::new().function("run", move |_, (id,): (u64,)| {
+        (&*file).write_all(format!("{id}\n").as_bytes()).unwrap();
+        async move {
+            if holds && id < HELD {
+                pending().await
+            } else {
+                sleep(Duration::from_millis(1)).await
+            }
+            Ok::<_, HandlerError>(id)
+        }
+    });
+    let peer = dial(address, Codec::Json, handlers).await;
+    let methods = json!([{"name": "once", "selector": "run"}, {"name": "again", "selector": "run", "idempotent": true}]);
+    publish(&peer, "peer.Ledger", methods).await.unwrap();
+    peer.closed().await;
+}
+
+fn start_peer(listeners: &Listeners, ledger: &Path) -> Child {
+    let mut command = Command::new(env::current_exe().unwrap());
+    command
+        .args(["--exact", TEST])
+        .env(ADDRESS, listeners.address(Codec::Json).to_string())
+        .env(LEDGER, ledger);
+    command.stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap()
+}
+
+/// The ids of the calls that a peer has run.
+fn ran(ledger: &Path) -> Vec<u64> {
+    let text = fs::read_to_string(ledger).unwrap_or_default();
+    text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.parse().ok()).collect()
+}
+
+const fn is_idempotent(id: u64) -> bool {
+    id % 2 == 1
+}
+
+async fn call(client: LedgerClient, id: u64, second: Second) -> (u64, Result<u64, Failure>) {
+    // Like any call, it would otherwise wait for a new endpoint until its deadline.
+    let answer = match (is_idempotent(id), second) {
+        (true, Second::Missing) => client.again(id).timeout(4 * PATIENCE).fail_fast().await,
+        (false, Second::Missing) => client.once(id).timeout(4 * PATIENCE).fail_fast().await,
+        (true, _) => client.again(id).timeout(4 * PATIENCE).await,
+        (false, _) => client.once(id).timeout(4 * PATIENCE).await,
+    };
+    (id, answer)
+}
+
+async fn kill_under_load(second: Second) {
+    let (stage, folder) = (Stage::start().await, tempfile::tempdir().unwrap());
+    let (first_ledger, second_ledger) = (folder.path().join("first"), folder.path().join("second"));
+    let third = stage.mesh.join("third", |node| node).await;
+    let nodes = [&stage.mesh.front, &stage.mesh.back];
+    let mut first = start_peer(&stage.listeners, &first_ledger);
+    eventually("the peer is published", async || endpoints(nodes[1], "peer.Ledger") == 1).await;
+    // From each node, one call of each method is certainly under way at the kill.
+    let held = (0..HELD).map(|id| third.spawn(call(nodes[usize::from(id >= HELD / 2)].client(), id, second)));
+    let held: Vec<_> = held.collect();
+    eventually("the peer holds them", async || ran(&first_ledger).len() == held.len()).await;
+
+    let (next_id, is_killed) = (Arc::new(AtomicU64::new(HELD)), Arc::new(AtomicBool::new(false)));
+    let callers = nodes.repeat(CALLERS).into_iter().map(|node| {
+        let (client, next_id, is_killed) =
+            (node.client::<LedgerClient>(), Arc::clone(&next_id), Arc::clone(&is_killed));
+        third.spawn(async move {
+            let (mut answers, mut after_the_kill) = (Vec::new(), 0);
+            while after_the_kill < 20 {
+                after_the_kill += u32::from(is_killed.load(SeqCst));
+                answers.push(call(client.clone(), next_id.fetch_add(1, SeqCst), second).await);
+                // A call that fails fast never waits, and would keep the thread.
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(answers.last().unwrap().1.is_ok(), second != Second::Missing, "{:?}", answers.last());
+            answers
+        })
+    });
+    let callers: Vec<_> = callers.collect();
+    eventually("there is load", async || ran(&first_ledger).len() > 100).await;
+    let other_listeners = Listeners::open(open_gateway(), &third).await;
+    let _second = match second {
+        Second::AtTheSameNode => Some(start_peer(&stage.listeners, &second_ledger)),
+        Second::AtAnotherNode => Some(start_peer(&other_listeners, &second_ledger)),
+        Second::Missing => None,
+    };
+    eventually("both peers have load", async || second == Second::Missing || ran(&second_ledger).len() > 20)
+        .await;
+
+    first.start_kill().unwrap();
+    is_killed.store(true, SeqCst);
+    let mut answers: BTreeMap<_, _> = join_all(held).await.into_iter().map(Result::unwrap).collect();
+    answers.extend(join_all(callers).await.into_iter().flat_map(Result::unwrap));
+    check(second, &answers, &[ran(&first_ledger), ran(&second_ledger)].concat());
+}
+
+fn check(second: Second, answers: &BTreeMap<u64, Result<u64, Failure>>, ran: &[u64]) {
+    let mut runs = BTreeMap::<u64, usize>::new();
+    for id in ran {
+        *runs.entry(*id).or_default() += 1;
+    }
+    for (&id, answer) in answers {
+        let (runs, most) = (runs.get(&id).copied().unwrap_or(0), if is_idempotent(id) { 2 } else { 1 });
+        let is_true = match answer {
+            Ok(value) => *value == id && (1..=most).contains(&runs),
+            Err(failure) if failure.reason() == Reason::DeadlineExceeded => false,
+            Err(failure) if failure.outcome() == Outcome::Unknown => runs <= most,
+            Err(_) => runs == 0,
+        };
+        assert!(is_true, "{second:?}: call {id} ran {runs} times: {answer:?}");
+        if id < HELD {
+            assert_eq!(
+                answer.is_ok(),
+                is_idempotent(id) && second != Second::Missing,
+                "{second:?}: {id}: {answer:?}"
+            );
+        }
+        // With a second peer, only a call that may have run and must not run twice is lost.
+        if let Err(failure) = answer
+            && second != Second::Missing
+        {
+            assert!(
+                failure.outcome() == Outcome::Unknown && !is_idempotent(id),
+                "{second:?}: {id}: {failure}"
+            );
+        }
+    }
+}

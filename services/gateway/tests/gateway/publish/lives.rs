@@ -1,0 +1,210 @@
+//! Who may publish what, how peers share a name, and how a published service ends.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use qmesh::{NodeRef, NodeState, Outcome, Reason, Rules, raw::ServeError};
+use qmesh_gateway::{
+    Callers, Gateway,
+    qtalk::publish::{PeerMethod, PublishError, Publisher},
+};
+use qmesh_qtalk::{Codec, Config, Handlers, Peer, PeerConfig, Session};
+use serde_json::{Value, json};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+use super::stage::{Listeners, Stage, endpoints, publish};
+use crate::fixture::{PATIENCE, eventually, with_cart};
+
+#[qmesh::service(name = "peer.Who")]
+pub(super) trait Who {
+    async fn name(&self) -> String;
+    async fn hold(&self) -> String;
+}
+
+/// `hold` adds a permit to `held`, and never answers.
+fn named(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
+    let held = Arc::clone(held);
+    Handlers::new().function("name", move |_, _: Value| async move { Ok(name) }).function(
+        "hold",
+        move |_, _: Value| {
+            held.add_permits(1);
+            pending::<Result<(), _>>()
+        },
+    )
+}
+
+fn for_tools(names: &str) -> Gateway {
+    let rules = Rules::new().allow(["client/tools"], ["*"]).unwrap();
+    let gateway = Gateway::new(Callers::new().without_proof("tools").unwrap()).authorize_by(rules);
+    if names.is_empty() { gateway } else { gateway.allow_publishing("client/tools", names).unwrap() }
+}
+
+#[tokio::test]
+async fn two_peers_at_one_node_share_the_calls_and_the_service_ends_with_the_last() {
+    let (stage, held) = (Stage::start().await, Arc::new(Semaphore::new(0)));
+    let ada = stage.published(Codec::Json, named("ada", &held), "peer.Who", json!(["name", "hold"])).await;
+    let bob = stage.published(Codec::Cbor, named("bob", &held), "peer.Who", json!(["hold", "name"])).await;
+    let who: WhoClient = stage.mesh.back.client();
+    for name in ["ada", "bob", "ada", "bob"] {
+        assert_eq!(who.name().await.unwrap(), name);
+    }
+    let holding = stage.mesh.back.spawn(who.hold().timeout(2 * PATIENCE));
+    timeout(PATIENCE, held.acquire()).await.unwrap().unwrap().forget();
+    for _ in 0..3 {
+        assert_eq!(who.name().await.unwrap(), "bob", "ada is busy");
+    }
+
+    ada.session().close();
+    let lost = timeout(PATIENCE, holding).await.unwrap().unwrap().unwrap_err();
+    assert_eq!((lost.outcome(), lost.reason()), (Outcome::Unknown, Reason::ConnectionLost));
+    assert_eq!(who.name().await.unwrap(), "bob");
+
+    bob.session().close();
+    eventually("the service is gone", async || endpoints(&stage.mesh.back, "peer.Who") == 0).await;
+    assert_eq!(who.name().fail_fast().await.unwrap_err().outcome(), Outcome::NotSent);
+    assert!(!stage.mesh.front.tree().iter().any(|actor| actor.path.contains("peer.Who")));
+}
+
+#[tokio::test]
+async fn a_peer_comes_back_with_other_methods_and_old_clients_reach_it() {
+    let (stage, held) = (Stage::start().await, Arc::new(Semaphore::new(0)));
+    let old = stage.published(Codec::Json, named("old", &held), "peer.Who", json!(["name"])).await;
+    let who: WhoClient = stage.mesh.back.client();
+    assert_eq!(who.name().await.unwrap(), "old");
+
+    let new = stage.listeners.dial(Codec::Json, named("new", &held)).await;
+    let methods = || json!(["also", "name"]);
+    assert!(publish(&new, "peer.Who", methods()).await.unwrap_err().contains("with other methods"));
+    old.session().close();
+    // The client makes no call meanwhile, so it keeps its channel to the old service.
+    eventually("the name is free", async || publish(&new, "peer.Who", methods()).await.is_ok()).await;
+    assert_eq!(who.name().await.unwrap(), "new");
+}
+
+#[tokio::test]
+async fn a_peer_publishes_only_the_names_of_its_rule() {
+    let stage = Stage::with(for_tools("peer.*"), with_cart).await;
+    let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+    let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
+    assert!(refused.contains("client/tools may not publish \"shop.Cart\""), "{refused}");
+    assert_eq!(endpoints(&stage.mesh.front, "shop.Cart"), 1);
+    publish(&peer, "peer.Who", json!(["name"])).await.unwrap();
+
+    for (rule, part) in [("", "may not publish"), ("*", "serves another service")] {
+        let listeners = Listeners::open(for_tools(rule), &stage.mesh.back).await;
+        let peer = listeners.dial(Codec::Json, Handlers::new()).await;
+        let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
+        assert!(refused.contains(part), "{refused}");
+    }
+    assert!(!stage.mesh.back.describe("shop.Cart").await.unwrap().docs.contains("qtalk"));
+}
+
+#[tokio::test]
+async fn a_wrong_request_gets_a_text_that_says_what_is_wrong() {
+    let stage = Stage::start().await;
+    let peer = stage.published(Codec::Cbor, Handlers::new(), "peer.Who", json!(["name"])).await;
+    let many: Vec<_> = (0..257).map(|number| format!("m{number}")).collect();
+    for (name, methods, part) in [
+        ("peer.Who", json!(["name"]), "publishes peer.Who already"),
+        ("a b", json!(["name"]), "is no name of a service"),
+        ("a.B", json!("name"), "takes a name and a list of methods"),
+        ("a.B", json!([]), "at least one method"),
+        ("a.B", json!(["a(b: u8)"]), "is no name of a method"),
+        ("a.B", json!(["AddItem", "add_item"]), "two methods of the name"),
+        ("a.B", json!([{"name": "a", "parameters": []}]), "unknown field `parameters`"),
+        ("a.B", json!([{"name": "a", "stream": "down"}]), "`download`"),
+        ("a.B", json!([{"name": "a", "selector": "x".repeat(257)}]), "more than 256 bytes"),
+        ("a.B", json!(many), "at most 256"),
+        ("a.B", json!(["x".repeat(70_000)]), "more than 65536 bytes"),
+    ] {
+        let refused = publish(&peer, name, methods).await.unwrap_err();
+        assert!(refused.contains(part) && refused.len() < 400, "{part}: {refused}");
+    }
+    assert_eq!(stage.mesh.front.services().len(), 1);
+}
+
+#[tokio::test]
+async fn sessions_and_nodes_have_a_bound_on_their_services() {
+    let stage = Stage::start().await;
+    let (mut peers, name) = (Vec::new(), |number: usize| format!("{number:084}"));
+    // Each of these names takes 100 bytes of the record.
+    for (numbers, part) in [(0..8, "at most 8 services"), (8..15, "as many published services")] {
+        let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+        for number in numbers {
+            publish(&peer, &name(number), json!(["a"])).await.unwrap();
+        }
+        assert!(publish(&peer, &name(99), json!(["a"])).await.unwrap_err().contains(part));
+        peers.push(peer);
+    }
+    eventually("all are announced", async || stage.mesh.back.services().len() == 15).await;
+}
+
+#[tokio::test]
+async fn a_caller_cannot_use_up_the_tables_of_methods() {
+    let stage = Stage::start().await;
+    let methods =
+        |version: usize| Value::from_iter((0..256).map(|number| format!("m{version:03}{number:060}")));
+    let try_version = async |version| {
+        let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+        let published = publish(&peer, "peer.Large", methods(version)).await;
+        peer.session().close();
+        eventually("it is gone", async || endpoints(&stage.mesh.front, "peer.Large") == 0).await;
+        published
+    };
+    for version in 0..4 {
+        try_version(version).await.unwrap();
+    }
+    assert!(try_version(4).await.unwrap_err().contains("too many different services"));
+    try_version(0).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_program_publishes_a_peer_of_its_own_until_it_drops_the_publication() {
+    let (stage, held) = (Stage::start().await, Arc::new(Semaphore::new(0)));
+    let (ours, theirs) = tokio::io::duplex(4096);
+    let peer = |io, handlers| Peer::new(Session::new(io, Config::default()), PeerConfig::default(), handlers);
+    let (ours, theirs) = (peer(ours, Handlers::new()), peer(theirs, named("ada", &held)));
+    let (node, publisher) = (&stage.mesh.back, Publisher::new(&stage.mesh.back));
+    let publish = async || publisher.publish("peer.Who", [PeerMethod::new("name")], ours.clone()).await;
+
+    let publication = publish().await.unwrap();
+    assert_eq!(stage.mesh.front.client::<WhoClient>().name().await.unwrap(), "ada");
+    let second = Publisher::new(node).publish("peer.Who", [PeerMethod::new("name")], ours.clone()).await;
+    assert_eq!(second.unwrap_err(), ServeError::NameTaken("peer.Who".to_owned()).into());
+    drop(publication);
+    eventually("it is withdrawn", async || endpoints(node, "peer.Who") == 0).await;
+
+    let publication = publish().await.unwrap();
+    theirs.session().close();
+    timeout(PATIENCE, publication.ended()).await.unwrap();
+    assert_eq!(endpoints(node, "peer.Who"), 0);
+    assert_eq!(publish().await.unwrap_err(), PublishError::SessionEnded);
+}
+
+#[tokio::test]
+async fn a_node_that_drains_waits_for_the_calls_at_its_peers() {
+    let (stage, begun) = (Stage::start().await, Arc::new(Semaphore::new(0)));
+    let (signal, front) = (Arc::clone(&begun), NodeRef::from(&stage.mesh.front));
+    let handlers = Handlers::new().function("hold", move |_, _: Value| {
+        signal.add_permits(1);
+        let front = front.clone();
+        async move {
+            while front
+                .directory()
+                .snapshot()
+                .node(front.id())
+                .is_some_and(|own| own.state == NodeState::Ready)
+            {
+                sleep(Duration::from_millis(20)).await;
+            }
+            Ok("done")
+        }
+    });
+    let _peer = stage.published(Codec::Json, handlers, "peer.Who", json!(["hold"])).await;
+    let holding = stage.mesh.back.spawn(stage.mesh.back.client::<WhoClient>().hold());
+    timeout(PATIENCE, begun.acquire()).await.unwrap().unwrap().forget();
+    stage.mesh.front.shutdown().await;
+    assert_eq!(holding.await.unwrap().unwrap(), "done");
+}

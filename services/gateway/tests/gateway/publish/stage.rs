@@ -1,0 +1,83 @@
+//! A mesh with listeners for qtalk, and peers that dial them.
+
+use qmesh::{Node, NodeBuilder};
+use qmesh_gateway::{Gateway, PortAddress, Ports};
+use qmesh_qtalk::{Address, CallError, Codec, Dialer, Handlers, Peer, PeerConfig};
+use serde_json::Value;
+
+use crate::fixture::{Fixture, eventually, open_gateway};
+
+pub(super) const CODECS: [Codec; 2] = [Codec::Json, Codec::Cbor];
+
+/// The node `front` has a listener for each codec, beside its port for HTTP.
+pub(super) struct Stage {
+    pub(super) mesh: Fixture,
+    pub(super) listeners: Listeners,
+}
+
+pub(super) struct Listeners(Ports);
+
+impl Stage {
+    pub(super) async fn start() -> Self {
+        Self::with(open_gateway(), |back| back).await
+    }
+
+    pub(super) async fn with(gateway: Gateway, back: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
+        let mesh = Box::pin(Fixture::start(open_gateway(), back)).await;
+        Self { listeners: Listeners::open(gateway, &mesh.front).await, mesh }
+    }
+
+    /// A peer that has published these methods, and that both nodes know of.
+    pub(super) async fn published(
+        &self,
+        codec: Codec,
+        handlers: Handlers,
+        name: &str,
+        methods: Value,
+    ) -> Peer {
+        let peer = self.listeners.dial(codec, handlers).await;
+        publish(&peer, name, methods).await.unwrap();
+        assert_eq!(endpoints(&self.mesh.front, name), 1);
+        eventually("the other node knows it", async || endpoints(&self.mesh.back, name) == 1).await;
+        peer
+    }
+}
+
+impl Listeners {
+    pub(super) async fn open(gateway: Gateway, node: &Node) -> Self {
+        let address = |codec| PortAddress::Qtalk(format!("tcp://127.0.0.1:0?codec={codec}").parse().unwrap());
+        Self(Box::pin(gateway.open(node, CODECS.map(address))).await.unwrap())
+    }
+
+    pub(super) fn address(&self, codec: Codec) -> &Address {
+        let of_codec = self.0.addresses().iter().find_map(|port| match port {
+            PortAddress::Qtalk(listener) if listener.codec == codec => Some(&listener.address),
+            _ => None,
+        });
+        of_codec.unwrap()
+    }
+
+    pub(super) async fn dial(&self, codec: Codec, handlers: Handlers) -> Peer {
+        dial(self.address(codec), codec, handlers).await
+    }
+}
+
+pub(super) async fn dial(address: &Address, codec: Codec, handlers: Handlers) -> Peer {
+    Peer::new(Box::pin(Dialer::new().dial(address)).await.unwrap(), PeerConfig::new(codec), handlers)
+}
+
+/// Calls `qmesh.Publish`. The error is the text of the node.
+pub(super) async fn publish(peer: &Peer, name: &str, methods: Value) -> Result<(), String> {
+    peer.call("qmesh.Publish", &(name, methods)).await.map_err(text)
+}
+
+/// The error text of a call that the other side has answered.
+pub(super) fn text(error: CallError) -> String {
+    let CallError::Remote(text) = error else { panic!("{error}") };
+    text
+}
+
+/// How many nodes serve a service, as this node knows.
+pub(super) fn endpoints(node: &Node, service: &str) -> usize {
+    node.directory().snapshot().endpoints(service).len()
+}
