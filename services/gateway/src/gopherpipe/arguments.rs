@@ -28,6 +28,14 @@ const FREE_JSON_BYTES: usize = 256 << 10;
 
 type Converted = Result<(), ValueError>;
 
+/// What a method takes.
+#[derive(Clone, Copy)]
+pub(super) enum Takes<'a> {
+    Parameters(&'a Record),
+    /// This parameter is the list of all arguments, as in a published method that names no parameters.
+    List(&'a Field),
+}
+
 /// One argument on its way.
 struct Conversion<'a> {
     types: &'a Types,
@@ -42,7 +50,7 @@ struct Conversion<'a> {
 /// The body is no gob, does not fit the parameters, or becomes more than `bytes_max` bytes.
 pub(super) fn to_json(
     types: &Types,
-    parameters: &Record,
+    takes: Takes<'_>,
     body: &[u8],
     bytes_max: usize,
 ) -> Result<Vec<u8>, ValueError> {
@@ -53,7 +61,10 @@ pub(super) fn to_json(
     let json =
         Json::new(bytes_max.min(body.len().saturating_mul(GOB_GROWTH_MAX).saturating_add(FREE_JSON_BYTES)));
     let mut conversion = Conversion { types, gob: stream.decoder(), json, matcher: Matcher::default() };
-    conversion.parameters(stream.ty, parameters)?;
+    match takes {
+        Takes::Parameters(parameters) => conversion.parameters(stream.ty, parameters)?,
+        Takes::List(list) => conversion.only_argument(stream.ty, list)?,
+    }
     conversion.gob.finish()?;
     Ok(conversion.json.into_bytes())
 }
@@ -80,6 +91,18 @@ impl<'a> Conversion<'a> {
             }
         }?;
         self.json.put("}")
+    }
+
+    /// GopherPipe has one argument, and `struct{}{}` stands for none.
+    fn only_argument(&mut self, id: TypeId, list: &Field) -> Converted {
+        self.json.put("{")?;
+        self.json.key(&list.name)?;
+        self.json.put("[")?;
+        match self.gob.types.get(id)? {
+            GoType::Struct { fields, .. } if fields.is_empty() => self.gob.skip(id)?,
+            _ => self.value(id, &Type::Any)?,
+        }
+        self.json.put("]}")
     }
 
     /// Whether a struct has the only parameter as its field. Otherwise, the struct is that parameter.

@@ -8,7 +8,8 @@ use qmesh_schema::Form;
 use qmesh_services::outside::Named;
 
 use super::{
-    answer, arguments,
+    answer,
+    arguments::{self, Takes},
     envelope::{Envelope, EnvelopeError, UNARY},
     frames::hold,
     gob::Stream,
@@ -104,8 +105,11 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
             format!("{}/{} has a stream, and GopherPipe has only unary calls", contract.name(), called.name);
         return Err(refusal(Code::Unimplemented, text));
     }
-    let arguments =
-        arguments::to_json(contract.types(), &called.parameters, body, shared.limits.message_bytes_max);
+    let takes = match &called.parameters.fields[..] {
+        [list] if found.takes_all_arguments() => Takes::List(list),
+        _ => Takes::Parameters(&called.parameters),
+    };
+    let arguments = arguments::to_json(contract.types(), takes, body, shared.limits.message_bytes_max);
     let arguments = arguments.map_err(|why| refusal(Code::InvalidArgument, why.to_string()))?;
     Ok(Prepared { found, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
 }

@@ -7,7 +7,12 @@ use qmesh_schema::{Contract, Form, Lock, Part};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::Value;
 
-use super::{answer, arguments, envelope::Envelope, gob::Stream};
+use super::{
+    answer,
+    arguments::{self, Takes},
+    envelope::Envelope,
+    gob::Stream,
+};
 
 /// The JSON that an argument may become here.
 const JSON_BYTES: usize = 64 << 10;
@@ -89,7 +94,9 @@ pub fn gateway_gob(bytes: &[u8]) {
 
 fn convert(body: &[u8]) {
     for method in MIRROR.methods() {
-        let Ok(json) = arguments::to_json(MIRROR.types(), &method.parameters, body, JSON_BYTES) else {
+        let Ok(json) =
+            arguments::to_json(MIRROR.types(), Takes::Parameters(&method.parameters), body, JSON_BYTES)
+        else {
             continue;
         };
         serde_json::from_slice::<IgnoredAny>(&json).expect("an argument becomes JSON");

@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use super::{
+    arguments::Takes,
     envelope::{Envelope, EnvelopeError, UNARY},
     fuzzing::{Colour, Event, Kind as TreeKind, Label, MIRROR, Tree},
     gob::{GoField, GoType, GoTypes, Stream, TypeId, Writer},
@@ -34,7 +35,12 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 fn to_json(method: &str, body: &[u8]) -> Result<String, String> {
-    let json = arguments::to_json(MIRROR.types(), &MIRROR.method(method).unwrap().parameters, body, 4 << 20);
+    let json = arguments::to_json(
+        MIRROR.types(),
+        Takes::Parameters(&MIRROR.method(method).unwrap().parameters),
+        body,
+        4 << 20,
+    );
     json.map(|json| String::from_utf8(json).unwrap()).map_err(|why| why.to_string())
 }
 
@@ -103,6 +109,19 @@ fn the_envelope_of_a_real_client_is_read_and_written_byte_for_byte() {
     assert_eq!(to_json("text", &body).unwrap(), r#"{"value":"alice"}"#);
     assert_eq!(answer::to_gob(MIRROR.types(), &Type::Bool, b"true", 100).unwrap(), unhex("03020001"));
     assert_eq!(to_json("several", &unhex(MESSAGE)).unwrap(), r#"{"id":42,"from":"test","body":"hello"}"#);
+}
+
+#[test]
+fn a_method_that_takes_a_list_of_arguments_gets_the_one_argument_or_none() {
+    let list = Takes::List(&MIRROR.method("any").unwrap().parameters.fields[0]);
+    let unit = answer::to_gob(MIRROR.types(), &Type::Unit, b"null", 100).unwrap();
+    for (body, expected) in [
+        (unhex("080c0005616c696365"), r#"{"value":["alice"]}"#),
+        (unhex(MESSAGE), r#"{"value":[{"ID":42,"From":"test","Body":"hello"}]}"#),
+        (unit, r#"{"value":[]}"#),
+    ] {
+        assert_eq!(arguments::to_json(MIRROR.types(), list, &body, 100).unwrap(), expected.as_bytes());
+    }
 }
 
 #[test]
