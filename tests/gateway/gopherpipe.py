@@ -9,27 +9,41 @@ BUILT is the directory with `qmesh` and `qmesh-interop`. The client is the Go pr
 import subprocess
 from pathlib import Path
 
-from servers import free_port, servers
+from callers import make_certificate
+from servers import Server, Servers, free_port, servers
 
 SOURCES = Path(__file__).resolve().parent.parent / "gopherpipe"
 TIME_MAX = 180
 
 
+def run(*command: str | Path) -> None:
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=TIME_MAX)
+
+
+def mirror(here: Servers, name: str, *words: str) -> Server:
+    port = free_port()
+    return here.listening(here.node("qmesh-interop", "--name", name, "--gopherpipe", str(port), "--gateway-allow", "*", *words), port)
+
+
 def main() -> None:
     with servers() as here:
-        client, port = f"{here.folder}/client", free_port()
-        subprocess.run(["go", "build", "-o", client, *sorted(SOURCES.glob("*.go"))], check=True, timeout=TIME_MAX)
-        words = ("--name", "mirror", "--gopherpipe", str(port), "--without-proof", "gopher", "--gateway-allow", "*")
-        server = here.listening(here.node("qmesh-interop", *words), port)
+        client, ops, public = (f"{here.folder}/{name}" for name in ("client", "ops", "public"))
+        run("go", "build", "-o", client, *sorted(SOURCES.glob("*.go")))
 
-        print("plaintext:", end=" ", flush=True)
-        subprocess.run([client, server.address, "client/gopher"], check=True, timeout=TIME_MAX)
+        def check(what: str, server: Server, *words: str) -> None:
+            print(f"{what}:", end=" ", flush=True)
+            subprocess.run([client, server.address, *words], check=True, timeout=TIME_MAX)
 
-        issue = ("ca", "issue", "ops", "--client", "--out", f"{here.folder}/ops", "--data-dir", here.data_dir)
-        subprocess.run([f"{here.built}/qmesh", *issue], check=True, stdout=subprocess.DEVNULL, timeout=TIME_MAX)
-        files = [f"{here.folder}/ops/{name}.pem" for name in ("authority", "ops", "ops.key")]
-        print("TLS:", end=" ", flush=True)
-        subprocess.run([client, server.address, "client/ops", *files], check=True, timeout=TIME_MAX)
+        server = mirror(here, "mirror", "--without-proof", "gopher")
+        check("plaintext", server, "client/gopher")
+
+        run(f"{here.built}/qmesh", "ca", "issue", "ops", "--client", "--out", ops, "--data-dir", here.data_dir)
+        own = (f"{ops}/ops.pem", f"{ops}/ops.key.pem")
+        check("TLS with the node's certificate", server, "client/ops", "spiffe://dev/node/mirror", f"{ops}/authority.pem", *own)
+
+        make_certificate(public)
+        server = mirror(here, "public", "--gateway-cert", f"{public}.pem", "--gateway-key", f"{public}.key")
+        check("TLS with a public certificate", server, "client/ops", "api.shop.example", f"{public}.pem", *own)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 // Calls tests.Mirror of qmesh-interop with Go's own encoding/gob, and checks the answers.
 //
-//	main ADDRESS CALLER [AUTHORITY CERTIFICATE KEY]
+//	main ADDRESS CALLER [SERVER AUTHORITY CERTIFICATE KEY]
 //
-// CALLER is the name that the node has to give this program. With the three PEM files, the program speaks TLS.
-// tests/gateway/gopherpipe.py runs it.
+// CALLER is the name that the node has to give this program. With the further arguments, the program speaks TLS:
+// SERVER is a host name or the URI of a node, and the others are PEM files. tests/gateway/gopherpipe.py runs it.
 package main
 
 import (
@@ -47,21 +47,42 @@ func main() {
 	}
 }
 
-func dial(address string, files []string) net.Conn {
-	if len(files) == 0 {
+func dial(address string, secure []string) net.Conn {
+	if len(secure) == 0 {
 		conn, err := net.Dial("tcp", address)
 		must(err)
 		return conn
 	}
-	authority, err := os.ReadFile(files[0])
+	server := secure[0]
+	authority, err := os.ReadFile(secure[1])
 	must(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authority)
-	own, err := tls.LoadX509KeyPair(files[1], files[2])
+	own, err := tls.LoadX509KeyPair(secure[2], secure[3])
 	must(err)
-	conn, err := tls.Dial("tcp", address, &tls.Config{RootCAs: roots, ServerName: "mirror", Certificates: []tls.Certificate{own}})
+	config := &tls.Config{RootCAs: roots, ServerName: server, Certificates: []tls.Certificate{own}}
+	if strings.HasPrefix(server, "spiffe://") {
+		// A node's certificate has no host name, so verifyNode takes the place of Go's own check.
+		config.ServerName, config.InsecureSkipVerify, config.VerifyConnection = "", true, verifyNode(roots, server)
+	}
+	conn, err := tls.Dial("tcp", address, config)
 	must(err)
 	return conn
+}
+
+// verifyNode takes only a certificate that has this URI, and a chain to one of the roots.
+func verifyNode(roots *x509.CertPool, uri string) func(tls.ConnectionState) error {
+	return func(state tls.ConnectionState) error {
+		leaf, between := state.PeerCertificates[0], x509.NewCertPool()
+		for _, certificate := range state.PeerCertificates[1:] {
+			between.AddCert(certificate)
+		}
+		if len(leaf.URIs) != 1 || leaf.URIs[0].String() != uri {
+			return fmt.Errorf("the server is %v, not %s", leaf.URIs, uri)
+		}
+		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+		return err
+	}
 }
 
 func must(err error) {
