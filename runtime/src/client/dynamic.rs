@@ -15,6 +15,7 @@ use crate::{
     call::{CallError, Caller, Failure, Reason, key::CallKey, stream::Receiver},
     client::{
         CallOptions, Route,
+        attempts::StreamEndpoint,
         call::unreadable,
         raw::{self, Answered, attempts_by_name, route_to_method, terms_by_name},
         selection::Selection,
@@ -50,13 +51,17 @@ pub(crate) async fn methods(
     service: &str,
     timeout: Duration,
 ) -> Result<Vec<MethodInfo>, Failure> {
-    let described = match node.service(service) {
-        Some(local) => local.methods().iter().map(methods::describe).collect(),
+    let endpoint = match node.service(service) {
+        Some(local) => StreamEndpoint::Local(local),
+        // The service may also start on this node meanwhile.
         None => {
             let terms = terms_by_name(node, timeout)?;
-            let mut attempts = attempts_by_name(node, None, service, Vec::new(), terms);
-            attempts.reach_own_elsewhere().await?.open.opened.methods
+            attempts_by_name(node, None, service, Vec::new(), terms).reach_for_streams().await?
         }
+    };
+    let described: Vec<_> = match endpoint {
+        StreamEndpoint::Local(local) => local.methods().iter().map(methods::describe).collect(),
+        StreamEndpoint::Remote(channel) => channel.open.opened.methods,
     };
     let info = |method: OpenedMethod| MethodInfo {
         service: service.to_owned(),

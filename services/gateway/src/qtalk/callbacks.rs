@@ -1,6 +1,9 @@
 //! The functions that a peer passes as `{"$fnptr": id}`, as the references that a service takes as `Remote<…>`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use qmesh::{
@@ -50,12 +53,6 @@ struct Running {
     _counted: Taken,
 }
 
-/// A function in the arguments, and the value that its reference replaces.
-struct Pointer<'a> {
-    function: Function,
-    place: &'a mut Value,
-}
-
 /// The handler of a callback.
 #[derive(Clone)]
 struct PeerCallback {
@@ -89,36 +86,38 @@ impl Callbacks {
         if !str::from_utf8(&arguments).is_ok_and(|json| json.contains(POINTER)) {
             return Ok(arguments);
         }
-        let mut values: Map<String, Value> = serde_json::from_slice(&arguments)
-            .map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?;
-        let (contract, mut pointers) = (&found.service.contract, Vec::new());
-        for (name, value) in &mut values {
-            let parameter = found.method().parameters.fields.iter().find(|field| field.name == *name);
-            find(contract.types(), parameter.map_or(&Type::Any, |field| &field.ty), value, &mut pointers);
-        }
-        if pointers.is_empty() {
+        // The arguments are read twice, since their tree is too large to wait with.
+        let mut functions = BTreeSet::new();
+        visit(found, &arguments, &mut |function, _| {
+            if functions.len() <= SESSION_CALLBACKS_MAX {
+                functions.insert(function);
+            }
+        })?;
+        if functions.is_empty() {
             return Ok(arguments);
         }
+        let mut running = self.0.lock().await;
+        functions.retain(|function| !running.contains_key(function));
+        if running.len() + functions.len() > SESSION_CALLBACKS_MAX {
+            let text = format!(
+                "a session has at most {SESSION_CALLBACKS_MAX} callbacks: pass the same function again, or end \
+                 some by qmesh.Release"
+            );
+            return Err(Status::refusal(Code::ResourceExhausted, text));
+        }
         // The callbacks of this call join those of the session only if all of them start.
-        let (mut running, mut started) = (self.0.lock().await, BTreeMap::new());
-        for Pointer { function, place } in pointers {
-            if !running.contains_key(&function) && !started.contains_key(&function) {
-                if running.len() + started.len() >= SESSION_CALLBACKS_MAX {
-                    let text = format!(
-                        "a session has at most {SESSION_CALLBACKS_MAX} callbacks: pass the same function again, \
-                         or end some by qmesh.Release"
-                    );
-                    return Err(Status::refusal(Code::ResourceExhausted, text));
-                }
-                let description = function.description(contract.description())?;
-                let handler = PeerCallback::new(&function.id, &description, peer, calls);
-                started.insert(function.clone(), Running::start(shared, description, handler).await?);
-            }
-            let known = running.get(&function).unwrap_or_else(|| &started[&function]);
-            *place = known.callback.remote().to_string().into();
+        let mut started = BTreeMap::new();
+        for function in functions {
+            let description = function.description(found.service.contract.description())?;
+            let handler = PeerCallback::new(&function.id, &description, peer, calls);
+            let callback = Running::start(shared, description, handler).await?;
+            started.insert(function, callback);
         }
         running.append(&mut started);
-        Ok(Value::Object(values).to_string().into())
+        let referring = visit(found, &arguments, &mut |function, place| {
+            *place = running[&function].callback.remote().to_string().into();
+        })?;
+        Ok(referring.to_string().into())
     }
 
     /// Ends the callbacks that the arguments of `qmesh.Release` name.
@@ -143,25 +142,45 @@ impl Callbacks {
     }
 }
 
-/// Collects the functions that stand where the type has a reference. JSON is at most 128 levels deep.
-fn find<'a>(types: &Types, ty: &Type, value: &'a mut Value, found: &mut Vec<Pointer<'a>>) {
+/// Reads the arguments, and gives `each` every function that stands where the method takes a reference.
+fn visit(
+    found: &Found,
+    arguments: &[u8],
+    each: &mut dyn FnMut(Function, &mut Value),
+) -> Result<Value, Status> {
+    let mut values: Map<String, Value> = serde_json::from_slice(arguments)
+        .map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?;
+    for (name, value) in &mut values {
+        let parameter = found.method().parameters.fields.iter().find(|field| field.name == *name);
+        visit_value(
+            found.service.contract.types(),
+            parameter.map_or(&Type::Any, |field| &field.ty),
+            value,
+            each,
+        );
+    }
+    Ok(Value::Object(values))
+}
+
+/// JSON is at most 128 levels deep.
+fn visit_value(types: &Types, ty: &Type, value: &mut Value, each: &mut dyn FnMut(Function, &mut Value)) {
     let ty = type_of(types, ty, value);
     if let Type::String(text) = ty
         && let (Some(contract), Some(id)) = (text.remote_contract(), id_of(value))
     {
         let function = Function { id: id.to_owned(), contract: contract.to_owned() };
-        return found.push(Pointer { function, place: value });
+        return each(function, value);
     }
     match value {
         Value::Array(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                find(types, item_type(ty, index), item, found);
+                visit_value(types, item_type(ty, index), item, each);
             }
         }
         Value::Object(object) => {
             let member_types: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
             for (ty, member) in member_types.into_iter().zip(object.values_mut()) {
-                find(types, ty, member, found);
+                visit_value(types, ty, member, each);
             }
         }
         _ => {}

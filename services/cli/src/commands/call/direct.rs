@@ -86,23 +86,38 @@ async fn call(
     Ok(())
 }
 
-/// Sends standard input, and prints what the peer sends, until both directions have ended or the peer closes the
-/// channel. A terminal is not read.
+/// Runs the stream after Continue.
 async fn relay(
     first: Option<Json>,
     reader: FrameReader,
-    writer: FrameWriter,
+    mut writer: FrameWriter,
     codec: Codec,
     args: &Args,
 ) -> anyhow::Result<()> {
-    let (closed, mut writer) = (writer.closed(), writer);
+    let ended = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
+    if ended.is_err() && !args.raw {
+        // The half-close would look like the end of a complete stream. This fails if the stream was complete.
+        let _complete = timeout(FAREWELL, writer.fail("the caller has given up")).await;
+    }
+    ended
+}
+
+/// Sends standard input, and prints what the peer sends, until both directions have ended or the peer closes the
+/// channel. A terminal is not read.
+async fn exchange(
+    first: Option<Json>,
+    reader: FrameReader,
+    writer: &mut FrameWriter,
+    codec: Codec,
+    args: &Args,
+) -> anyhow::Result<()> {
+    let closed = writer.closed();
     let mut printing = pin!(print(first, reader, codec, args));
     if stdin().is_terminal() {
         return printing.await.map(drop);
     }
-    let mut sending = pin!(async {
-        if args.raw { send_bytes(&mut writer).await } else { send_values(&mut writer, codec).await }
-    });
+    let mut sending =
+        pin!(async { if args.raw { send_bytes(writer).await } else { send_values(writer, codec).await } });
     tokio::select! {
         biased;
         sent = &mut sending => {

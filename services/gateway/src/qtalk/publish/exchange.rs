@@ -10,8 +10,11 @@ use qmesh::{
 };
 use qmesh_qtalk::{CallError, FrameError, FrameReader, FrameWriter, Peer, Reply};
 use serde::de::IgnoredAny;
-use tokio::time::{Instant, timeout_at};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{PeerMethod, method::excerpt, values::Converter};
 
@@ -23,12 +26,16 @@ const RETURN_BYTES_MAX: usize = 16 << 20;
 const ERROR_BYTES_MAX: usize = 4096;
 /// How long a peer may take for a one-way send, which has no deadline.
 const ONE_WAY_MAX: Duration = Duration::from_secs(60);
+/// How long a peer has to take the frame that says that its stream was cut.
+const CUT_NOTICE_MAX: Duration = Duration::from_secs(1);
 
 /// The frames that a peer sends after Continue, while the caller's stream goes to the peer.
 struct Frames {
     reader: FrameReader,
     /// None once the caller's stream is complete.
-    uploading: Option<AbortOnDropHandle<Result<(), Failure>>>,
+    uploading: Option<JoinHandle<Result<(), Failure>>>,
+    /// Cuts a stream that is not complete when the call ends.
+    _ends_upload: DropGuard,
 }
 
 /// Calls the function of `method`. Dropping the future or the items closes the channel, and drops `hold`.
@@ -74,14 +81,13 @@ async fn exchange(
         return Err(unknown(Reason::BadReply, detail).into());
     }
     let upload = call.upload.take().filter(|_| continues);
+    let ended = CancellationToken::new();
     // A peer may take the end of its input for a cancel, so a writer without a stream stays open.
     let (uploading, idle_writer) = match upload {
-        Some(items) => {
-            (Some(AbortOnDropHandle::new(cx.node_ref().spawn(send(items, writer, converter)))), None)
-        }
+        Some(items) => (Some(cx.node_ref().spawn(send(items, writer, converter, ended.clone()))), None),
         None => (None, Some(writer)),
     };
-    let frames = Frames { reader, uploading };
+    let frames = Frames { reader, uploading, _ends_upload: ended.drop_guard() };
     // Continue comes with a value, which is null unless it is an item.
     let is_null = |value: &Bytes| matches!(peer.codec().decode::<Option<IgnoredAny>>(value), Ok(None));
     let first = Some(value).filter(|value| !(method.upload || method.download) || !is_null(value));
@@ -98,38 +104,43 @@ async fn exchange(
     Ok(RawBody::Value(converter.answer(&values).map_err(|why| unreadable(&why))?).into())
 }
 
-/// Sends a frame for each item, and then the half-close.
+/// Sends the caller's stream. Its last frame is that of a failure, unless the stream is complete before `ended`.
 async fn send(
-    mut items: Receiver<Bytes>,
+    items: Receiver<Bytes>,
     mut writer: FrameWriter,
     converter: Converter,
+    ended: CancellationToken,
 ) -> Result<(), Failure> {
-    let failure = loop {
-        let frame = match items.recv().await {
-            Ok(Some(item)) => converter.for_peer(item),
-            Ok(None) => return Ok(()),
-            Err(cut) => {
-                break unknown(cut.reason(), format!("the caller's stream was cut: {}", cut.detail()));
-            }
-        };
-        let sent = match frame {
-            Ok(frame) => writer.send(frame).await,
-            Err(why) => {
-                break unknown(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"));
-            }
-        };
-        match sent {
+    let sent = ended.run_until_cancelled(send_items(items, &mut writer, converter)).await;
+    let sent = sent
+        .unwrap_or_else(|| Err(unknown(Reason::Cancelled, "the call has ended before the caller's stream")));
+    // The half-close that follows would look like the end of a complete stream.
+    if let Err(failure) = &sent
+        && !matches!(timeout(CUT_NOTICE_MAX, writer.fail(failure.detail())).await, Ok(Ok(())))
+    {
+        tracing::debug!(target: "qmesh::gateway", "a peer does not learn that its stream was cut");
+    }
+    sent
+}
+
+async fn send_items(
+    mut items: Receiver<Bytes>,
+    writer: &mut FrameWriter,
+    converter: Converter,
+) -> Result<(), Failure> {
+    let cut = |cut: Failure| unknown(cut.reason(), format!("the caller's stream was cut: {}", cut.detail()));
+    let wrong =
+        |why: String| unknown(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"));
+    while let Some(item) = items.recv().await.map_err(cut)? {
+        let frame = converter.for_peer(item).map_err(wrong)?;
+        match writer.send(frame).await {
             Ok(()) => {}
             // The peer takes no more items, or is gone. The reader learns which.
-            Err(FrameError::Channel(_) | FrameError::Session(_)) => return Ok(()),
-            Err(error) => break broken(&error),
+            Err(FrameError::Channel(_) | FrameError::Session(_)) => break,
+            Err(error) => return Err(broken(&error)),
         }
-    };
-    // The half-close that follows would look like the end of a complete stream.
-    if let Err(error) = writer.fail(failure.detail()).await {
-        tracing::debug!(target: "qmesh::gateway", %error, "a peer does not learn that its stream was cut");
     }
-    Err(failure)
+    Ok(())
 }
 
 impl Frames {

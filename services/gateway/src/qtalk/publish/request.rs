@@ -1,11 +1,11 @@
 //! The call `qmesh.Publish`, with which a peer of a listener publishes itself.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use qmesh::Caller;
+use qmesh::{Caller, description::Description};
 use qmesh_qtalk::Peer;
 use serde_json::value::RawValue;
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use super::{Offer, PeerMethod, Publication, method::excerpt};
@@ -15,6 +15,8 @@ use crate::shared::Shared;
 const SESSION_SERVICES_MAX: usize = 8;
 /// The most bytes of the arguments of `qmesh.Publish`, as JSON.
 const PUBLISH_BYTES_MAX: usize = 64 << 10;
+/// How long the answer waits for the gateway to know the new methods.
+const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// What one session has published, by the names of the services.
 #[derive(Debug, Default)]
@@ -58,11 +60,22 @@ impl Publications {
         if published.len() >= SESSION_SERVICES_MAX {
             return Err(format!("a session publishes at most {SESSION_SERVICES_MAX} services"));
         }
-        published.insert(name, shared.publisher.accept(offer).await.map_err(|why| why.to_string())?);
+        let offered = signatures(&offer.description);
+        published.insert(name.clone(), shared.publisher.accept(offer).await.map_err(|why| why.to_string())?);
+        // The gateway may still have the methods of an earlier peer, with another order of parameters.
+        let mut catalog = shared.catalog.watch();
+        let known = catalog.wait_for(|services| {
+            services.get(&name).is_some_and(|service| signatures(service.contract.description()) == offered)
+        });
+        let _is_late = timeout(CATALOG_WAIT_MAX, known).await.is_err();
         Ok(())
     }
 
     pub(crate) async fn is_empty(&self) -> bool {
         self.0.lock().await.is_empty()
     }
+}
+
+fn signatures(description: &Description) -> Vec<String> {
+    description.methods.iter().map(|method| method.signature.clone()).collect()
 }

@@ -94,7 +94,7 @@ fn functions() -> Handlers {
         })
 }
 
-/// Adds `sum`, which reports why its stream broke.
+/// Adds `sum`, which reports each zero, and why its stream broke.
 fn with_sum(handlers: Handlers, broken: mpsc::Sender<FrameError>) -> Handlers {
     handlers.raw("sum", move |call: Call| {
         let broken = broken.clone();
@@ -103,6 +103,7 @@ fn with_sum(handlers: Handlers, broken: mpsc::Sender<FrameError>) -> Handlers {
             let (mut reader, mut writer) = call.proceed(null).await?;
             loop {
                 match reader.receive().await {
+                    Ok(Some(frame)) if *frame == [0] => broken.send(FrameError::Missing("a summand")).await?,
                     Ok(Some(frame)) => sum += Codec::Cbor.decode::<u32>(&frame)?,
                     Ok(None) => return Ok(writer.send_value(&sum).await?),
                     Err(error) => {
@@ -211,6 +212,16 @@ async fn streams_are_frames_after_continue_and_a_cut_stream_is_never_complete() 
         assert_eq!(failure.outcome(), Outcome::Unknown);
         let heard = timeout(PATIENCE, told.recv()).await.unwrap().unwrap();
         assert!(matches!(&heard, FrameError::Failed(why) if why.contains("the disk broke")), "{heard}");
+
+        // The call is cancelled while its stream is open.
+        let (_numbers, upload) = qmesh::stream::<u32>(1);
+        let upload = Receiver::from_stream(futures_util::StreamExt::chain(Receiver::of([0]), upload));
+        tokio::select! {
+            sum = tools.sum(0, upload) => panic!("{sum:?}"),
+            begun = told.recv() => assert!(matches!(begun, Some(FrameError::Missing(_)))),
+        }
+        let heard = timeout(PATIENCE, told.recv()).await.unwrap().unwrap();
+        assert!(matches!(heard, FrameError::Failed(_)), "a cancel looks like {heard}");
 
         let (numbers, upload) = qmesh::stream(1);
         let mut doubled = tools.double(upload).await.unwrap();

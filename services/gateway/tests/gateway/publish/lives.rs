@@ -75,12 +75,29 @@ async fn a_peer_comes_back_with_other_methods_and_old_clients_reach_it() {
     assert_eq!(who.name().await.unwrap(), "old");
 
     let new = stage.listeners.dial(Codec::Json, named("new", &held)).await;
-    let methods = || json!(["also", "name"]);
+    let methods = || json!([{"name": "also", "selector": "name"}, "name"]);
     assert!(publish(&new, "peer.Who", methods()).await.unwrap_err().contains("with other methods"));
     old.session().close();
     // The client makes no call meanwhile, so it keeps its channel to the old service.
     eventually("the name is free", async || publish(&new, "peer.Who", methods()).await.is_ok()).await;
+    assert_eq!(
+        new.call::<String>("peer.Who.Also", &[0; 0]).await.unwrap(),
+        "new",
+        "the gateway knows the method"
+    );
     assert_eq!(who.name().await.unwrap(), "new");
+}
+
+#[tokio::test]
+async fn a_question_that_waits_finds_a_peer_of_its_own_node() {
+    let stage = Stage::start().await;
+    let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+    let (described, published) = tokio::join!(
+        Box::pin(stage.mesh.front.describe("peer.Who")),
+        publish(&peer, "peer.Who", json!(["name"]))
+    );
+    published.unwrap();
+    assert_eq!(described.unwrap().methods[0].name, "name");
 }
 
 #[tokio::test]
