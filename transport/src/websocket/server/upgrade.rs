@@ -8,7 +8,7 @@ use tokio_tungstenite::{
     tungstenite::{
         client::IntoClientRequest as _,
         handshake::server::{ErrorResponse, Response},
-        http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE},
+        http::{HeaderMap, HeaderValue, Request, StatusCode, header::CONTENT_TYPE},
     },
 };
 
@@ -31,7 +31,7 @@ impl WebSocket {
             check(request).map(|()| response).map_err(|why| {
                 let mut refusal = ErrorResponse::new(Some(why));
                 *refusal.status_mut() = StatusCode::FORBIDDEN;
-                refusal.headers_mut().insert(CONTENT_TYPE, "text/plain".try_into().expect("it is ASCII"));
+                refusal.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
                 refusal
             })
         };
