@@ -1,3 +1,5 @@
+//! Sessions over each carrier, and what each carrier refuses.
+
 use std::{io::ErrorKind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
