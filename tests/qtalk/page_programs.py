@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The programs of examples/qtalk: docs/qtalk-programs.md shows what their files say, and they do what the page says.
 
-    programs.py BUILT
+    page_programs.py BUILT
 
 BUILT is the directory with `qmesh`. It needs `go`, `node`, `chromium`, and the packages `playwright` and those of requirements.txt.
 """
