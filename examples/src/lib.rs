@@ -1,5 +1,5 @@
 //! Short examples, in the order to read them. To run one:
-//! `cargo run -p qmesh-examples --example hello`.
+//! `cargo run --example hello`.
 //!
 //! - `hello`: a trait, a struct, two nodes, a call by name
 //! - `failover`: three nodes serve, two of them go away, and no call fails

@@ -1,7 +1,7 @@
 //! A list that several browsers edit and see live, and that survives the death of any of its nodes.
 //!
 //! ```sh
-//! cargo run -p qmesh-examples --example web [ADDRESS [DIRECTORY]]
+//! cargo run --example web [ADDRESS [DIRECTORY]]
 //! ```
 //!
 //! The command starts three processes, and starts each again when it dies: a gateway, and two nodes for the

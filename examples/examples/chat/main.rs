@@ -5,8 +5,8 @@
 //! To try it by hand, start the room and each member in a terminal of its own:
 //!
 //! ```sh
-//! cargo run -p qmesh-examples --example chat -- serve
-//! cargo run -p qmesh-examples --example chat -- join ada
+//! cargo run --example chat -- serve
+//! cargo run --example chat -- join ada
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example says what it shows")]
