@@ -93,7 +93,7 @@ impl<C: Contract> Invocation<C> {
         let metrics = self
             .client
             .route()
-            .metrics(node, C::METHODS)
+            .metrics(node, C::NAME, C::METHODS)
             .map(|metrics| MeasuredMethod { metrics, number: self.method });
         let CallTrace { trace, recorded } =
             telemetry::begin(node.telemetry(), target, CallShape::of(method), metrics, keeping);

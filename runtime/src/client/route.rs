@@ -166,9 +166,16 @@ impl Route {
         self.table.load().remotes().any(|remote| remote.node() == node)
     }
 
-    /// Where the calls are measured, if they are.
-    pub(crate) fn metrics(&self, node: &NodeInner, methods: &'static [Method]) -> Option<&Arc<CallMetrics>> {
-        self.metrics.get_or_init(|| node.telemetry().side(&self.spec.service, methods, true)).as_ref()
+    /// Where the calls are measured, if they are. Any caller can make up the service of a reference, so the label is
+    /// the name of the `contract` then.
+    pub(crate) fn metrics(
+        &self,
+        node: &NodeInner,
+        contract: &str,
+        methods: &'static [Method],
+    ) -> Option<&Arc<CallMetrics>> {
+        let label = || if self.spec.target.is_some() { contract } else { &self.spec.service };
+        self.metrics.get_or_init(|| node.telemetry().side(label(), methods, true)).as_ref()
     }
 
     /// The codec of this route's channels on a session.

@@ -16,10 +16,18 @@ use crate::{
 /// Routes that a node keeps while no client uses them. A program may make clients for any number of
 /// names.
 const UNUSED_MAX: usize = 256;
+/// The same for the routes of references, of which a program may have thousands.
+const UNUSED_REFERENCES_MAX: usize = 2048;
 
 /// The routes, by the name of the service, the codec, and the target of a reference.
 #[derive(Debug, Default)]
-pub(crate) struct Routes(DashMap<RouteKey, Arc<Route>>);
+pub(crate) struct Routes {
+    by_name: Table,
+    /// These are apart, so that many references do not push the routes of services out.
+    by_reference: Table,
+}
+
+type Table = DashMap<RouteKey, Arc<Route>>;
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct RouteKey {
@@ -41,7 +49,11 @@ pub(crate) fn route_of(
     let idempotent: Vec<_> = contract.iter().map(|method| method.idempotent).collect();
     let is_same = |known: &Route| known.spec.methods == requested && known.spec.idempotent == idempotent;
     let key = RouteKey { service: service.into(), codec, target };
-    let known = routes.0.get(&key).map(|route| Arc::clone(&route));
+    let (table, unused_max) = match target {
+        None => (&routes.by_name, UNUSED_MAX),
+        Some(_) => (&routes.by_reference, UNUSED_REFERENCES_MAX),
+    };
+    let known = table.get(&key).map(|route| Arc::clone(&route));
     if let Some(known) = known.filter(|known| is_same(known)) {
         return known;
     }
@@ -54,34 +66,36 @@ pub(crate) fn route_of(
         target,
     };
     let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
-    let kept = routes.keep(key, &route);
+    let kept = keep(table, unused_max, key, &route);
     // A second contract of the same name has a route of its own, which is not shared.
     if is_same(&kept) { kept } else { route }
 }
 
-impl Routes {
-    /// Keeps a route, unless there is one for that key. Returns the one that is kept.
-    fn keep(&self, key: RouteKey, route: &Arc<Route>) -> Arc<Route> {
-        if self.0.len() >= UNUSED_MAX {
-            self.0.retain(|_, route| Arc::strong_count(route) > 1);
-        }
-        Arc::clone(&self.0.entry(key).or_insert_with(|| Arc::clone(route)))
+/// Keeps a route, unless there is one for that key. Returns the one that is kept.
+fn keep(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) -> Arc<Route> {
+    if table.len() >= unused_max {
+        table.retain(|_, route| Arc::strong_count(route) > 1);
     }
+    Arc::clone(&table.entry(key).or_insert_with(|| Arc::clone(route)))
 }
 
 // === impl Routes ===
 
 impl KeptRoutes for Routes {
     fn retries_left(&self) -> Option<u64> {
-        self.0.iter().map(|route| route.budget.left()).min()
+        self.by_name.iter().chain(&self.by_reference).map(|route| route.budget.left()).min()
     }
 
     fn are_used_for(&self, peer: NodeId, time: Duration) -> bool {
-        self.0.iter().any(|route| route.leads_to(peer) && route.was_used_within(time))
+        self.by_name
+            .iter()
+            .chain(&self.by_reference)
+            .any(|route| route.leads_to(peer) && route.was_used_within(time))
     }
 
     fn clear(&self) {
-        self.0.clear();
+        self.by_name.clear();
+        self.by_reference.clear();
     }
 
     fn as_any(&self) -> &dyn Any {

@@ -199,3 +199,18 @@ async fn programs_without_a_contract_start_and_call_callbacks() {
     );
     mesh.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_references_keep_their_channels_and_those_of_services() {
+    let mesh = counters().await;
+    let caller = mesh.node(1);
+    mesh.client::<CounterClient>(1).at("node-0").add(0).await.unwrap();
+    let mut callbacks = Vec::new();
+    for _ in 0..300 {
+        let callback = start(&mesh.node(0)).await;
+        callback.remote().client(&caller).add(1).await.unwrap();
+        callbacks.push(callback);
+    }
+    sleep(Duration::from_millis(100)).await;
+    assert!(actors(&caller, "channel").len() > 300, "{:?}", caller.tree());
+}
