@@ -157,6 +157,12 @@ impl QuicWriter {
         let _ended = self.0.finish();
     }
 
+    /// Breaks the stream off, so that its reader gets an error.
+    pub fn reset(&mut self, code: u32) {
+        // Fails only for a stream that has ended.
+        let _ended = self.0.reset(code.into());
+    }
+
     /// Resolves to true when the other side has stopped reading or the connection has ended, and to false when
     /// the other side has received all of a finished stream.
     pub fn stopped(&self) -> impl Future<Output = bool> + Send + Sync + use<> {

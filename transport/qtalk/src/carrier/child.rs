@@ -38,9 +38,13 @@ impl AsyncRead for Output {
         }
         // Children of the child may hold the pipe open after its end.
         let _status = ready!(pin!(self.child.wait()).poll(cx))?;
-        match Pin::new(&mut self.pipe).poll_read(cx, buffer) {
-            Poll::Ready(read) => Poll::Ready(read),
-            Poll::Pending => Poll::Ready(Ok(())),
+        // The runtime may not have heard of the child's last bytes yet.
+        #[cfg(unix)]
+        match rustix::io::read(&self.pipe, buffer.initialize_unfilled()) {
+            Ok(bytes) => buffer.advance(bytes),
+            Err(rustix::io::Errno::AGAIN) => {}
+            Err(error) => return Poll::Ready(Err(error.into())),
         }
+        Poll::Ready(Ok(()))
     }
 }

@@ -126,6 +126,24 @@ async fn quic_has_the_bytes_of_qtalks_binding() {
     assert!(matches!(raw.end(), Some(QuicEnd::There)));
 }
 
+#[tokio::test]
+async fn over_quic_a_dropped_reader_holds_nobody_up_and_a_cut_write_does_not_look_whole() {
+    let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
+    let (dialer, address) = (Dialer::new(), listener.address().clone());
+    let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
+    let (ours, theirs, much) = (ours.unwrap(), theirs.unwrap().session, Bytes::from(vec![7; 2 << 20]));
+
+    let mut opened = ours.open().await.unwrap();
+    let (reader, _writer) = theirs.accept().await.unwrap().split();
+    drop(reader);
+    opened.write(much.clone()).await.unwrap();
+
+    let (mut opened, mut accepted) = (ours.open().await.unwrap(), theirs.accept().await.unwrap());
+    assert!(futures_util::FutureExt::now_or_never(opened.write(much)).is_none());
+    drop(opened);
+    accepted.read_to_end(&mut Vec::new()).await.unwrap_err();
+}
+
 async fn upgrade(listener: &mut Listener, origin: &str) -> (io::Result<WebSocket>, io::Result<Visitor>) {
     let address = listener.address().clone();
     let connect = async {

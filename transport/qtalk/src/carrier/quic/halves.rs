@@ -38,11 +38,12 @@ pub(crate) struct Reader {
 
 #[derive(Debug)]
 pub(crate) struct Writer {
-    /// `None` only while this is dropped.
-    half: Option<QuicWriter>,
+    half: QuicWriter,
     /// What a cancelled write has left.
     rest: Bytes,
     is_finished: bool,
+    /// Whether the stream was broken off.
+    is_cut: bool,
     stream: Arc<Stream>,
 }
 
@@ -55,8 +56,13 @@ pub(super) fn split(
 ) -> (Reader, Writer) {
     let (awaits_first_byte, link, dropped) = (place.is_none(), Arc::clone(link), CancellationToken::new());
     let stream = Arc::new(Stream { reader: Mutex::new(reader), link, dropped, _place: place });
-    let writer =
-        Writer { half: Some(writer), rest: Bytes::new(), is_finished: false, stream: Arc::clone(&stream) };
+    let writer = Writer {
+        half: writer,
+        rest: Bytes::new(),
+        is_finished: false,
+        is_cut: false,
+        stream: Arc::clone(&stream),
+    };
     (Reader { stream, awaits_first_byte }, writer)
 }
 
@@ -101,6 +107,25 @@ impl Reader {
     }
 }
 
+impl Drop for Reader {
+    /// Throws the peer's data away while the writer lives, since unread data would use up the connection's window.
+    fn drop(&mut self) {
+        let (stream, dropped) = (Arc::downgrade(&self.stream), self.stream.dropped.clone());
+        let discard = poll_fn(move |cx| {
+            let Some(stream) = stream.upgrade() else { return Poll::Ready(()) };
+            let mut room = [MaybeUninit::uninit(); CHUNK_BYTES];
+            let mut buffer = ReadBuf::uninit(&mut room);
+            if ready!(stream.reader.lock().poll_read(cx, &mut buffer)).is_err() || buffer.filled().is_empty()
+            {
+                return Poll::Ready(());
+            }
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        });
+        self.stream.link.runtime.spawn(dropped.run_until_cancelled_owned(discard));
+    }
+}
+
 // === impl Writer ===
 
 impl Writer {
@@ -130,21 +155,24 @@ impl Writer {
         Poll::Ready(Ok(()))
     }
 
-    /// The rest of a cancelled write is thrown away.
+    /// After a cancelled write the stream breaks off, so that it does not look whole.
     pub(crate) fn close_write(&mut self) {
-        (self.rest, self.is_finished) = (Bytes::new(), true);
-        self.half.iter_mut().for_each(QuicWriter::finish);
+        self.is_finished = true;
+        if std::mem::take(&mut self.rest).is_empty() {
+            self.half.finish();
+        } else {
+            self.is_cut = true;
+            self.half.reset(CLOSE_CODE);
+        }
     }
 
     pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let stopped = self.half.as_ref().map(QuicWriter::stopped);
+        let stopped = self.half.stopped();
         let (connection, dropped) = (self.stream.link.connection.clone(), self.stream.dropped.clone());
         async move {
             let closed = async {
                 // After the peer has all of our half, QUIC tells nothing more of its reading.
-                if let Some(stopped) = stopped
-                    && !stopped.await
-                {
+                if !stopped.await {
                     connection.closed().await;
                 }
             };
@@ -153,27 +181,24 @@ impl Writer {
     }
 
     fn poll_part(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
-        match &mut self.half {
-            _ if self.stream.link.closing.is_cancelled() => Poll::Ready(Err(self.stream.failure())),
-            Some(half) if !self.is_finished => {
-                half.poll_write(cx, data).map_err(|_ended| self.stream.failure())
-            }
-            _ => Poll::Ready(Err(ChannelError::WriteClosed)),
+        if self.is_finished {
+            return Poll::Ready(Err(ChannelError::WriteClosed));
         }
+        if self.stream.link.closing.is_cancelled() {
+            return Poll::Ready(Err(self.stream.failure()));
+        }
+        self.half.poll_write(cx, data).map_err(|_ended| self.stream.failure())
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        let (link, Some(mut half)) = (&self.stream.link, self.half.take()) else { return };
-        half.finish();
-        // The connection stays open until the peer has these bytes.
-        let received = timeout_later(link.stall_timeout, half.stopped());
-        link.finishing.spawn_on(received, &link.runtime);
+        self.close_write();
+        if !self.is_cut {
+            // The connection stays open until the peer has these bytes. A timer needs the runtime of the task.
+            let (link, received) = (&self.stream.link, self.half.stopped());
+            let limit = link.stall_timeout;
+            link.finishing.spawn_on(async move { timeout(limit, received).await }, &link.runtime);
+        }
     }
-}
-
-/// A timer needs a runtime, which a drop may not have.
-async fn timeout_later(limit: std::time::Duration, received: impl Future<Output = bool>) {
-    let _late = timeout(limit, received).await;
 }
