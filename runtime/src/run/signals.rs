@@ -39,12 +39,6 @@ pub struct Signals {
     hangup: Option<tokio::signal::unix::Signal>,
 }
 
-/// Runs a node until a signal comes, and then shuts it down. A second signal ends it at once.
-pub async fn run_until_signal(node: Node, mut signals: Signals, reload: impl FnMut()) -> ExitCode {
-    work_until_signal(&node, &mut signals, reload, pending()).await;
-    shut_down(&node, signals).await
-}
-
 /// Does endless work with a node until a signal comes. Meanwhile, the service manager is notified
 /// of the node's state, and `reload` runs on SIGHUP.
 pub async fn work_until_signal(

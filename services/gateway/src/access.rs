@@ -48,7 +48,7 @@ pub(crate) fn forbidden(caller: &Caller, service: &str, method: &str) -> Status 
     Status::refusal(Code::PermissionDenied, text)
 }
 
-fn is_anonymous(caller: &Caller) -> bool {
+pub(crate) fn is_anonymous(caller: &Caller) -> bool {
     caller.name() == ANONYMOUS && caller.role() == Role::Client && caller.identity().is_none()
 }
 
@@ -109,7 +109,8 @@ impl Shared {
     /// The caller's token has expired at `until`, or its certificate is revoked.
     pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
         if until.is_some_and(|until| until <= self.node.now()) {
-            return Err(Status::refusal(Code::Unauthenticated, "the token has expired"));
+            let proof = if caller.identity().is_some() { "certificate" } else { "token" };
+            return Err(Status::refusal(Code::Unauthenticated, format!("the {proof} has expired")));
         }
         if caller.identity().is_some_and(|peer| self.node.credentials().revocations().revoke(peer)) {
             return Err(Status::refusal(Code::Unauthenticated, "the certificate is revoked"));

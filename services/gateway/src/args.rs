@@ -53,7 +53,8 @@ pub struct GatewayArgs {
     #[arg(long, env = "QMESH_GATEWAY_CONTRACTS", value_name = "FILE", value_parser = paths::parser())]
     gateway_contracts: Option<PathBuf>,
     /// Serve the mesh's services to qtalk peers: tcp://, tls://, ws://, wss:// or quic:// with HOST:PORT,
-    /// unix:///PATH, or stdio:. Add ?codec=cbor for CBOR. May be repeated. The --gateway-… flags apply.
+    /// unix:///PATH, or stdio:. Add ?codec=cbor for CBOR, and ?as=NAME to let peers without proof in as
+    /// client/NAME. May be repeated. The --gateway-… flags apply.
     #[arg(long, env = "QMESH_QTALK", value_name = "ADDRESS", value_delimiter = ',')]
     qtalk: Vec<ListenAddress>,
     /// Let qtalk peers publish services under these names: 'tools.*' for every peer with a name,
@@ -157,7 +158,7 @@ impl GatewayArgs {
                 );
             }
             gateway = gateway.trust_loopback();
-        } else if self.callers.need_certificates() {
+        } else if self.callers.need_certificates() && self.qtalk.iter().all(|one| one.peer_name.is_none()) {
             tracing::warn!(target: "qmesh::gateway", "only callers with a certificate of the mesh get in; see --tokens and --without-proof");
         }
         if let Some(chain) = &self.gateway_cert {
@@ -179,11 +180,12 @@ impl GatewayArgs {
             return Err(ProgramError::usage("--qtalk stdio: is given twice").hint("leave one out"));
         }
         let is_shut = |settings: &&ListenAddress| match settings.address {
+            _ if settings.peer_name.is_some() => false,
             Address::Ws(..) => self.callers.need_certificates(),
             _ => !settings.carries_proof() && self.callers.without_proof.is_none(),
         };
         let Some(shut) = self.qtalk.iter().find(is_shut).filter(|_| !trusts_loopback) else { return Ok(()) };
-        let hint = "name its peers: --without-proof NAME makes each of them client/NAME\n\
+        let hint = "name its peers: ?as=NAME behind the address, or --without-proof NAME for all ports, makes them client/NAME\n\
                     or listen where they can show proof: a certificate at tls:// and quic://, --tokens at ws://";
         Err(ProgramError::usage(format!("no qtalk peer could get in at {}", shut.address)).hint(hint))
     }

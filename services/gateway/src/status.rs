@@ -79,7 +79,17 @@ impl Status {
     /// The text for a caller whose errors are only texts. It begins with the outcome, unless it is the service's
     /// own error.
     pub(crate) fn sentence(&self) -> String {
-        let Some(outcome) = self.outcome else { return self.text.clone() };
+        let Some(outcome) = self.outcome else {
+            // A service may pass on the failure of its own call, and a peer must not take that for its own outcome.
+            let misleads = ["not sent", "not executed", "the call was not"]
+                .iter()
+                .any(|start| self.text.starts_with(start));
+            return if misleads {
+                format!("the service has run, and failed: {}", self.text)
+            } else {
+                self.text.clone()
+            };
+        };
         // The text of a failure has the outcome behind the name of the method.
         format!("{outcome}: {}", self.text.replacen(&format!("{outcome}: "), "", 1))
     }

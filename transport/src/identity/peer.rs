@@ -1,6 +1,6 @@
 //! The identity of a peer, as its certificate proves it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::SystemTime};
 
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -80,6 +80,12 @@ impl PeerIdentity {
     #[must_use]
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.0.certificate
+    }
+
+    /// When the peer's certificate expires. `None` if its dates cannot be read.
+    #[must_use]
+    pub fn valid_until(&self) -> Option<SystemTime> {
+        Some(CertificateFields::of(&self.0.certificate)?.validity()?.not_after)
     }
 
     /// The verified chain behind the certificate.

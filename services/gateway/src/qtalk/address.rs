@@ -15,6 +15,9 @@ pub struct ListenAddress {
     /// With `bytes=frames`, a stream of bytes has frames as other streams do, so that a peer learns of its failure.
     /// Default: `bytes=raw`.
     pub frames_bytes: bool,
+    /// `as=NAME`, the rule of this listener: a peer that shows no proof is `client/NAME`. Default: the rule of the
+    /// gateway's [`Callers`](crate::Callers).
+    pub peer_name: Option<String>,
 }
 
 /// Why a text is no [`ListenAddress`].
@@ -25,7 +28,9 @@ pub enum ListenAddressError {
     #[error(transparent)]
     Address(#[from] AddressError),
     /// This part behind the `?` is no setting.
-    #[error("`{0}` is no setting of a listener: write codec=json, codec=cbor, bytes=raw or bytes=frames")]
+    #[error(
+        "`{0}` is no setting of a listener: write codec=json, codec=cbor, bytes=raw, bytes=frames, or as=NAME with up to 63 of a-z, 0-9, `-`, `_` and `.`"
+    )]
     Setting(String),
 }
 
@@ -33,7 +38,7 @@ pub enum ListenAddressError {
 
 impl From<Address> for ListenAddress {
     fn from(address: Address) -> Self {
-        Self { address, codec: Codec::Json, frames_bytes: false }
+        Self { address, codec: Codec::Json, frames_bytes: false, peer_name: None }
     }
 }
 
@@ -49,7 +54,12 @@ impl FromStr for ListenAddress {
                 "codec=cbor" => parsed.codec = Codec::Cbor,
                 "bytes=raw" => parsed.frames_bytes = false,
                 "bytes=frames" => parsed.frames_bytes = true,
-                _ => return Err(ListenAddressError::Setting(setting.to_owned())),
+                _ => {
+                    let name = setting.strip_prefix("as=").map(|name| name.trim_start_matches("client/"));
+                    let name = name.filter(|name| qmesh::Caller::outside(name).is_some());
+                    parsed.peer_name =
+                        Some(name.ok_or_else(|| ListenAddressError::Setting(setting.to_owned()))?.to_owned());
+                }
             }
         }
         Ok(parsed)
@@ -58,12 +68,12 @@ impl FromStr for ListenAddress {
 
 impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let settings = match (self.codec, self.frames_bytes) {
-            (Codec::Cbor, false) => "?codec=cbor",
-            (Codec::Cbor, true) => "?codec=cbor&bytes=frames",
-            (_, false) => "",
-            (_, true) => "?bytes=frames",
-        };
-        write!(f, "{}{settings}", self.address)
+        let settings = [
+            (self.codec == Codec::Cbor).then(|| "codec=cbor".to_owned()),
+            self.frames_bytes.then(|| "bytes=frames".to_owned()),
+            self.peer_name.as_ref().map(|name| format!("as={name}")),
+        ];
+        let settings = settings.into_iter().flatten().collect::<Vec<_>>().join("&");
+        write!(f, "{}{}{settings}", self.address, if settings.is_empty() { "" } else { "?" })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use qmesh::Code;
+use qmesh::{Code, PeerIdentity};
 use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Session, Visitor};
 use qmesh_services::outside::Named;
 use tokio::time::{sleep, timeout};
@@ -20,6 +20,9 @@ use crate::{
 
 /// The size of a frame from a peer that has no name.
 const NAMELESS_FRAME_BYTES_MAX: usize = 16 << 10;
+
+/// When the room of the listener is full, a session may still hold this part of it.
+const RESERVE_DIVISOR: usize = 256;
 
 /// What the calls of one session share.
 pub(super) struct Served {
@@ -65,6 +68,9 @@ pub(super) async fn serve(listening: Arc<Listening>, arrival: Arrival) {
 }
 
 fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
+    if let (Some(named), None, None) = (&listening.without_proof, &visitor.certificate, &visitor.token) {
+        return Ok(named.clone());
+    }
     let peer = connection::Peer {
         is_on_loopback: visitor.address.is_none_or(|address| address.ip().to_canonical().is_loopback()),
         certificate: visitor.certificate.clone(),
@@ -72,12 +78,16 @@ fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
     };
     let visit = Visit { peer: Arc::new(peer), authorization: None };
     let takes_tokens = matches!(listening.settings.address, Address::Ws(..) | Address::Wss(..));
-    listening.shared.name(&visit, visitor.token.as_deref()).map_err(|status| match visitor.certificate {
+    let named = listening.shared.name(&visit, visitor.token.as_deref());
+    let mut named = named.map_err(|status| match visitor.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")
         }
         _ => status,
-    })
+    })?;
+    // A session may last for longer than a certificate.
+    named.until = visitor.certificate.as_ref().map_or(named.until, PeerIdentity::valid_until);
+    Ok(named)
 }
 
 /// Tells a peer without a name why it does not get in. qtalk can only say that in the answer to a call.
@@ -143,6 +153,7 @@ fn config(listening: &Listening) -> PeerConfig {
     config.held_bytes_max = limits.message_bytes_max.saturating_mul(4);
     config.calls_max = limits.requests_per_connection as usize;
     config.shared_room = Some(listening.room.clone());
+    config.reserved_bytes = limits.bodies_bytes_max / RESERVE_DIVISOR;
     (config.request_timeout, config.answer_timeout) = (limits.body_time, limits.idle_time);
     config
 }

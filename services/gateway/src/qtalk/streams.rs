@@ -14,7 +14,10 @@ use qmesh::{
 };
 use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError};
 use qmesh_schema::types::Type;
-use tokio::{sync::oneshot, time::sleep};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{arguments, exchange::Exchange, values};
@@ -159,7 +162,7 @@ impl Upload {
         let item = if exchange.is_raw(ty) {
             self.next_raw().await.map_err(broken)?
         } else {
-            let frame = self.reader.receive().await.map_err(broken)?;
+            let frame = self.next_frame().await?;
             let item = frame.map(|frame| arguments::item(&exchange.found, ty, exchange.codec(), &frame));
             item.transpose().map_err(|why| {
                 Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
@@ -170,6 +173,18 @@ impl Upload {
             return Err(broken("the peer has closed the channel"));
         }
         Ok(item)
+    }
+
+    /// An upload may be silent between its items. An unfinished item holds room that other sessions need.
+    async fn next_frame(&mut self) -> Result<Option<Bytes>, Failure> {
+        let (body_time, mut was_begun) = (self.exchange.shared().limits.body_time, false);
+        loop {
+            match timeout(body_time, self.reader.receive()).await {
+                Ok(frame) => return frame.map_err(broken),
+                Err(_) if was_begun => return Err(broken("an item has stalled")),
+                Err(_) => was_begun = self.reader.waiting() > 0,
+            }
+        }
     }
 
     async fn next_raw(&mut self) -> Result<Option<Bytes>, FrameError> {

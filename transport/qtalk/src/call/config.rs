@@ -23,6 +23,8 @@ pub struct PeerConfig {
     /// A second bound on those bytes, for all peers that are given this room. Small frames do not count in it, so
     /// they pass when others have filled it. Default: none.
     pub shared_room: Option<Room>,
+    /// How many bytes the peer may hold although others have filled the shared room. Default: 0.
+    pub reserved_bytes: usize,
     /// How many handlers run at once. A further call fails before its handler runs. Default: 1024.
     pub calls_max: usize,
     /// How long a caller may take to send the header and the first frame of arguments. Default: 30 s.
@@ -47,6 +49,7 @@ impl Default for PeerConfig {
             frame_bytes_max: 16 << 20,
             held_bytes_max: 64 << 20,
             shared_room: None,
+            reserved_bytes: 0,
             calls_max: 1024,
             request_timeout: Duration::from_secs(30),
             answer_timeout: Duration::from_secs(30),

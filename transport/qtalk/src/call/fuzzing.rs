@@ -39,7 +39,7 @@ pub fn qtalk_frames(bytes: &[u8]) {
 /// The frames in front of the first error.
 fn split(bytes: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
     let room = Room::new(usize::MAX);
-    let (mut splitter, mut frames) = (Splitter::new(Held::nothing(&room, None)), Vec::new());
+    let (mut splitter, mut frames) = (Splitter::new(Held::nothing(&room, None, 0)), Vec::new());
     'chunks: for chunk in bytes.chunks(chunk_bytes) {
         splitter.push(Bytes::copy_from_slice(chunk));
         loop {

@@ -139,7 +139,7 @@ impl Peer {
     }
 
     pub(super) fn hold(&self) -> Held {
-        Held::nothing(&self.0.room, self.0.config.shared_room.as_ref())
+        Held::nothing(&self.0.room, self.0.config.shared_room.as_ref(), self.0.config.reserved_bytes)
     }
 }
 

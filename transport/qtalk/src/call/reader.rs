@@ -75,8 +75,9 @@ impl FrameReader {
         self.splitter.release();
     }
 
-    /// How many bytes were taken from the channel and not returned yet.
-    pub(super) fn waiting(&self) -> usize {
+    /// How many bytes were taken from the channel and not returned yet. While [`receive`](Self::receive) waits, they
+    /// are the beginning of a frame.
+    pub fn waiting(&self) -> usize {
         self.splitter.waiting()
     }
 

@@ -25,7 +25,11 @@ struct Count {
 pub(super) struct Held {
     own: Room,
     shared: Option<Room>,
+    /// What the peer may hold while the shared room is full.
+    reserved_bytes: usize,
     bytes: usize,
+    /// The part of `bytes` that counts in the shared room.
+    shared_bytes: usize,
 }
 
 // === impl Room ===
@@ -55,16 +59,23 @@ impl Room {
 // === impl Held ===
 
 impl Held {
-    pub(super) fn nothing(own: &Room, shared: Option<&Room>) -> Self {
-        Self { own: own.clone(), shared: shared.cloned(), bytes: 0 }
+    pub(super) fn nothing(own: &Room, shared: Option<&Room>, reserved_bytes: usize) -> Self {
+        Self { own: own.clone(), shared: shared.cloned(), reserved_bytes, bytes: 0, shared_bytes: 0 }
     }
 
     /// Holds at least `bytes` in all. After an error, it holds what it held before.
     pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), FrameError> {
         let Some(more) = bytes.checked_sub(self.bytes) else { return Ok(()) };
         self.own.take(more)?;
-        if let Some(shared) = &self.shared {
-            shared.take(if_large(bytes) - if_large(self.bytes)).inspect_err(|_| self.own.give_back(more))?;
+        if let Some(shared) = self.shared.as_ref().filter(|_| bytes > SMALL_BYTES_MAX) {
+            match shared.take(bytes - self.shared_bytes) {
+                Ok(()) => self.shared_bytes = bytes,
+                Err(_) if self.own.held() <= self.reserved_bytes => {}
+                Err(full) => {
+                    self.own.give_back(more);
+                    return Err(full);
+                }
+            }
         }
         self.bytes = bytes;
         Ok(())
@@ -74,7 +85,8 @@ impl Held {
         let bytes = std::mem::take(&mut self.bytes);
         if bytes > 0 {
             self.own.give_back(bytes);
-            self.shared.iter().for_each(|shared| shared.give_back(if_large(bytes)));
+            let shared_bytes = std::mem::take(&mut self.shared_bytes);
+            self.shared.iter().for_each(|shared| shared.give_back(shared_bytes));
         }
     }
 }
@@ -83,8 +95,4 @@ impl Drop for Held {
     fn drop(&mut self) {
         self.release();
     }
-}
-
-fn if_large(bytes: usize) -> usize {
-    if bytes > SMALL_BYTES_MAX { bytes } else { 0 }
 }

@@ -47,6 +47,17 @@ async fn a_peer_is_the_caller_that_the_rule_names_and_learns_nothing_of_what_is_
 }
 
 #[tokio::test]
+async fn the_rule_of_one_listener_opens_no_other() {
+    let gateway = Gateway::new(Callers::new()).authorize_by(allow("*", &["*"]));
+    let stage = Stage::start(gateway, &["tcp://127.0.0.1:0?as=tools&codec=cbor", QUIC]).await;
+    assert!(stage.listener(0).to_string().ends_with("?codec=cbor&as=tools"));
+    assert_eq!(call(&stage.peer().await, "shop.Cart.Whoami", Value::Null).await.unwrap(), "client/tools");
+    let refused = call(&stage.peer_at(1, Dialer::new()).await, "shop.Cart.Whoami", Value::Null).await;
+    assert_eq!(refused.unwrap_err(), "not sent: a certificate of the mesh is needed");
+    assert!("tcp://127.0.0.1:0?as=No Name".parse::<qmesh_gateway::qtalk::ListenAddress>().is_err());
+}
+
+#[tokio::test]
 async fn a_peer_without_a_name_hears_why_and_loses_its_session() {
     let callers = Callers::new().tokens(&format!("billing {TOKEN}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(allow("*", &["*"]));

@@ -62,6 +62,15 @@ async fn a_call_that_is_malformed_too_large_or_unfinished_costs_only_itself() {
 }
 
 #[tokio::test]
+async fn an_item_that_never_ends_fails_its_upload() {
+    let mut stage = Stage::limited(|limits| limits.body_time = SHORT).await;
+    let peer = stage.peer().await;
+    let mut reply = proceed(&peer, "tests.Kinds.Observe", Value::Null).await;
+    reply.writer.write_raw(Bytes::from_static(b"\0\0\0\x09123")).await.unwrap();
+    stage.observed().await.unwrap_err();
+}
+
+#[tokio::test]
 async fn deep_values_are_refused() {
     let stage = Stage::open(&[TCP, CBOR]).await;
     let json = format!("{}null{}", "[".repeat(50_000), "]".repeat(50_000));

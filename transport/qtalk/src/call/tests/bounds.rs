@@ -108,7 +108,7 @@ async fn a_long_error_of_a_handler_is_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_calls_pass_when_another_session_has_filled_the_shared_room() {
+async fn calls_within_the_reserve_pass_when_another_session_has_filled_the_shared_room() {
     let room = Room::new(60_004);
     let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
     let (greedy, _responder) = serving(config.clone(), upper());
@@ -116,9 +116,10 @@ async fn small_calls_pass_when_another_session_has_filled_the_shared_room() {
     settle().await;
     assert_eq!(room.held(), 60_004);
 
-    let (caller, _responder) = peers(config, upper());
+    let (caller, _responder) = peers(PeerConfig { reserved_bytes: 100_000, ..config }, upper());
     assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
-    let large = caller.call::<String>("svc.Upper", &["a".repeat(20_000)]).await;
+    assert_eq!(caller.call::<String>("svc.Upper", &["a".repeat(20_000)]).await.unwrap().len(), 20_000);
+    let large = caller.call::<String>("svc.Upper", &["a".repeat(120_000)]).await;
     assert!(remote_error(large).contains("other calls hold the 60004 bytes"));
     greedy.close();
     settle().await;
