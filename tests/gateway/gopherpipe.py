@@ -20,9 +20,9 @@ def run(*command: str | Path) -> None:
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=TIME_MAX)
 
 
-def mirror(here: Servers, name: str, *words: str) -> Server:
+def mirror(here: Servers, name: str, rule: str, *words: str) -> Server:
     port = free_port()
-    return here.listening(here.node("qmesh-interop", "--name", name, "--gopherpipe", str(port), "--gateway-allow", "*", *words), port)
+    return here.listening(here.node("qmesh-interop", "--name", name, "--gopherpipe", f"{port}{rule}", "--gateway-allow", "*", *words), port)
 
 
 def main() -> None:
@@ -34,7 +34,7 @@ def main() -> None:
             print(f"{what}:", end=" ", flush=True)
             subprocess.run([client, server.address, *words], check=True, timeout=TIME_MAX)
 
-        server = mirror(here, "mirror", "--without-proof", "gopher")
+        server = mirror(here, "mirror", "?as=gopher")
         check("plaintext", server, "client/gopher")
 
         run(f"{here.built}/qmesh", "ca", "issue", "ops", "--client", "--out", ops, "--data-dir", here.data_dir)
@@ -42,7 +42,7 @@ def main() -> None:
         check("TLS with the node's certificate", server, "client/ops", "spiffe://dev/node/mirror", f"{ops}/authority.pem", *own)
 
         make_certificate(public)
-        server = mirror(here, "public", "--gateway-cert", f"{public}.pem", "--gateway-key", f"{public}.key")
+        server = mirror(here, "public", "", "--gateway-cert", f"{public}.pem", "--gateway-key", f"{public}.key")
         check("TLS with a public certificate", server, "client/ops", "api.shop.example", f"{public}.pem", *own)
 
 

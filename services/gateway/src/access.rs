@@ -1,6 +1,7 @@
 //! Who a caller is, what it may call, and for how long.
 
 use std::{
+    io,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -8,7 +9,7 @@ use std::{
 use http::HeaderValue;
 use qmesh::{Caller, Code, Decision, Role, Rules};
 use qmesh_schema::Method;
-use qmesh_services::outside::{Named, Unnamed};
+use qmesh_services::outside::{Callers, Named, Unnamed};
 use tokio::time::sleep;
 
 use crate::{catalog::Service, connection::Peer, shared::Shared, status::Status};
@@ -48,7 +49,7 @@ pub(crate) fn forbidden(caller: &Caller, service: &str, method: &str) -> Status 
     Status::refusal(Code::PermissionDenied, text)
 }
 
-pub(crate) fn is_anonymous(caller: &Caller) -> bool {
+fn is_anonymous(caller: &Caller) -> bool {
     caller.name() == ANONYMOUS && caller.role() == Role::Client && caller.identity().is_none()
 }
 
@@ -72,6 +73,24 @@ impl Shared {
         });
         let checked = named.and_then(|named| self.check_proof(&named.caller, named.until).map(|()| named));
         checked.inspect_err(|_| self.counters.count_refused_request())
+    }
+
+    /// Who callers without proof are at a port whose own rule gives them `name`.
+    ///
+    /// # Errors
+    /// No caller can have that name there.
+    pub(crate) fn port_rule(&self, name: Option<&str>, is_loopback: bool) -> io::Result<Option<Named>> {
+        let Some(name) = name else { return Ok(None) };
+        let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        let callers = Callers::new().without_proof(name).map_err(|why| wrong(why.to_string()))?;
+        let named = callers.name(None, None).map_err(|why| wrong(why.to_string()))?;
+        if self.access.trusts_loopback && is_anonymous(&named.caller) && !is_loopback {
+            return Err(wrong(
+                "client/anonymous has all rights here, and is for this host alone: choose another name"
+                    .into(),
+            ));
+        }
+        Ok(Some(named))
     }
 
     /// Whether the caller may call the method. The policies of the service decide later, at the service.

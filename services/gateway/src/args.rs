@@ -64,8 +64,8 @@ pub struct GatewayArgs {
     qtalk_publish: Vec<String>,
     /// Serve the mesh's services to Go programs that use GopherPipe: PORT on 127.0.0.1, or IP:PORT. The port speaks
     /// TLS, and to this host also plaintext. The --gateway-… flags apply.
-    #[arg(long, env = "QMESH_GOPHERPIPE", value_name = "ADDRESS", value_parser = parse_address)]
-    gopherpipe: Option<SocketAddr>,
+    #[arg(long, env = "QMESH_GOPHERPIPE", value_name = "ADDRESS[?as=NAME]", value_parser = parse_gopherpipe)]
+    gopherpipe: Option<PortAddress>,
     /// Who gets in.
     #[command(flatten)]
     pub callers: CallerArgs,
@@ -116,12 +116,7 @@ impl GatewayArgs {
     #[must_use]
     pub fn addresses(&self) -> Vec<PortAddress> {
         let qtalk = self.qtalk.iter().cloned().map(PortAddress::Qtalk);
-        self.gateway
-            .map(PortAddress::Http)
-            .into_iter()
-            .chain(qtalk)
-            .chain(self.gopherpipe.map(PortAddress::GopherPipe))
-            .collect()
+        self.gateway.map(PortAddress::Http).into_iter().chain(qtalk).chain(self.gopherpipe.clone()).collect()
     }
 
     /// Opens the gateway, if the flags ask for a port. Shuts the node down if that fails, since its peers would
@@ -158,7 +153,7 @@ impl GatewayArgs {
                 );
             }
             gateway = gateway.trust_loopback();
-        } else if self.callers.need_certificates() && self.qtalk.iter().all(|one| one.peer_name.is_none()) {
+        } else if self.callers.need_certificates() && !addresses.iter().any(PortAddress::has_rule) {
             tracing::warn!(target: "qmesh::gateway", "only callers with a certificate of the mesh get in; see --tokens and --without-proof");
         }
         if let Some(chain) = &self.gateway_cert {
@@ -230,6 +225,12 @@ impl GatewayArgs {
         let Some(path) = self.gateway_contracts.as_deref().or_else(here) else { return Ok(Lock::default()) };
         Lock::parse(&read(path)?).map_err(|why| wrong_file(path, why))
     }
+}
+
+fn parse_gopherpipe(text: &str) -> Result<PortAddress, String> {
+    let (socket, peer_name) =
+        text.split_once("?as=").map_or((text, None), |(socket, name)| (socket, Some(name)));
+    Ok(PortAddress::GopherPipe { socket: parse_address(socket)?, peer_name: peer_name.map(str::to_owned) })
 }
 
 impl CallerArgs {

@@ -45,7 +45,7 @@ use crate::{
 
 const NO_PLAINTEXT: &str = "this port speaks TLS to other hosts: use tls.Dial";
 const NO_NAME: &str = "the caller has no name: present a certificate of the mesh, or let the owner of the port \
-                       name callers with --without-proof NAME";
+                       name callers with ?as=NAME or --without-proof NAME";
 
 /// A connection whose caller has a name.
 struct Connection<'a, S> {
@@ -56,15 +56,16 @@ struct Connection<'a, S> {
     room: Room,
 }
 
-/// Serves a connection until it ends.
+/// Serves a connection until it ends. `rule` names a caller without a certificate, if the port has a rule of its own.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
+    rule: Option<Named>,
     stream: TcpStream,
     remote: SocketAddr,
 ) {
     let _counted = shared.counters.gopherpipe_connections.take(1, usize::MAX);
-    if let Err(error) = Box::pin(greet(&shared, &certificate, stream, remote)).await {
+    if let Err(error) = Box::pin(greet(&shared, &certificate, rule, stream, remote)).await {
         shared.counters.count_broken_connection();
         tracing::debug!(target: "qmesh::gateway", %remote, %error, "a connection of GopherPipe has failed");
     }
@@ -73,6 +74,7 @@ pub(crate) async fn serve(
 async fn greet(
     shared: &Arc<Shared>,
     certificate: &Certificate,
+    rule: Option<Named>,
     stream: TcpStream,
     remote: SocketAddr,
 ) -> Result<(), FrameError> {
@@ -88,7 +90,7 @@ async fn greet(
     };
     let Some(mut peer) = greeted else { return Ok(()) };
     if peer.is_plaintext {
-        return Box::pin(speak(shared, stream, peer)).await;
+        return Box::pin(speak(shared, stream, peer, rule)).await;
     }
     let mesh = shared.node.credentials();
     let tls = match certificate.current() {
@@ -99,7 +101,7 @@ async fn greet(
     let Some(secured) = handshake.await else { return Ok(()) };
     let secured = secured.map_err(io::Error::from)??;
     peer.certificate = secured.peer;
-    Box::pin(speak(shared, secured.stream, peer)).await
+    Box::pin(speak(shared, secured.stream, peer, rule)).await
 }
 
 /// Resolves after a multiple of `time`, when more than half of the connections are in use. GopherPipe's client
@@ -117,9 +119,10 @@ async fn speak(
     shared: &Arc<Shared>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: Peer,
+    rule: Option<Named>,
 ) -> Result<(), FrameError> {
     let frames = Frames::new(stream, &shared.limits);
-    let named = match name(shared, peer) {
+    let named = match name(shared, peer, rule) {
         Ok(named) => named,
         Err(status) => {
             frames.end(Kind::Error, &status.sentence()).await;
@@ -137,12 +140,15 @@ async fn speak(
     served
 }
 
-fn name(shared: &Shared, peer: Peer) -> Result<Named, Status> {
+fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Status> {
     if peer.is_plaintext && !peer.is_on_loopback {
         shared.counters.count_refused_request();
         return Err(Status::refusal(Code::Unauthenticated, NO_PLAINTEXT));
     }
     let has_certificate = peer.certificate.is_some();
+    if let Some(named) = rule.filter(|_| !has_certificate) {
+        return Ok(named);
+    }
     // The envelope has no place for the token that the usual text asks for.
     let explain =
         |status| if has_certificate { status } else { Status::refusal(Code::Unauthenticated, NO_NAME) };

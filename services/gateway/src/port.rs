@@ -109,11 +109,12 @@ async fn bind(
             };
             tcp(address, serve).await
         }
-        PortAddress::GopherPipe(address) => {
+        PortAddress::GopherPipe { socket, peer_name } => {
+            let rule = shared.port_rule(peer_name.as_deref(), socket.ip().is_loopback())?;
             let serve = move |stream, remote| {
-                gopherpipe::serve(Arc::clone(&shared), Arc::clone(&certificate), stream, remote)
+                gopherpipe::serve(Arc::clone(&shared), Arc::clone(&certificate), rule.clone(), stream, remote)
             };
-            tcp(address, serve).await
+            tcp(socket, serve).await
         }
     }
 }

@@ -21,17 +21,14 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use qmesh_qtalk::{Address, Config, ListenOptions, Listener, Room, UpgradeCheck};
-use qmesh_services::outside::{Callers, Named};
+use qmesh_services::outside::Named;
 use tokio::sync::Mutex;
 
 pub use self::address::{ListenAddress, ListenAddressError};
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub use self::values::{frame_of_json, json_of_frame};
-use crate::{
-    access::is_anonymous, certificate::Certificate, counters::Level, limits::Limits, port::Arrivals,
-    shared::Shared,
-};
+use crate::{certificate::Certificate, counters::Level, limits::Limits, port::Arrivals, shared::Shared};
 
 /// The unread bytes of all channels of a session, beyond the few that each channel always may have.
 const SESSION_WINDOW_BYTES_MAX: u32 = 2 << 20;
@@ -56,8 +53,7 @@ pub(crate) async fn bind(
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
 ) -> io::Result<Arrivals> {
-    let without_proof =
-        own_rule(settings, &shared).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+    let without_proof = shared.port_rule(settings.peer_name.as_deref(), settings.address.is_loopback())?;
     if !settings.carries_proof() && without_proof.is_none() && shared.callers.name(None, None).is_err() {
         let text = "nobody could get in, since peers show no proof there: name them by `?as=NAME` or `Callers::without_proof`";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
@@ -80,18 +76,6 @@ pub(crate) async fn bind(
         Some((served.boxed(), (listener, listening)))
     };
     Ok(stream::unfold((Arc::new(Mutex::new(listener)), Arc::new(listening)), next).boxed())
-}
-
-/// The name that `as=NAME` gives.
-fn own_rule(settings: &ListenAddress, shared: &Shared) -> Result<Option<Named>, String> {
-    let Some(name) = &settings.peer_name else { return Ok(None) };
-    let callers = Callers::new().without_proof(name).map_err(|why| why.to_string())?;
-    let named = callers.name(None, None).map_err(|why| why.to_string())?;
-    if shared.access.trusts_loopback && is_anonymous(&named.caller) && !settings.address.is_loopback() {
-        return Err("client/anonymous has all rights here, and is for this host alone: choose another name"
-            .to_owned());
-    }
-    Ok(Some(named))
 }
 
 fn config(limits: &Limits) -> Config {

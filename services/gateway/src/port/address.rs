@@ -13,7 +13,13 @@ pub enum PortAddress {
     /// The calls of [qtalk peers](crate::qtalk).
     Qtalk(ListenAddress),
     /// GopherPipe's unary calls. The port speaks TLS, and to callers on loopback also plaintext.
-    GopherPipe(SocketAddr),
+    GopherPipe {
+        /// Where the port listens.
+        socket: SocketAddr,
+        /// The rule of this port: a caller without a certificate is `client/NAME`. `None` stands for the rule of the
+        /// gateway's [`Callers`](crate::Callers).
+        peer_name: Option<String>,
+    },
 }
 
 impl PortAddress {
@@ -23,7 +29,18 @@ impl PortAddress {
         match self {
             Self::Http(_) => "http",
             Self::Qtalk(_) => "qtalk",
-            Self::GopherPipe(_) => "gopherpipe",
+            Self::GopherPipe { .. } => "gopherpipe",
+        }
+    }
+
+    /// Whether the port has a rule of its own for callers without proof.
+    #[cfg(feature = "run")]
+    pub(crate) const fn has_rule(&self) -> bool {
+        match self {
+            Self::Http(_) => false,
+            Self::Qtalk(ListenAddress { peer_name, .. }) | Self::GopherPipe { peer_name, .. } => {
+                peer_name.is_some()
+            }
         }
     }
 }
@@ -36,8 +53,8 @@ impl fmt::Display for PortAddress {
             Self::Http(address) if address.ip().is_loopback() => write!(f, "http://{address}"),
             Self::Http(address) => write!(f, "https://{address}"),
             Self::Qtalk(settings) => settings.address.fmt(f),
-            Self::GopherPipe(address) if address.ip().is_loopback() => write!(f, "tcp://{address}"),
-            Self::GopherPipe(address) => write!(f, "tls://{address}"),
+            Self::GopherPipe { socket, .. } if socket.ip().is_loopback() => write!(f, "tcp://{socket}"),
+            Self::GopherPipe { socket, .. } => write!(f, "tls://{socket}"),
         }
     }
 }

@@ -53,14 +53,18 @@ fn counted(bytes: &[u8]) -> Vec<u8> {
 }
 
 pub(super) async fn connect(ports: &Ports) -> Client {
-    let [PortAddress::GopherPipe(address)] = ports.addresses() else { panic!("{ports:?}") };
+    let [PortAddress::GopherPipe { socket: address, .. }] = ports.addresses() else { panic!("{ports:?}") };
     let stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     Client(stream)
 }
 
 async fn open(gateway: Gateway, node: &Node) -> Ports {
-    Box::pin(gateway.open(node, [PortAddress::GopherPipe(([127, 0, 0, 1], 0).into())])).await.unwrap()
+    Box::pin(
+        gateway.open(node, [PortAddress::GopherPipe { socket: ([127, 0, 0, 1], 0).into(), peer_name: None }]),
+    )
+    .await
+    .unwrap()
 }
 
 impl Stage {
