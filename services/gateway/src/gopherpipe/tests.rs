@@ -210,7 +210,8 @@ async fn plaintext_is_for_loopback_alone() {
             client.read_to_end(&mut answer).await.unwrap();
             answer
         };
-        let served = serve(Arc::clone(&shared), Arc::clone(&certificate), stream, claimed.parse().unwrap());
+        let served =
+            serve(Arc::clone(&shared), Arc::clone(&certificate), None, stream, claimed.parse().unwrap());
         let (answer, ()) = tokio::join!(ask, served);
         assert!(
             answer[0] == 3 && String::from_utf8_lossy(&answer).contains(expected),
