@@ -102,9 +102,8 @@ pub(crate) async fn run<C: Contract>(
         first => first,
     };
     let ServedChannel { link, mut frames, mut writer, caller, guest, agreed } = channel;
-    let queue_age = Arc::clone(&endpoint.inbox.age);
     let unread = link.unread(&agreed.limits);
-    let replies = Arc::new(Replies::new(queue_age, &agreed.limits, unread));
+    let replies = Arc::new(Replies::new(Arc::clone(&endpoint.inbox.age), &agreed.limits, unread));
     let scope = Arc::new(CallScope {
         caller,
         guest,

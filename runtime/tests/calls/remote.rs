@@ -1,5 +1,6 @@
 //! References to services, entities and callbacks: the contracts and the mesh that their tests share.
 
+#![expect(clippy::disallowed_methods, reason = "a call runs while the test ends its endpoint")]
 #![expect(clippy::unwrap_used, reason = "what cannot be unwrapped fails the test")]
 
 #[path = "remote/callbacks.rs"]

@@ -71,5 +71,5 @@ pub(crate) fn unreachable(peer: impl std::fmt::Display, error: &io::Error, exit:
     if error.kind() == io::ErrorKind::InvalidInput {
         return Problem::usage(what);
     }
-    Problem::new(exit, what).hint("start the qtalk program, or correct the address")
+    Problem::new(exit, what).hint("start the qtalk program, or correct its address or its command")
 }

@@ -28,7 +28,7 @@ const NEXT: [NextStep; 4] = [
 /// Which node to run.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "With --gateway, --qtalk or --gopherpipe, every program of this host may call every service, as client/anonymous."
+    after_help = "With --gateway, --qtalk or --gopherpipe, every program of this host may call every service, as client/anonymous. Other names need --gateway-allow."
 )]
 pub(crate) struct Args {
     /// The node's name, for example `$(hostname)`. Characters that a name cannot have are replaced.

@@ -130,7 +130,7 @@ impl Callbacks {
         if arguments.len() > 2 * SESSION_CALLBACKS_MAX * CALLBACK_ID_BYTES_MAX {
             return Err(wrong());
         }
-        let functions: Vec<Value> = serde_json::from_slice(arguments).map_err(|_| wrong())?;
+        let functions: Vec<Value> = serde_json::from_slice(arguments).map_err(|_malformed| wrong())?;
         let ids = functions.iter().map(|function| function.as_str().or_else(|| id_of(function)));
         let ids: Vec<_> = ids.collect::<Option<_>>().ok_or_else(wrong)?;
         self.0.lock().await.retain(|function, _| !ids.contains(&function.id.as_str()));

@@ -158,7 +158,7 @@ impl Publisher {
                 publisher.leave(&offer).await;
             }
         });
-        joined.await.map_err(|_| ServeError::Stopping)?.map(|()| publication)
+        joined.await.map_err(|_cancelled| ServeError::Stopping)?.map(|()| publication)
     }
 
     async fn join(&self, offer: &Offer) -> Result<(), PublishError> {

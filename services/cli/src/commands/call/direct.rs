@@ -60,10 +60,14 @@ async fn call(
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let (codec, selector, waited) = (peer.codec(), &target.selector, HumanDuration(args.timeout));
-    let late = |_| broken(format!("{selector} has not answered within {waited}"));
+    let late = |_| {
+        broken(format!("{selector} has not answered within {waited}"))
+            .more(format!("check that the peer speaks {codec}: see --codec"))
+    };
     let arguments = frame(codec, arguments)?;
     let opened = timeout_at(deadline, peer.open(selector)).await;
-    let opened = opened.map_err(|_| not_sent(format!("the peer has taken no call within {waited}")))?;
+    let opened =
+        opened.map_err(|_elapsed| not_sent(format!("the peer has taken no call within {waited}")))?;
     let replied = async {
         let mut request = opened?;
         request.send(arguments).await?;
@@ -150,9 +154,9 @@ async fn print(
     while is_read {
         let next = async { if args.raw { reader.read_raw().await } else { reader.receive().await } };
         let next = match args.idle {
-            Some(idle) => timeout(idle, next)
-                .await
-                .map_err(|_| broken(format!("the peer has sent nothing for {}", HumanDuration(idle))))?,
+            Some(idle) => timeout(idle, next).await.map_err(|_elapsed| {
+                broken(format!("the peer has sent nothing for {}", HumanDuration(idle)))
+            })?,
             None => next.await,
         };
         is_read =
@@ -191,7 +195,8 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
         sent.inspect(|()| writer.close_write()).or(Ok(()))
     };
     let (read, forwarded) = tokio::join!(input::send(sender, &is_list), forwarding);
-    read.and(forwarded.map_err(Into::into))
+    read?;
+    Ok(forwarded?)
 }
 
 /// Sends standard input as it is, and then the half-close.

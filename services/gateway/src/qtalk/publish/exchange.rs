@@ -153,7 +153,7 @@ impl Frames {
                 frame = self.reader.receive() => return frame.map_err(|error| broken(&error)),
             };
             self.uploading = None;
-            uploaded.map_err(|_| unknown(Reason::Unavailable, "the node has stopped"))??;
+            uploaded.map_err(|_cancelled| unknown(Reason::Unavailable, "the node has stopped"))??;
         }
         self.reader.receive().await.map_err(|error| broken(&error))
     }

@@ -39,7 +39,7 @@ impl Publications {
             return Err(format!("the arguments of qmesh.Publish have more than {PUBLISH_BYTES_MAX} bytes"));
         }
         let (name, methods): (String, Vec<&RawValue>) = serde_json::from_slice(arguments).map_err(
-            |_| r#"qmesh.Publish takes a name and a list of methods, such as ["text.Tools", ["Upper"]]"#,
+            |_malformed| r#"qmesh.Publish takes a name and a list of methods, such as ["text.Tools", ["Upper"]]"#,
         )?;
         if !shared.may_publish(caller, &name) {
             let name = excerpt(&name, 100);
