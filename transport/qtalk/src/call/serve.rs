@@ -15,6 +15,8 @@ use crate::{Channel, ChannelReader};
 
 /// The longest pause in the rest of a refused frame.
 const REST_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The longest text of an error that a handler returns.
+const ERROR_BYTES_MAX: usize = 16 << 10;
 
 /// A call that still needs an answer, and the error that it gets.
 struct Failure {
@@ -120,9 +122,6 @@ async fn read(
 
 /// The text of a handler's error may come from the other side, and nothing counts it while it waits for window.
 fn shortened(text: String) -> String {
-    /// The longest text of an error that a handler returns.
-    const ERROR_BYTES_MAX: usize = 16 << 10;
-
     if text.len() <= ERROR_BYTES_MAX {
         return text;
     }
