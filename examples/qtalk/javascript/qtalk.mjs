@@ -63,7 +63,7 @@ export class Session {
   }
 
   /**
-   * Sends one qmux message as one WebSocket message.
+   * Sends one message of qtalk's qmux as one WebSocket message.
    * @param {number} kind
    * @param {number[]} numbers
    * @param {Uint8Array} payload

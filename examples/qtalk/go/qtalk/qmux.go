@@ -12,7 +12,7 @@ import (
 	"sync"
 )
 
-// The types of qmux messages.
+// The types of messages in qtalk's qmux.
 const (
 	open = 100 + iota
 	confirmation
