@@ -28,6 +28,7 @@ var (
 func main() {
 	client.Conn = dial(os.Args[1], os.Args[3:])
 	must(client.Conn.SetDeadline(time.Now().Add(2 * time.Minute)))
+	waitForTheMesh()
 	for _, service := range []string{mirror, "Mirror", "MirrorService"} {
 		answers(service, "WhoAmI", struct{}{}, os.Args[2])
 	}
@@ -44,6 +45,16 @@ func main() {
 	fmt.Printf("%d checks, %d failures\n", checks, failures)
 	if failures > 0 {
 		os.Exit(1)
+	}
+}
+
+// waitForTheMesh returns when the gateway knows which services exist. Until then, it calls no service unknown.
+func waitForTheMesh() {
+	for {
+		err := client.Call("Nobody", "Text", "", nil)
+		if err == nil || !strings.Contains(err.Error(), "does not know Nobody yet") {
+			return
+		}
 	}
 }
 
