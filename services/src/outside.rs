@@ -58,7 +58,7 @@ struct Claims {
 pub struct Named {
     /// The caller, as rules name it.
     pub caller: Caller,
-    /// When its token expires.
+    /// When its token or its certificate expires.
     pub until: Option<SystemTime>,
 }
 
@@ -156,7 +156,7 @@ impl Callers {
     pub fn name(&self, certificate: Option<&PeerIdentity>, token: Option<&str>) -> Result<Named, Unnamed> {
         let lasting = |caller: &Caller| Named { caller: caller.clone(), until: None };
         match (certificate, token) {
-            (Some(peer), _) => Ok(lasting(&peer.clone().into())),
+            (Some(peer), _) => Ok(Named { caller: peer.clone().into(), until: peer.valid_until() }),
             (None, Some(token)) => {
                 let known = self.tokens.get(&hash(token)).map(lasting);
                 known.or_else(|| self.jwt.as_ref()?.name(token)).ok_or(Unnamed::WrongToken)

@@ -125,7 +125,7 @@ impl Shared {
     }
 
     /// # Errors
-    /// The caller's token has expired at `until`, or its certificate is revoked.
+    /// The caller's proof has expired at `until`, or its certificate is revoked.
     pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
         if until.is_some_and(|until| until <= self.node.now()) {
             let proof = if caller.identity().is_some() { "certificate" } else { "token" };
@@ -137,7 +137,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Resolves when the caller's token has expired, or its certificate is revoked. Cancel safe.
+    /// Resolves when the caller's proof has expired, or its certificate is revoked. Cancel safe.
     pub(crate) async fn lapse(&self, named: &Named) -> Status {
         loop {
             if let Err(status) = self.check_proof(&named.caller, named.until) {

@@ -38,7 +38,7 @@ pub(crate) struct OutsideCall {
     pub(crate) traceparent: Option<String>,
     pub(crate) tracestate: Option<String>,
     pub(crate) key: Option<String>,
-    /// When the caller's token expires. The streams of the call end then.
+    /// When the caller's token or certificate expires. The streams of the call end then.
     pub(crate) until: Option<SystemTime>,
 }
 

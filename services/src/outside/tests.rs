@@ -2,6 +2,7 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use data_encoding::BASE64URL_NOPAD;
+use qmesh::{Authority, IssueOptions, Role};
 use serde_json::{Value, json};
 
 use super::*;
@@ -20,6 +21,16 @@ fn a_caller_without_proof_needs_a_rule_and_a_wrong_token_never_gets_in() {
     let callers = callers.without_proof("anonymous").unwrap();
     assert_eq!(name(&callers, None).unwrap(), "client/anonymous");
     assert_eq!(name(&callers, Some("0123456789abcdeX")), Err(Unnamed::WrongToken));
+}
+
+#[test]
+fn a_certificate_names_its_owner_until_it_expires() {
+    let mut options = IssueOptions::new("ada", Role::Client);
+    let seconds = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    options.not_after = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 3600);
+    let issued = Authority::ephemeral("test").unwrap().issue_with(&options).unwrap();
+    let named = Callers::new().name(Some(&issued.credentials().unwrap().peer_identity()), None).unwrap();
+    assert_eq!((named.caller.to_string(), named.until), ("client/ada".to_owned(), Some(options.not_after)));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use qmesh::{Code, PeerIdentity};
+use qmesh::Code;
 use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Session, Visitor};
 use qmesh_services::outside::Named;
 use tokio::time::{sleep, timeout};
@@ -79,15 +79,12 @@ fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
     let visit = Visit { peer: Arc::new(peer), authorization: None };
     let takes_tokens = matches!(listening.settings.address, Address::Ws(..) | Address::Wss(..));
     let named = listening.shared.name(&visit, visitor.token.as_deref());
-    let mut named = named.map_err(|status| match visitor.certificate {
+    named.map_err(|status| match visitor.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")
         }
         _ => status,
-    })?;
-    // A session may last for longer than a certificate.
-    named.until = visitor.certificate.as_ref().map_or(named.until, PeerIdentity::valid_until);
-    Ok(named)
+    })
 }
 
 /// Tells a peer without a name why it does not get in. qtalk can only say that in the answer to a call.
