@@ -187,8 +187,8 @@ impl GatewayArgs {
 
     fn allow_publishing(&self, gateway: Gateway) -> Result<Gateway, ProgramError> {
         self.qtalk_publish.iter().try_fold(gateway, |gateway, rule| {
-            let (callers, names) = rule.split_once('=').unwrap_or(("*", rule));
-            gateway.allow_publishing(callers.trim(), names.trim()).map_err(|why| match why {
+            let (callers, names) = split_rule(rule);
+            gateway.allow_publishing(callers, names).map_err(|why| match why {
                 RuleError::Calls(_) => {
                     ProgramError::usage(format!("--qtalk-publish: `{names}` names no services"))
                         .hint("write a name or a pattern, such as tools.Upper or 'tools.*'")
@@ -214,8 +214,8 @@ impl GatewayArgs {
 
     fn rules(&self) -> Result<Rules, ProgramError> {
         let rules = self.gateway_allow.iter().try_fold(Rules::new(), |rules, rule| {
-            let (callers, calls) = rule.split_once('=').unwrap_or(("*", rule));
-            rules.allow([callers.trim()], [calls.trim()])
+            let (callers, calls) = split_rule(rule);
+            rules.allow([callers], [calls])
         });
         rules.map_err(|why| ProgramError::usage(format!("--gateway-allow: {why}")))
     }
@@ -225,6 +225,12 @@ impl GatewayArgs {
         let Some(path) = self.gateway_contracts.as_deref().or_else(here) else { return Ok(Lock::default()) };
         Lock::parse(&read(path)?).map_err(|why| wrong_file(path, why))
     }
+}
+
+/// The two sides of `[CALLERS=]WHAT`. Without callers, the rule is for every caller with a name.
+fn split_rule(rule: &str) -> (&str, &str) {
+    let (callers, what) = rule.split_once('=').unwrap_or(("*", rule));
+    (callers.trim(), what.trim())
 }
 
 fn parse_gopherpipe(text: &str) -> Result<PortAddress, String> {

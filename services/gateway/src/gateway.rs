@@ -18,7 +18,7 @@ use crate::{
     origins::Origins,
     port::{Port, PortAddress, Ports},
     qtalk::publish::Publisher,
-    room::Shares,
+    quota::Shares,
     shared::Shared,
 };
 

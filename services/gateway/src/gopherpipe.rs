@@ -38,7 +38,7 @@ use crate::{
     access::Visit,
     certificate::Certificate,
     connection::{CERTIFIED_AGE_MAX, Peer},
-    room::Room,
+    quota::Quota,
     shared::Shared,
     status::Status,
 };
@@ -53,7 +53,7 @@ struct Connection<'a, S> {
     named: Named,
     frames: Frames<S>,
     /// What the frame that is being read or written takes of the bound of all sessions.
-    room: Room,
+    quota: Quota,
 }
 
 /// Serves a connection until it ends. `rule` names a caller without a certificate, if the port has a rule of its own.
@@ -129,8 +129,8 @@ async fn speak(
             return Ok(());
         }
     };
-    let room = Room::new(shared, named.caller.to_string());
-    let mut connection = Connection { shared, named, frames, room };
+    let quota = Quota::new(shared, named.caller.to_string());
+    let mut connection = Connection { shared, named, frames, quota };
     let served = connection.serve().await;
     match &served {
         Ok(()) => connection.frames.end(Kind::Close, "").await,
@@ -184,10 +184,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     async fn answer(&mut self, header: Header) -> Result<(), FrameError> {
-        let answer = match self.frames.payload(header, &mut self.room).await? {
+        let answer = match self.frames.payload(header, &mut self.quota).await? {
             Ok(payload) => tokio::select! {
                 biased;
-                answer = Box::pin(call::answer(self.shared, &self.named, payload, &mut self.room)) => answer,
+                answer = Box::pin(call::answer(self.shared, &self.named, payload, &mut self.quota)) => answer,
                 gone = self.frames.gone() => return Err(gone.into()),
             },
             Err(status) => Err(call::refused(self.shared, status)),
@@ -196,7 +196,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Ok(payload) => self.frames.write(Kind::Data, &payload).await?,
             Err(status) => self.frames.write_text(Kind::Error, &status.sentence()).await?,
         }
-        self.room.resize(0);
+        self.quota.resize(0);
         Ok(())
     }
 }

@@ -20,7 +20,7 @@
 //! - `shared`, `access`, `call`, `metadata`, `status`: what all ways in share: names, rules, calls and their failures
 //! - `positional`, `value_types`: methods and arguments as Go names them, and the types of the parts of a value
 //! - `body`, `websocket`, `cbor`: bodies of HTTP, upgrades, and values in CBOR
-//! - `counters`, `room`: what is counted, and how callers share the memory of sessions
+//! - `counters`, `quota`: what is counted, and how callers share the memory of sessions
 //! - [`import`]: the other direction, a service of a gRPC server as an endpoint of the mesh
 //! - `args`, `run`: the flags of a gateway, and a program that has them
 //! - `json`: HTTP with JSON
@@ -57,7 +57,7 @@ mod metadata;
 mod origins;
 mod port;
 mod positional;
-mod room;
+mod quota;
 mod router;
 #[cfg(feature = "run")]
 mod run;

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     access::Access, catalog::Catalog, counters::Counters, files::Files, limits::Limits, origins::Origins,
-    qtalk::publish::Publisher, room::Shares,
+    qtalk::publish::Publisher, quota::Shares,
 };
 
 /// The state of one gateway.

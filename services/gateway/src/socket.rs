@@ -30,7 +30,7 @@ use self::{
 use crate::{
     access::Visit,
     body::Body,
-    room::Room,
+    quota::Quota,
     shared::Shared,
     status::Status,
     websocket::{self, Message, WebSocket},
@@ -158,10 +158,10 @@ impl Socket {
         // The generator of the thread is one for secrets.
         let id: SessionId = rand::random();
         let (links, later_links) = mpsc::channel(1);
-        let room = Room::new(&self.shared, caller.clone());
+        let quota = Quota::new(&self.shared, caller.clone());
         self.sessions.lock().insert(id, Entry { caller, links });
         let (listed, driver) =
-            (Listed { socket: self.clone(), id }, Driver::new(&self.shared, id, link, room));
+            (Listed { socket: self.clone(), id }, Driver::new(&self.shared, id, link, quota));
         let run = async move {
             let _listed = listed;
             Box::pin(driver.run(later_links)).await;

@@ -14,7 +14,7 @@ use super::{
     frames::hold,
     gob::Stream,
 };
-use crate::{call::OutsideCall, positional::Found, room::Room, shared::Shared, status::Status};
+use crate::{call::OutsideCall, positional::Found, quota::Quota, shared::Shared, status::Status};
 
 /// A call that is ready to be made. It does not keep its payload.
 struct Prepared {
@@ -25,7 +25,7 @@ struct Prepared {
     call_id: u64,
 }
 
-/// The payload of the answer to the call in `payload`. `room` holds the one, and then the other.
+/// The payload of the answer to the call in `payload`. `quota` holds the one, and then the other.
 ///
 /// # Errors
 /// The call is refused or fails, or the service answers with its own error.
@@ -33,10 +33,10 @@ pub(super) async fn answer(
     shared: &Arc<Shared>,
     named: &Named,
     payload: Vec<u8>,
-    room: &mut Room,
+    quota: &mut Quota,
 ) -> Result<Vec<u8>, Status> {
     let prepared = prepare(shared, &named.caller, payload).await;
-    room.resize(0);
+    quota.resize(0);
     let Prepared { found, arguments, service, method, call_id } =
         prepared.inspect_err(|status| log("", status))?;
     let (contract, called) = (&found.service.contract, found.method());
@@ -56,7 +56,7 @@ pub(super) async fn answer(
     if payload.len() > PAYLOAD_BYTES_MAX as usize {
         return Err(lost(Reason::TooLarge, &format!("it has more than {PAYLOAD_BYTES_MAX} bytes as gob")));
     }
-    if !hold(room, payload.len()) {
+    if !hold(quota, payload.len()) {
         return Err(lost(Reason::Overloaded, "the gateway holds too many large frames of this caller"));
     }
     Ok(payload)

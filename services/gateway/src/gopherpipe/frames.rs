@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use crate::{limits::Limits, room::Room, status::Status};
+use crate::{limits::Limits, quota::Quota, status::Status};
 
 /// How much of the next frames is read while a call runs, to see whether its caller is still there.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
@@ -48,9 +48,9 @@ pub(super) enum FrameError {
     Late(HumanDuration),
 }
 
-/// Lets `room` hold a frame of this size. Returns whether it may.
-pub(super) fn hold(room: &mut Room, bytes: usize) -> bool {
-    room.resize(if bytes > FREE_FRAME_BYTES { bytes } else { 0 })
+/// Lets `quota` hold a frame of this size. Returns whether it may.
+pub(super) fn hold(quota: &mut Quota, bytes: usize) -> bool {
+    quota.resize(if bytes > FREE_FRAME_BYTES { bytes } else { 0 })
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
@@ -83,7 +83,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     pub(super) async fn payload(
         &mut self,
         header: Header,
-        room: &mut Room,
+        quota: &mut Quota,
     ) -> Result<Result<Vec<u8>, Status>, FrameError> {
         let (whole, most) = (header.payload_bytes as usize, self.payload_bytes_max);
         if whole > most {
@@ -99,8 +99,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             let needed = bytes.len() + part.len();
             if needed > bytes.capacity() {
                 let capacity = whole.min(needed * 2);
-                if !hold(room, capacity) {
-                    room.resize(0);
+                if !hold(quota, capacity) {
+                    quota.resize(0);
                     payload = None;
                     return;
                 }

@@ -11,7 +11,7 @@ use qmesh_qtalk::{Call, Codec, HandlerError, Peer};
 use qmesh_schema::Form;
 
 use super::{arguments, offers::Offers, session::Served, streams, values};
-use crate::{call::OutsideCall, positional::Found, room::Room, shared::Shared, status::Status};
+use crate::{call::OutsideCall, positional::Found, quota::Quota, shared::Shared, status::Status};
 
 /// The length of a selector.
 const SELECTOR_BYTES_MAX: usize = 512;
@@ -122,13 +122,13 @@ impl Exchange {
     }
 
     /// Counts bytes that wait for the peer, which may never read them.
-    pub(super) fn room_for(&self, bytes: usize) -> Result<Option<Room>, Failure> {
+    pub(super) fn room_for(&self, bytes: usize) -> Result<Option<Quota>, Failure> {
         if bytes <= FREE_FRAME_BYTES {
             return Ok(None);
         }
-        let mut room = Room::new(self.shared(), self.served.named.caller.to_string());
-        if room.resize(bytes) {
-            return Ok(Some(room));
+        let mut quota = Quota::new(self.shared(), self.served.named.caller.to_string());
+        if quota.resize(bytes) {
+            return Ok(Some(quota));
         }
         let text =
             format!("the gateway has no room for an answer of {bytes} bytes; read the earlier answers first");

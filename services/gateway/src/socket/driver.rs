@@ -21,7 +21,7 @@ use super::{
     link::{Farewell, Heard, Link},
     session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
 };
-use crate::{room::Room, shared::Shared, status::Status};
+use crate::{quota::Quota, shared::Shared, status::Status};
 
 /// What a connected session may hold before it counts towards the bound of all sessions. So a few clients that
 /// do not read cannot end the sessions of those that do.
@@ -38,7 +38,7 @@ pub(super) struct Driver {
     /// Resolves when the proof of the link's caller has lapsed.
     lapse: BoxFuture<'static, Status>,
     /// The session's part of the bound of all sessions.
-    room: Room,
+    quota: Quota,
     is_draining: bool,
 }
 
@@ -52,7 +52,7 @@ enum Event {
 }
 
 impl Driver {
-    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link, room: Room) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link, quota: Quota) -> Self {
         let mut driver = Self {
             shared: Arc::clone(shared),
             id,
@@ -60,7 +60,7 @@ impl Driver {
             calls: Calls::new(shared),
             link: None,
             lapse: pending().boxed(),
-            room,
+            quota,
             is_draining: false,
         };
         driver.welcome(link);
@@ -192,6 +192,6 @@ impl Driver {
             (held, Some(_)) => held.saturating_sub(FREE_BYTES),
             (held, None) => held + PARKED_OVERHEAD_BYTES,
         };
-        self.room.resize(bytes)
+        self.quota.resize(bytes)
     }
 }

@@ -13,14 +13,14 @@ use crate::{counters::Taken, shared::Shared};
 pub(crate) type Shares = Mutex<HashMap<String, usize>>;
 
 /// One session's part of the bound, until it is dropped.
-pub(crate) struct Room {
+pub(crate) struct Quota {
     shared: Arc<Shared>,
     caller: String,
     bytes: usize,
     taken: Option<Taken>,
 }
 
-impl Room {
+impl Quota {
     pub(crate) fn new(shared: &Arc<Shared>, caller: String) -> Self {
         Self { shared: Arc::clone(shared), caller, bytes: 0, taken: None }
     }
@@ -46,9 +46,9 @@ impl Room {
     }
 }
 
-// === impl Room ===
+// === impl Quota ===
 
-impl Drop for Room {
+impl Drop for Quota {
     fn drop(&mut self) {
         self.resize(0);
     }
