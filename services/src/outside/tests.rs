@@ -26,8 +26,8 @@ fn a_caller_without_proof_needs_a_rule_and_a_wrong_token_never_gets_in() {
 #[test]
 fn a_certificate_names_its_owner_until_it_expires() {
     let mut options = IssueOptions::new("ada", Role::Client);
-    let seconds = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-    options.not_after = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 3600);
+    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    options.not_after = UNIX_EPOCH + Duration::from_secs(seconds + 3600);
     let issued = Authority::ephemeral("test").unwrap().issue_with(&options).unwrap();
     let named = Callers::new().name(Some(&issued.credentials().unwrap().peer_identity()), None).unwrap();
     assert_eq!((named.caller.to_string(), named.until), ("client/ada".to_owned(), Some(options.not_after)));
