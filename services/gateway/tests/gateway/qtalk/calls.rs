@@ -167,7 +167,7 @@ async fn an_error_is_the_text_of_the_service_and_a_failure_begins_with_its_outco
     let stage = Stage::open(&[TCP]).await;
     let peer = stage.peer().await;
     assert_eq!(call(&peer, "shop.Cart.RemoveItem", json!([7])).await.unwrap_err(), "the cart has no item 7");
-    let passed_on = call(&peer, "tests.Probe.Fail", json!([10, "not sent: no endpoint", false])).await;
+    let passed_on = call(&peer, "tests.Kinds.Refuse", json!(["not sent: no endpoint"])).await;
     assert_eq!(passed_on.unwrap_err(), "the service has run, and failed: not sent: no endpoint");
     let panicked = call(&peer, "tests.Probe.Panic", Value::Null).await.unwrap_err();
     assert_eq!(panicked, "outcome unknown: the handler panicked");

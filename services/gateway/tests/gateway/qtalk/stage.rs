@@ -24,6 +24,7 @@ trait Kinds {
     async fn divide(&self, dividend: i64, divisor: i64) -> (i64, i64);
     async fn mirror(&self, parts: Parts) -> Parts;
     async fn text(&self, length: u32) -> String;
+    async fn refuse(&self, text: String) -> Result<(), String>;
     /// Returns the bytes that it gets.
     async fn pipe(&self, bytes: Receiver<Bytes>) -> Receiver<Bytes>;
     /// Returns two bytes, and fails.
@@ -154,6 +155,10 @@ impl Kinds for Service {
 
     async fn mirror(&self, parts: Parts) -> Parts {
         parts
+    }
+
+    async fn refuse(&self, text: String) -> Result<(), String> {
+        Err(text)
     }
 
     async fn text(&self, length: u32) -> String {
