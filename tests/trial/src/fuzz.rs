@@ -37,13 +37,18 @@ const CUTS_MAX: usize = 300;
 ///
 /// # Panics
 /// If a target fails; the message has the smallest input that was found. Also if `targets` and
-/// `fuzz/` do not have the same targets.
+/// `fuzz/` do not have the same targets, or a file there calls another function than the one of its name.
 pub fn try_all(prefix: &str, targets: &[Target]) {
     assert_eq!(
         names(prefix),
         sorted(targets),
         "the files of fuzz/fuzz_targets and the targets of this crate"
     );
+    for path in entries("fuzz_targets") {
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let calls = |text: String| text.contains(&format!("::fuzzing::{name}(bytes))"));
+        assert!(fs::read_to_string(&path).is_ok_and(calls), "{} does not call {name}", path.display());
+    }
     for target in targets {
         target.try_out();
     }
