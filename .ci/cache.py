@@ -16,7 +16,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parent.parent
 WORKSPACES = (".", "examples/shop", "tests/bench", "tests/instructions")
 PROFILES = ("debug", "release")
-# An older build is made again. So the cache loses the versions that no workspace needs any more.
+# Builds older than this are not copied, so unused versions leave the cache.
 SECONDS_MAX = 30 * 24 * 3600
 
 

@@ -48,13 +48,14 @@ func main() {
 	}
 }
 
-// waitForTheMesh returns when the gateway knows which services exist. Until then, it calls no service unknown.
+// waitForTheMesh returns when the gateway knows which services exist. Until then, it answers that a service may still come.
 func waitForTheMesh() {
 	for {
 		err := client.Call("Nobody", "Text", "", nil)
 		if err == nil || !strings.Contains(err.Error(), "does not know Nobody yet") {
 			return
 		}
+		time.Sleep(50 * time.Millisecond)
 	}
 }
 

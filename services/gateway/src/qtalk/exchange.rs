@@ -58,9 +58,9 @@ async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
         RawBody::Items(_) => unreachable!("only a method that returns a stream has items"),
     });
     let frames =
-        frames.and_then(|frames| Ok((exchange.room_for(frames.iter().map(Bytes::len).sum())?, frames)));
+        frames.and_then(|frames| Ok((exchange.quota_for(frames.iter().map(Bytes::len).sum())?, frames)));
     match frames {
-        Ok((_room, frames)) => Ok(call.answer_frames(&frames).await?),
+        Ok((_quota, frames)) => Ok(call.answer_frames(&frames).await?),
         Err(status) => Ok(call.fail(&status.sentence()).await?),
     }
 }
@@ -122,7 +122,7 @@ impl Exchange {
     }
 
     /// Counts bytes that wait for the peer, which may never read them.
-    pub(super) fn room_for(&self, bytes: usize) -> Result<Option<Quota>, Failure> {
+    pub(super) fn quota_for(&self, bytes: usize) -> Result<Option<Quota>, Failure> {
         if bytes <= FREE_FRAME_BYTES {
             return Ok(None);
         }

@@ -103,14 +103,14 @@ async fn send(
     match answer.map_err(Cut::Call)?.body {
         RawBody::Value(value) => {
             let frames = exchange.return_values(value)?;
-            let _room = exchange.room_for(frames.iter().map(Bytes::len).sum())?;
+            let _quota = exchange.quota_for(frames.iter().map(Bytes::len).sum())?;
             for frame in frames {
                 writer.send(frame).await?;
             }
         }
         RawBody::Items(mut items) => {
             while let Some(item) = items.recv().await? {
-                let _room = exchange.room_for(item.len())?;
+                let _quota = exchange.quota_for(item.len())?;
                 if exchange.is_raw(ty) {
                     writer.write_raw(raw_bytes(item)?).await?;
                 } else {

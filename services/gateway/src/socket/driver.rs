@@ -71,7 +71,7 @@ impl Driver {
     pub(super) async fn run(mut self, mut links: mpsc::Receiver<Link>) {
         while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
             self.calls.advance(&mut self.session);
-            if !self.take_room() {
+            if !self.resize_quota() {
                 return self.unlink(Some(Farewell::full()));
             }
             let wake_at = self.session.wake_at();
@@ -187,7 +187,7 @@ impl Driver {
     }
 
     /// Whether the gateway has room for what the session holds now.
-    fn take_room(&mut self) -> bool {
+    fn resize_quota(&mut self) -> bool {
         let bytes = match (self.session.held_bytes(), &self.link) {
             (held, Some(_)) => held.saturating_sub(FREE_BYTES),
             (held, None) => held + PARKED_OVERHEAD_BYTES,
