@@ -9,7 +9,7 @@ from typing import Any
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tunnels"))
 from programs import PATIENCE, Stage, accepts, free_port, run, stage, wait
 
-__all__ = ["PATIENCE", "Mesh", "Node", "agree", "run", "seeds", "stage", "wait"]
+__all__ = ["PATIENCE", "Mesh", "Node", "accepts", "agree", "free_port", "run", "seeds", "stage", "wait"]
 
 
 @dataclass

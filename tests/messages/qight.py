@@ -93,10 +93,12 @@ class Relay:
         self.node: Node = here.serve("mailbox", "serve", "--owner", "client/cli=*", "--qight", "0", *reads, *options)
 
     @contextlib.asynccontextmanager
-    async def client(self) -> AsyncIterator[Client]:
+    async def client(self, certificate_and_key: tuple[str, str] | None = None) -> AsyncIterator[Client]:
         settings = QuicConfiguration(alpn_protocols=["qight"], server_name="localhost")
         with open(f"{self.here.folder}/server_cert", "rb") as certificate:
             settings.load_verify_locations(cadata=ssl.DER_cert_to_PEM_cert(certificate.read()).encode())
+        if certificate_and_key:
+            settings.load_cert_chain(*certificate_and_key)
         loop = asyncio.get_running_loop()
         socket, client = await loop.create_datagram_endpoint(lambda: Client(QuicConnection(configuration=settings)), ("127.0.0.1", 0))
         try:

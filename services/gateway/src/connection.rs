@@ -27,7 +27,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
 
 use self::{
@@ -135,7 +135,17 @@ async fn speak(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
 ) -> Result<(), BoxError> {
-    let (shared, began) = (&router.shared, Instant::now());
+    let shared = &router.shared;
+    // A client whose certificate is renewed has to connect again to show it.
+    let stale_at = peer.certificate.as_ref().map(|certificate| {
+        let left = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
+        Instant::now()
+            + left.map_or(CERTIFIED_AGE_MAX, |left| left.unwrap_or_default().min(CERTIFIED_AGE_MAX))
+    });
+    let next_look = || {
+        let usual = Instant::now() + shared.limits.idle_time;
+        stale_at.map_or(usual, |stale_at| stale_at.min(usual))
+    };
     let (router, peer) = (Arc::clone(router), Arc::new(peer));
     let served = Arc::new(Served { router, peer, was_used: false.into(), is_http1: false.into() });
     let service = service_fn({
@@ -146,7 +156,7 @@ async fn speak(
     let builder = builder(requests.spawner(), &shared.limits);
     let stream = TokioIo::new(StallLimit::new(stream, shared.limits.idle_time));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
-    let (mut draining, mut look) = (pin!(shared.draining()), pin!(sleep(shared.limits.idle_time)));
+    let (mut draining, mut look) = (pin!(shared.draining()), pin!(sleep_until(next_look())));
     let mut is_closing = false;
     loop {
         let driven = poll_fn(|cx| {
@@ -166,7 +176,7 @@ async fn speak(
                 if is_idle && is_closing {
                     return Ok(());
                 }
-                is_idle || (served.peer.certificate.is_some() && began.elapsed() > CERTIFIED_AGE_MAX)
+                is_idle || stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
             }
         };
         if closes && !std::mem::replace(&mut is_closing, true) {
@@ -174,7 +184,7 @@ async fn speak(
         }
         // The last answers may still wait in the buffers of HTTP/2.
         served.was_used.fetch_or(!requests.are_done(), Relaxed);
-        look.as_mut().reset(Instant::now() + if is_closing { GOODBYE_MAX } else { shared.limits.idle_time });
+        look.as_mut().reset(if is_closing { Instant::now() + GOODBYE_MAX } else { next_look() });
     }
 }
 

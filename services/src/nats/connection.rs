@@ -178,7 +178,7 @@ impl Client {
         }
     }
 
-    /// Applies what has changed with time: tokens, revocations, rules, silence.
+    /// Applies what has changed with time: tokens, certificates, revocations, rules, silence.
     fn check(&mut self) -> Result<(), Violation> {
         self.checked_at = Instant::now();
         let node = &self.shared.node;

@@ -83,7 +83,12 @@ impl Relay {
             return Err("the certificate is revoked".to_owned());
         }
         let named = self.settings.callers.name(peer, client.token.lock().as_deref());
-        named.map(|named| named.caller).map_err(|why| why.to_string())
+        let named = named.map_err(|why| why.to_string())?;
+        // A token is read again for each command, and a certificate only in the handshake.
+        if peer.is_some() && named.until.is_some_and(|until| until <= self.node.now()) {
+            return Err("the certificate has expired".to_owned());
+        }
+        Ok(named.caller)
     }
 
     /// The mailboxes for a client, if the node's rules let it call this method.

@@ -51,7 +51,7 @@ pub(super) fn events(
     begun.flatten_stream().boxed()
 }
 
-/// A subscription that failed for an expired token would be over for the client, so such an event
+/// A subscription that failed for an expired proof would be over for the client, so such an event
 /// ends the socket instead.
 fn until_ending(
     events: impl Stream<Item = Event> + Send + 'static,

@@ -64,7 +64,7 @@ impl Asker {
         Self { shared: Arc::clone(shared), named, metadata, traceparent, tracestate, key }
     }
 
-    /// Fails if the token has expired, or the certificate is revoked.
+    /// Fails if the token or the certificate has expired, or the certificate is revoked.
     pub(super) fn check_proof(&self) -> Result<(), Status> {
         self.shared.check_proof(&self.named.caller, self.named.until)
     }

@@ -65,7 +65,7 @@ pub(super) enum Close {
     NotInitialised,
     #[error("Forbidden")]
     Forbidden,
-    #[error("The token has expired")]
+    #[error("The token or certificate is no longer valid")]
     Expired,
     #[error("Subprotocol not acceptable")]
     WrongProtocol,
