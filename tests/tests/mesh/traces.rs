@@ -377,10 +377,10 @@ async fn refused_calls_are_on_record() {
     assert_eq!(client.tell().await.unwrap_err().reason(), Reason::Refused);
     let sent = tree(&spans, 2).await;
     assert_eq!(sent[1], format!("  far: consumer tests.Traced/tell @caller {refused}"));
-    // The second call waits until its deadline.
+    // The second call finds no place. A retry could still wait for one at the deadline, and fail for that reason.
     let (first, second) = tokio::join!(client.wait(3000).timeout(secs(5)), async {
         sleep(millis(20)).await;
-        client.wait(1).timeout(secs(1)).await
+        client.wait(1).retries(0).await
     });
     assert!(first.is_ok());
     assert_eq!(second.unwrap_err().reason(), Reason::Overloaded);
