@@ -5,7 +5,7 @@
 //! the loop checks all deadlines every [`TICK`] while calls are unanswered.
 
 use std::{
-    ops::Range,
+    ops::{Range, RangeInclusive},
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -36,6 +36,7 @@ use crate::{
         one_way_refusals::{NEWS_BYTES_MAX, Refusals},
         open,
         pending_calls::{PendingCalls, ResultSlot, SentCall},
+        route::FOLLOWERS_MAX,
     },
     codec::Codec,
     service::RawReply,
@@ -59,9 +60,9 @@ pub(crate) use crate::client::pending_calls::AttemptResult;
 /// How much later than its deadline a call may fail.
 const TICK: Duration = Duration::from_millis(5);
 
-/// After this many replies of one read, their callers run, and their next calls leave. The service works on
-/// those while the other callers run. Otherwise the two nodes would take turns, and one would always wait.
-const REPLIES_PER_TURN: usize = 16;
+/// How many replies of one read make a turn. After a turn, their callers run, and their next calls leave. The service
+/// works on those while the other callers run. Otherwise one of the two nodes would always wait.
+const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;
 
 /// Bytes of calls that may be queued towards a peer that does not read.
 const QUEUED_MAX: usize = 32 << 20;
@@ -107,6 +108,8 @@ pub(crate) struct ChannelCaller {
     pace: Option<Arc<StreamPace>>,
     /// Whether the loop has read replies that wait for its next turn.
     is_between_turns: AtomicBool,
+    /// Whether calls have chosen this channel among several since it was last idle.
+    is_one_of_several: AtomicBool,
     ended: AtomicBool,
     /// A newer session has replaced that of this channel: the calls go on, but no call begins.
     retired: AtomicBool,
@@ -173,6 +176,7 @@ impl ChannelCaller {
             load,
             pace: None,
             is_between_turns: AtomicBool::new(false),
+            is_one_of_several: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             lost: AtomicBool::new(false),
@@ -188,6 +192,11 @@ impl ChannelCaller {
     #[inline]
     pub(crate) fn is_gathering(&self) -> bool {
         !self.outbox.is_empty()
+    }
+
+    /// Notes that a call has chosen this channel among those to several endpoints.
+    pub(crate) fn note_chosen(&self) {
+        self.is_one_of_several.store(true, Relaxed);
     }
 
     /// The codec of arguments and answers.
@@ -432,13 +441,21 @@ impl ChannelCaller {
         Ok(())
     }
 
+    /// How many replies the next turn has. Each turn costs a packet, and two turns keep both nodes busy: so a turn
+    /// has half of the calls. The replies to one group of quick calls stay together, since other endpoints work meanwhile.
+    fn turn_length(&self, unanswered: usize) -> usize {
+        let is_one_of_several = self.is_one_of_several.load(Relaxed);
+        let least = if is_one_of_several { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
+        (unanswered / 2).clamp(least, *REPLIES_PER_TURN.end())
+    }
+
     /// Takes the next frames from the service under one lock, and then wakes the callers that have their
     /// replies. `callers` is an empty buffer for them.
     fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<(), FrameError> {
         let mut pending = self.pending.lock();
         let (unanswered, mut received) = (pending.len(), Ok(()));
         let mut times = ReplyTimes::at(Instant::now());
-        for _ in 0..REPLIES_PER_TURN {
+        for _ in 0..self.turn_length(unanswered) {
             let Some(RawFrame { kind, payload }) = chunk.next() else { break };
             received = match kind {
                 kind::REPLY => self
@@ -455,6 +472,9 @@ impl ChannelCaller {
         if has_replies {
             self.load.add_times(&times);
             self.pace.as_ref().inspect(|pace| pace.note_calls());
+        }
+        if is_idle {
+            self.is_one_of_several.store(false, Relaxed);
         }
         callers.drain(..).for_each(Waker::wake);
         if is_idle && self.retired.load(Relaxed) {

@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// How many quick calls may follow a call to its endpoint, in the same write.
-const FOLLOWERS_MAX: usize = 31;
+pub(super) const FOLLOWERS_MAX: usize = 39;
 
 /// What a route's channels ask for.
 #[derive(Debug)]
@@ -335,6 +335,7 @@ impl EndpointTable {
             return Some(target);
         }
         let picked = self.pick(&[])?;
+        picked.channel().inspect(|channel| channel.note_chosen());
         let place = self.remotes.iter().position(|target| std::ptr::eq(target, picked));
         *group = place.map(|place| CallGroup {
             place,

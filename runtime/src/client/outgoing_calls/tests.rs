@@ -21,11 +21,15 @@ impl ChannelCaller {
 }
 
 fn caller() -> Arc<ChannelCaller> {
+    caller_for(2)
+}
+
+fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
     let methods = vec![OpenedMethod::default(); 2];
     let opened = Opened {
         methods,
         one_way_window: 2,
-        calls_max: 2,
+        calls_max,
         message_bytes_max: 8,
         metadata_bytes_max: 8,
         has_ended: false,
@@ -46,13 +50,42 @@ fn start(caller: &Arc<ChannelCaller>) -> Result<InFlight, Failure> {
 }
 
 fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
+    caller.told(replies([id]))
+}
+
+fn replies(ids: impl IntoIterator<Item = u64>) -> Chunk {
     let mut bytes = BytesMut::new();
-    frame::put(&mut bytes, kind::REPLY, |buffer| {
-        frame::put_varint(buffer, id);
-        buffer.extend_from_slice(&[status::VALUE, 0]);
-        buffer.extend_from_slice(b"answer");
-    });
-    caller.told(Chunk::of(bytes.freeze()))
+    for id in ids {
+        frame::put(&mut bytes, kind::REPLY, |buffer| {
+            frame::put_varint(buffer, id);
+            buffer.extend_from_slice(&[status::VALUE, 0]);
+            buffer.extend_from_slice(b"answer");
+        });
+    }
+    Chunk::of(bytes.freeze())
+}
+
+/// How many of `count` calls end in the first turn, if one read has all their replies.
+fn first_turn(caller: &Arc<ChannelCaller>, count: u64) -> usize {
+    let mut calls = Vec::from_iter((0..count).map(|_| start(caller).unwrap()));
+    let mut chunk = replies(0..count);
+    caller.receive_turn(&mut chunk, &mut Vec::new()).unwrap();
+    let ended = calls.iter_mut().filter_map(|call| call.now_or_never()).count();
+    caller.told(chunk).unwrap();
+    ended
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_has_half_of_the_calls_within_its_bounds() {
+    assert_eq!([10, 20, 64, 400].map(|count| first_turn(&caller_for(400), count)), [10, 16, 32, 128]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_of_quick_calls_is_answered_in_one_turn() {
+    let caller = caller_for(400);
+    caller.note_chosen();
+    assert_eq!(first_turn(&caller, 40), 40);
+    assert_eq!(first_turn(&caller, 40), 20, "these calls had no choice");
 }
 
 #[tokio::test(start_paused = true)]
