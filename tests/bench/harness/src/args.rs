@@ -1,7 +1,7 @@
 //! The command line: one command for people, and two hidden ones with which the binary starts
 //! itself.
 
-use std::{num::NonZero, path::PathBuf, time::Duration};
+use std::{num::NonZero, path::PathBuf};
 
 use clap::{Parser, Subcommand, ValueEnum};
 
@@ -35,8 +35,9 @@ pub(crate) struct Compare {
     /// The scenarios to measure, separated by commas; S7 includes S7-6400 [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) scenarios: Vec<String>,
-    #[command(flatten)]
-    pub(crate) length: Length,
+    /// For how many seconds each round measures a cell; the systems take turns each second
+    #[arg(long, default_value = "3")]
+    pub(crate) secs: NonZero<u32>,
     /// How often to measure each cell; the results are medians
     #[arg(long, default_value = "3")]
     pub(crate) rounds: NonZero<u32>,
@@ -46,14 +47,6 @@ pub(crate) struct Compare {
     /// The folder for results.json and chart.svg [default: `results` in cargo's target directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) write: Option<PathBuf>,
-}
-
-/// How long each measurement takes.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Length {
-    /// The length of each measurement in seconds, without its warm-up
-    #[arg(long, default_value = "3")]
-    secs: NonZero<u32>,
 }
 
 /// What `compare` prints.
@@ -90,21 +83,6 @@ pub(crate) struct Drive {
     pub(crate) system: String,
     /// The scenario's id
     pub(crate) scenario: String,
-    #[command(flatten)]
-    pub(crate) length: Length,
-}
-
-// === impl Length ===
-
-impl Length {
-    pub(crate) fn duration(self) -> Duration {
-        Duration::from_secs(self.secs.get().into())
-    }
-
-    /// The flag that gives a child process the same length.
-    pub(crate) fn flag(self) -> String {
-        format!("--secs={}", self.secs)
-    }
 }
 
 #[cfg(test)]
@@ -131,6 +109,6 @@ mod tests {
         assert_eq!(compare.only, ["tonic-mtls", "quinn-pipelined"]);
         assert_eq!(compare.scenarios, ["s1", "S5"]);
         assert_eq!(compare.output, Output::Json);
-        assert_eq!(compare.length.duration(), Duration::from_secs(3));
+        assert_eq!(compare.secs.get(), 3);
     }
 }

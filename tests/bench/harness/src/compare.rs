@@ -1,4 +1,5 @@
-//! The comparison. Each round measures every system in every scenario, each time in new processes.
+//! The comparison. Each round measures every system in every scenario, second by second, each time in new
+//! processes.
 
 mod program;
 
@@ -14,15 +15,15 @@ use serde::Serialize;
 use tokio::{process::Command, runtime::Builder, time::timeout};
 
 use crate::{
-    args::{Compare, Length, Output},
+    args::{Compare, Output},
     chart, report,
     sample::{Delivery, Figures, Sample},
-    scenarios::{SCENARIOS, Scenario},
+    scenarios::{SCENARIOS, Scenario, Shape},
     system::{self, Entry},
 };
 
-/// How much longer than its measurement a driver may take.
-const OVERHEAD_MAX: Duration = Duration::from_secs(60);
+/// How long a driver may take.
+const DRIVER_MAX: Duration = Duration::from_secs(60);
 
 /// One system in one scenario.
 #[derive(Debug, Serialize)]
@@ -39,7 +40,7 @@ pub(crate) struct Cell {
 pub(crate) fn run(systems: &'static [Entry], options: &Compare) -> Result<()> {
     let mut turns = turns(systems, options)?;
     ensure!(!turns.is_empty(), "none of these systems can do any of these scenarios");
-    Builder::new_current_thread().enable_all().build()?.block_on(take(&mut turns, options))?;
+    Builder::new_current_thread().enable_all().build()?.block_on(take(&mut turns, options));
     let cells: Vec<_> = turns.iter().filter(|turn| !turn.samples.is_empty()).map(Turn::cell).collect();
     show(&cells, options)?;
     let failures = turns.iter().filter(|turn| turn.failed).count();
@@ -52,6 +53,9 @@ struct Turn {
     scenario: &'static Scenario,
     system: &'static Entry,
     program: PathBuf,
+    /// The samples of the present round.
+    seconds: Vec<Sample>,
+    /// One sample for each round that has ended.
     samples: Vec<Sample>,
     failed: bool,
 }
@@ -70,6 +74,7 @@ fn turns(systems: &'static [Entry], options: &Compare) -> Result<Vec<Turn>> {
                 scenario,
                 system,
                 program: program.clone(),
+                seconds: Vec::new(),
                 samples: Vec::new(),
                 failed: false,
             });
@@ -103,21 +108,24 @@ fn chosen_systems(systems: &'static [Entry], names: &[String]) -> Result<Vec<&'s
     Ok(there)
 }
 
-async fn take(turns: &mut [Turn], options: &Compare) -> Result<()> {
+/// The systems of a scenario take turns each second. The speed of a virtual machine can halve for some seconds,
+/// and a longer turn would give all of that to one system.
+async fn take(turns: &mut [Turn], options: &Compare) {
     for round in 1..=options.rounds.get() {
-        for turn in &mut *turns {
-            let (scenario, system) = (turn.scenario.id, turn.system.name);
-            eprintln!("round {round} of {}: {scenario} {system}", options.rounds);
-            match turn.drive(options.length).await {
-                Ok(sample) => turn.samples.push(sample),
-                Err(error) => {
-                    eprintln!("{scenario} {system} failed: {error:#}");
-                    turn.failed = true;
+        for rivals in turns.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
+            let scenario = rivals[0].scenario;
+            eprintln!("round {round} of {}: {}", options.rounds, scenario.id);
+            let is_timed = !matches!(scenario.shape, Shape::Flood(_) | Shape::Idle(_));
+            for _ in 0..if is_timed { options.secs.get() } else { 1 } {
+                for turn in &mut *rivals {
+                    turn.measure().await;
                 }
+            }
+            for turn in rivals {
+                turn.samples.extend(Sample::mean(&std::mem::take(&mut turn.seconds)));
             }
         }
     }
-    Ok(())
 }
 
 fn show(cells: &[Cell], options: &Compare) -> Result<()> {
@@ -157,16 +165,25 @@ fn write(folder: &Path, json: &str, chart: &str) -> Result<()> {
 // === impl Turn ===
 
 impl Turn {
+    async fn measure(&mut self) {
+        match self.drive().await {
+            Ok(sample) => self.seconds.push(sample),
+            Err(error) => {
+                eprintln!("{} {} failed: {error:#}", self.scenario.id, self.system.name);
+                self.failed = true;
+            }
+        }
+    }
+
     /// Runs one driver.
-    async fn drive(&self, length: Length) -> Result<Sample> {
+    async fn drive(&self) -> Result<Sample> {
         let driver = Command::new(&self.program)
-            .args(["drive", self.system.name, self.scenario.id, &length.flag()])
+            .args(["drive", self.system.name, self.scenario.id])
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .kill_on_drop(true)
             .output();
-        let output =
-            timeout(length.duration() + OVERHEAD_MAX, driver).await.context("it takes too long")??;
+        let output = timeout(DRIVER_MAX, driver).await.context("it takes too long")??;
         ensure!(output.status.success(), "its driver ended with {}", output.status);
         serde_json::from_slice(&output.stdout).context("its driver printed no sample")
     }

@@ -32,6 +32,8 @@ use crate::{
 
 /// The pause between connecting and the first load, so that path discovery is not measured.
 const REST: Duration = Duration::from_millis(200);
+/// The length of a measurement.
+const LENGTH: Duration = Duration::from_secs(1);
 /// The length of the warm-up.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// How often the driver asks a server for its counts.
@@ -45,7 +47,7 @@ pub(crate) fn drive<S: System>(options: &Drive) -> Result<()> {
     if scenario.placement == Placement::OneCore {
         usage::stay_on_one_core()?;
     }
-    let sample = S::THREADS.runtime()?.block_on(measure::<S>(scenario, options.length.duration()))?;
+    let sample = S::THREADS.runtime()?.block_on(measure::<S>(scenario, LENGTH))?;
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&sample)?)?)
 }
 

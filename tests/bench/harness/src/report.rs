@@ -28,7 +28,7 @@ pub(crate) fn tables(cells: &[Cell], options: &Compare) -> String {
     let mut text = format!(
         "Medians of {} rounds of {} s, {} cores, loopback.\n\n{}\n",
         options.rounds,
-        options.length.duration().as_secs(),
+        options.secs,
         thread::available_parallelism().map_or_else(|_| "unknown".to_owned(), |cores| cores.to_string()),
         figures(cells),
     );

@@ -1,4 +1,4 @@
-//! The results of one driver, and the medians of several.
+//! The results of one driver, the means of a round, and the medians of all rounds.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,13 +43,31 @@ pub(crate) struct Delivery {
     pub(crate) order_breaks: u64,
 }
 
+// === impl Sample ===
+
+impl Sample {
+    /// The mean of each figure, and the sum of the deliveries. `None` without samples.
+    pub(crate) fn mean(samples: &[Self]) -> Option<Self> {
+        let mean = |values: Vec<f64>| {
+            let count = values.len() as f64;
+            values.into_iter().reduce(|sum, value| sum + value).map(|sum| sum / count)
+        };
+        let figures = Figures::combine(samples, mean);
+        (!samples.is_empty()).then(|| Self { figures, delivery: Delivery::sum(samples) })
+    }
+}
+
 // === impl Figures ===
 
 impl Figures {
     /// The median of each figure, taken separately.
     pub(crate) fn median(samples: &[Sample]) -> Self {
+        Self::combine(samples, median)
+    }
+
+    fn combine(samples: &[Sample], combine: fn(Vec<f64>) -> Option<f64>) -> Self {
         let of = |figure: fn(&Self) -> Option<f64>| {
-            median(samples.iter().filter_map(|sample| figure(&sample.figures)).collect())
+            combine(samples.iter().filter_map(|sample| figure(&sample.figures)).collect())
         };
         Self {
             ops_per_s: of(|figures| figures.ops_per_s),
@@ -115,6 +133,13 @@ mod tests {
         let samples = [sample(1.0, Some(30.0)), sample(2.0, Some(10.0)), sample(3.0, Some(20.0))];
         let figures = Figures::median(&samples);
         assert_eq!((figures.ops_per_s, figures.p50_us, figures.p99_us), (Some(2.0), Some(20.0), None));
+    }
+
+    #[test]
+    fn a_round_is_the_mean_of_its_seconds() {
+        let seconds = [sample(1.0, None), sample(2.0, None), sample(6.0, None)];
+        assert_eq!(Sample::mean(&seconds), Some(sample(3.0, None)));
+        assert_eq!(Sample::mean(&[]), None);
     }
 
     #[test]
