@@ -20,7 +20,7 @@ use std::{
 
 use aws_lc_rs::digest::{SHA256, digest};
 use jsonwebtoken::{DecodingKey, Validation, jwk::JwkSet};
-use qmesh::{Caller, PeerIdentity};
+use qmesh::{Caller, NodeRef, PeerIdentity};
 use serde::Deserialize;
 
 /// The name that only a rule of a listener gives.
@@ -72,6 +72,21 @@ pub enum Unnamed {
     /// Its token is unknown, expired, or for somebody else.
     #[error("the token is unknown, expired or for another audience, or its subject is no valid name")]
     WrongToken,
+}
+
+/// Why the proof of a caller counts no longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Lapsed {
+    /// The time of its token is over.
+    #[error("the token has expired")]
+    TokenExpired,
+    /// The time of its certificate is over.
+    #[error("the certificate has expired")]
+    CertificateExpired,
+    /// The node knows a revocation of its certificate.
+    #[error("the certificate is revoked")]
+    Revoked,
 }
 
 /// A setting of [`Callers`] that is not valid. The text has no part of a token.
@@ -185,6 +200,21 @@ impl Jwt {
         let until = Duration::try_from_secs_f64(exp).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
         // Users may choose their own subjects, and these two names are those of operators.
         Some(Named { caller: proven(&sub).filter(|_| sub != "cli" && sub != "console")?, until })
+    }
+}
+
+/// Checks that the proof of a caller still counts. It expires at [`until`](Named::until), by the clock of `node`.
+/// A listener checks this for as long as the caller is connected.
+///
+/// # Errors
+/// The proof has expired, or is revoked.
+pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -> Result<(), Lapsed> {
+    let has_expired = until.is_some_and(|until| until <= node.now());
+    match caller.identity() {
+        None if has_expired => Err(Lapsed::TokenExpired),
+        Some(_) if has_expired => Err(Lapsed::CertificateExpired),
+        Some(peer) if node.credentials().revocations().revoke(peer) => Err(Lapsed::Revoked),
+        _ => Ok(()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use http::HeaderValue;
 use qmesh::{Caller, Code, Decision, Role, Rules};
 use qmesh_schema::Method;
-use qmesh_services::outside::{Callers, Named, Unnamed};
+use qmesh_services::outside::{Callers, Named, Unnamed, check_proof};
 use tokio::time::sleep;
 
 use crate::{catalog::Service, connection::Peer, shared::Shared, status::Status};
@@ -127,14 +127,8 @@ impl Shared {
     /// # Errors
     /// The caller's proof has expired at `until`, or its certificate is revoked.
     pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
-        if until.is_some_and(|until| until <= self.node.now()) {
-            let proof = if caller.identity().is_some() { "certificate" } else { "token" };
-            return Err(Status::refusal(Code::Unauthenticated, format!("the {proof} has expired")));
-        }
-        if caller.identity().is_some_and(|peer| self.node.credentials().revocations().revoke(peer)) {
-            return Err(Status::refusal(Code::Unauthenticated, "the certificate is revoked"));
-        }
-        Ok(())
+        check_proof(&self.node, caller, until)
+            .map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()))
     }
 
     /// Resolves when the caller's proof has expired, or its certificate is revoked. Cancel safe.

@@ -28,7 +28,7 @@ use crate::{
         output::{Outlet, Output},
         request::{Answer, NO_RESPONDERS, Request},
     },
-    outside::Named,
+    outside::{Lapsed, Named, check_proof},
     topics::{self, PAYLOAD_BYTES_MAX, Parts, Subscribe, Subscription, TopicError, check_topic, matches},
 };
 
@@ -181,19 +181,14 @@ impl Client {
     /// Applies what has changed with time: tokens, certificates, revocations, rules, silence.
     fn check(&mut self) -> Result<(), Violation> {
         self.checked_at = Instant::now();
-        let node = &self.shared.node;
         if self.named.is_none()
             && self.connected_at.elapsed() > GREETING_MAX
             && self.shared.settings.callers.asks_for_proof()
         {
             return Err(Violation::Late);
         }
-        if self.named.as_ref().and_then(|named| named.until).is_some_and(|until| until <= node.now()) {
-            return Err(Violation::Expired);
-        }
-        let is_revoked =
-            self.certificate.as_ref().is_some_and(|peer| node.credentials().revocations().revoke(peer));
-        if is_revoked || !(self.subscriptions.is_empty() || self.may("subscribe")) {
+        self.check_proof()?;
+        if !(self.subscriptions.is_empty() || self.may("subscribe")) {
             return Err(Violation::Unauthorized);
         }
         self.may_publish = self.may("publish");
@@ -212,6 +207,14 @@ impl Client {
     fn may(&self, method: &str) -> bool {
         let decide = |named: &Named| self.shared.node.decide(&named.caller, topics::SERVICE, method);
         self.named.as_ref().map(decide) == Some(Decision::Allow)
+    }
+
+    fn check_proof(&self) -> Result<(), Violation> {
+        let Some(named) = &self.named else { return Ok(()) };
+        check_proof(&self.shared.node, &named.caller, named.until).map_err(|why| match why {
+            Lapsed::TokenExpired | Lapsed::CertificateExpired => Violation::Expired,
+            Lapsed::Revoked => Violation::Unauthorized,
+        })
     }
 
     async fn handle(&mut self, command: Command<'_>) -> Result<(), Violation> {
@@ -258,7 +261,8 @@ impl Client {
             named.inspect_err(|why| tracing::info!(target: "qmesh::nats", %why, "a client is refused"));
         self.named = Some(named.map_err(|_unnamed| Violation::Unauthorized)?);
         self.may_publish = self.may("publish");
-        Ok(())
+        // The first command may come long after the handshake.
+        self.check_proof()
     }
 
     async fn publish(&mut self, parts: Parts<'_>) -> Result<(), String> {

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::{
     mailbox::{Acting, Delivery, Mailboxes, PAYLOAD_BYTES_MAX, Receive, SERVICE},
+    outside::check_proof,
     pattern::any_matches,
     qight::{
         QightListener,
@@ -78,16 +79,9 @@ impl Relay {
     }
 
     fn caller(&self, client: &Client) -> Result<Caller, String> {
-        let peer = client.visitor.peer();
-        if peer.is_some_and(|peer| self.node.credentials().revocations().revoke(peer)) {
-            return Err("the certificate is revoked".to_owned());
-        }
-        let named = self.settings.callers.name(peer, client.token.lock().as_deref());
+        let named = self.settings.callers.name(client.visitor.peer(), client.token.lock().as_deref());
         let named = named.map_err(|why| why.to_string())?;
-        // A token is read again for each command, and a certificate only in the handshake.
-        if peer.is_some() && named.until.is_some_and(|until| until <= self.node.now()) {
-            return Err("the certificate has expired".to_owned());
-        }
+        check_proof(&self.node, &named.caller, named.until).map_err(|why| why.to_string())?;
         Ok(named.caller)
     }
 
