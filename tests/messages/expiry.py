@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A client's certificate expires while the client is connected: at the port for Qight, and at a gateway.
+"""A client's certificate expires while the client is connected: at the ports for Qight and NATS, and at a gateway.
 
     expiry.py QMESH
 """
@@ -7,6 +7,7 @@
 import asyncio
 import contextlib
 import http.client
+import socket
 import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -48,6 +49,33 @@ async def check_qight(here: Mesh) -> None:
     agree("the stored messages", [shown["id"] for shown in await relay.mailbox("peek", "bob")], ["first"])
 
 
+def check_nats(here: Mesh) -> None:
+    """A listener with a rule for callers without proof lets a client wait with its first command."""
+    own, own_key = f"{here.folder}/port.pem", f"{here.folder}/port.key.pem"
+    names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
+    run("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-out", own, "-keyout", own_key, *names)
+    node = here.serve("topic", "serve", "--nats", "0", "--nats-cert", own, "--nats-key", own_key, "--without-proof", "anonymous")
+    certificate, key, end = issue(here, "cleo")
+    context = ssl.create_default_context(cafile=own)
+    context.load_cert_chain(certificate, key)
+
+    def connect() -> ssl.SSLSocket:
+        plain = socket.create_connection(("127.0.0.1", node.ports["nats"]), PATIENCE)
+        with plain.makefile("rb") as greeting:
+            greeting.readline()
+        return context.wrap_socket(plain, server_hostname="127.0.0.1")
+
+    first = b'CONNECT {"verbose":false}\r\nPING\r\n'
+    expired = b"-ERR 'User Authentication Expired'\r\n"
+    with connect() as early, connect() as late:
+        early.sendall(first)
+        agree("a first command in time", early.recv(100), b"PONG\r\n")
+        agree("the end of that client", early.recv(100), expired)
+        agree("it ends with the certificate", datetime.now(UTC) - end > timedelta(seconds=-1.1), True)
+        late.sendall(first)
+        agree("a first command too late", late.recv(100), expired)
+
+
 def check_gateway(here: Mesh) -> None:
     """The gateway closes the connection, so that a client with a renewed certificate connects again."""
     port = free_port()
@@ -73,5 +101,6 @@ def check_gateway(here: Mesh) -> None:
 if __name__ == "__main__":
     with stage(Mesh) as mesh:
         asyncio.run(check_qight(mesh))
+        check_nats(mesh)
         check_gateway(mesh)
     print("an expired certificate loses its rights on an open connection")

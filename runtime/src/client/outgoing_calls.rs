@@ -442,11 +442,11 @@ impl ChannelCaller {
     }
 
     /// How many replies the next turn has. Each turn costs a packet, and two turns keep both nodes busy: so a turn
-    /// has half of the calls. The replies to one group of quick calls stay together, since other endpoints work meanwhile.
+    /// has half of the calls. Other endpoints work meanwhile if there are several: then a whole group of quick calls fits.
     fn turn_length(&self, unanswered: usize) -> usize {
         let is_one_of_several = self.is_one_of_several.load(Relaxed);
         let least = if is_one_of_several { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
-        (unanswered / 2).clamp(least, *REPLIES_PER_TURN.end())
+        (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
     }
 
     /// Takes the next frames from the service under one lock, and then wakes the callers that have their

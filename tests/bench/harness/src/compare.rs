@@ -41,7 +41,7 @@ pub(crate) fn run(systems: &'static [Entry], options: &Compare) -> Result<()> {
     let mut turns = turns(systems, options)?;
     ensure!(!turns.is_empty(), "none of these systems can do any of these scenarios");
     Builder::new_current_thread().enable_all().build()?.block_on(take(&mut turns, options));
-    let cells: Vec<_> = turns.iter().filter(|turn| !turn.samples.is_empty()).map(Turn::cell).collect();
+    let cells: Vec<_> = turns.iter().filter(|turn| !turn.failed).map(Turn::cell).collect();
     show(&cells, options)?;
     let failures = turns.iter().filter(|turn| turn.failed).count();
     ensure!(failures == 0, "{failures} of {} cells failed, see above", turns.len());
@@ -117,7 +117,7 @@ async fn take(turns: &mut [Turn], options: &Compare) {
             eprintln!("round {round} of {}: {}", options.rounds, scenario.id);
             let is_timed = !matches!(scenario.shape, Shape::Flood(_) | Shape::Idle(_));
             for _ in 0..if is_timed { options.secs.get() } else { 1 } {
-                for turn in &mut *rivals {
+                for turn in rivals.iter_mut().filter(|turn| !turn.failed) {
                     turn.measure().await;
                 }
             }
