@@ -51,9 +51,7 @@ async def check_qight(here: Mesh) -> None:
 
 def check_nats(here: Mesh) -> None:
     """A listener with a rule for callers without proof lets a client wait with its first command."""
-    own, own_key = f"{here.folder}/port.pem", f"{here.folder}/port.key.pem"
-    names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
-    run("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-out", own, "-keyout", own_key, *names)
+    own, own_key = here.port_certificate()
     node = here.serve("topic", "serve", "--nats", "0", "--nats-cert", own, "--nats-key", own_key, "--without-proof", "anonymous")
     certificate, key, end = issue(here, "cleo")
     context = ssl.create_default_context(cafile=own)

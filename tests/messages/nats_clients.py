@@ -246,9 +246,7 @@ async def check_tokens(here: Mesh) -> None:
 
 
 async def check_tls(here: Mesh) -> None:
-    certificate, key = f"{here.folder}/port.pem", f"{here.folder}/port.key.pem"
-    names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
-    run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-out", certificate, "-keyout", key, *names)
+    certificate, key = here.port_certificate()
     tokens = ["--tokens", here.file("tokens", f"billing {TOKEN}\n")]
     node = here.serve("topic", "serve", "--nats", "0", "--nats-cert", certificate, "--nats-key", key, *tokens)
     tls = ssl.create_default_context(cafile=certificate)

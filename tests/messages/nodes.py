@@ -49,6 +49,14 @@ class Mesh(Stage):
         wait(name, lambda: accepts(port))
         return port
 
+    def port_certificate(self) -> tuple[str, str]:
+        """The files of a self-signed certificate for 127.0.0.1, and of its key."""
+        certificate, key = f"{self.folder}/port.pem", f"{self.folder}/port.key.pem"
+        kind = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+        names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
+        run("openssl", "req", "-x509", *kind, "-out", certificate, "-keyout", key, *names)
+        return certificate, key
+
     def file(self, name: str, text: str) -> str:
         with open(f"{self.folder}/{name}", "w") as file:
             file.write(text)
