@@ -26,8 +26,8 @@ fn within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES * 105 / 100)
 }
 
-/// Fails if a path over QUIC takes more than 10 % above the count of its budget. Its timers run in real
-/// time, so a busy machine adds instructions.
+/// Fails if a path over QUIC takes more than 10 % above the count of its budget. Such a count differs
+/// a little from run to run.
 fn over_quic_within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES_OVER_QUIC * 110 / 100)
 }
@@ -163,21 +163,21 @@ fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(9_179))]
+#[library_benchmark(config = over_quic_within(8_554))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_202))]
+#[library_benchmark(config = over_quic_within(2_178))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::send))]
 fn send_over_quic(nodes: Loopback) -> Loopback {
     nodes.send(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_629))]
+#[library_benchmark(config = over_quic_within(2_634))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::receive))]
 fn item_over_quic(nodes: Loopback) -> Loopback {
     nodes.receive(black_box(TIMES_OVER_QUIC));

@@ -1,7 +1,10 @@
-//! Two nodes that talk over QUIC on 127.0.0.1, both on one thread and in real time. Many operations are
-//! under way at once, so that the counts show what batches save.
+//! Two nodes that talk over QUIC on 127.0.0.1, both on one thread. Many operations are under way at
+//! once, so that the counts show what batches save.
+//!
+//! The sockets are real, but the clock is virtual. In real time, a slow machine would add gossip and
+//! acknowledgements to each count.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, time::Duration};
 
 use bytes::Bytes;
 use qmesh::{Address, Authority, Config, Identity, Node, NodeBuilder, Receiver, SeedSource, ServiceClient};
@@ -9,12 +12,15 @@ use serde_bytes::ByteArray;
 use tokio::{
     runtime::{Builder, Runtime},
     task::JoinSet,
+    time,
 };
 
 /// How many callers call at once.
 const CALLERS: u64 = 64;
 /// How many operations of each kind run before the count, so that windows and buffers have their sizes.
 const WARM_UP: u64 = 10_000;
+/// How far the clock moves each time that all tasks have run: about as long as that takes without valgrind.
+const CLOCK_STEP: Duration = Duration::from_micros(50);
 
 /// The service, with the messages of the benchmarks beside peers.
 #[qmesh::service(name = "instructions.Busy")]
@@ -55,6 +61,7 @@ impl Busy for Messages {
 pub struct Loopback {
     client: BusyClient,
     _nodes: [Node; 2],
+    _clock: JoinSet<()>,
     runtime: Runtime,
 }
 
@@ -63,14 +70,19 @@ impl Loopback {
     #[must_use]
     pub fn warmed_by(path: fn(&Self, u64)) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("the system has sockets");
+        let mut clock = JoinSet::new();
         let nodes = runtime.block_on(async {
             let identity = Identity::issued_by(&Authority::ephemeral("counted").expect("it needs nothing"));
             let server = node("server", &identity).serve(BusyServer::new(Messages::default));
             let server = server.start().await.expect("a node starts on any port");
             let caller = node("caller", &identity).seeds(SeedSource::Addresses(server.addresses()));
-            [caller.start().await.expect("a node starts on any port"), server]
+            let caller = caller.start().await.expect("a node starts on any port");
+            caller.client::<BusyClient>().told().await.expect("the nodes find each other");
+            time::pause();
+            clock.spawn(move_clock());
+            [caller, server]
         });
-        let loopback = Self { client: nodes[0].client(), _nodes: nodes, runtime };
+        let loopback = Self { client: nodes[0].client(), _nodes: nodes, _clock: clock, runtime };
         path(&loopback, WARM_UP);
         loopback
     }
@@ -115,13 +127,20 @@ impl Loopback {
     }
 }
 
-/// A node with packets of Ethernet's size. It is patient, since valgrind makes it fifty times slower, and
-/// for the same reason it keeps no traces: their number depends on the time.
+/// Moves the paused clock in steps. This task is always ready, so tokio never jumps to the next timer while
+/// packets wait in a socket.
+async fn move_clock() {
+    loop {
+        time::advance(CLOCK_STEP).await;
+    }
+}
+
+/// A node with packets of Ethernet's size. It keeps no traces: `call_kept` counts what those cost.
 fn node(name: &str, identity: &Identity) -> NodeBuilder {
     let mut config = Config::wan();
     config.quic.channel_window = Config::lan().quic.channel_window;
     config.kept_traces_per_second = 0;
-    config.call_timeout = std::time::Duration::from_secs(600);
+    config.call_timeout = Duration::from_secs(600);
     let any_port = Address::quic((Ipv4Addr::LOCALHOST, 0).into());
     Node::builder(name).config(config).identity(identity.clone()).listen(any_port)
 }
