@@ -37,24 +37,31 @@ const CUTS_MAX: usize = 300;
 ///
 /// # Panics
 /// If a target fails; the message has the smallest input that was found. Also if `targets` and
-/// `fuzz/` do not have the same targets, or a file there calls another function than the one of its name.
+/// `fuzz/` do not have the same targets, or cargo-fuzz would not run one of them.
 pub fn try_all(prefix: &str, targets: &[Target]) {
     assert_eq!(
         names(prefix),
         sorted(targets),
         "the files of fuzz/fuzz_targets and the targets of this crate"
     );
-    for path in entries("fuzz_targets") {
-        let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        let calls = |text: String| text.contains(&format!("::fuzzing::{name}(bytes))"));
-        assert!(fs::read_to_string(&path).is_ok_and(calls), "{} does not call {name}", path.display());
-    }
     for target in targets {
+        target.check_files();
         target.try_out();
     }
 }
 
 impl Target {
+    /// Checks that the manifest of `fuzz/` lists the target, and that the target's file calls its function.
+    fn check_files(&self) {
+        let (name, file) = (self.name, format!("fuzz_targets/{}.rs", self.name));
+        let has = |file: &str, part: String| {
+            fs::read_to_string(in_fuzz(file)).is_ok_and(|text| text.replace('\r', "").contains(&part))
+        };
+        let is_listed = has("Cargo.toml", format!("name = \"{name}\"\npath = \"{file}\""));
+        assert!(is_listed, "fuzz/Cargo.toml has no [[bin]] for {file}");
+        assert!(has(&file, format!("::fuzzing::{name}(bytes))")), "fuzz/{file} does not call {name}");
+    }
+
     fn try_out(&self) {
         let (corpus, most) = (corpus(self.name), Cell::new(0));
         for (file, bytes) in &corpus {
@@ -138,8 +145,12 @@ fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     corpus
 }
 
+fn in_fuzz(path: &str) -> PathBuf {
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz")).join(path)
+}
+
 fn entries(folder: &str) -> Vec<PathBuf> {
-    let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz")).join(folder);
+    let folder = in_fuzz(folder);
     let found = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut paths: Vec<_> = found.map(|entry| entry.expect("an entry can be read").path()).collect();
     paths.sort();
