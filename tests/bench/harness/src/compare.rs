@@ -38,18 +38,19 @@ pub(crate) struct Cell {
 
 /// Runs the comparison and shows the results.
 pub(crate) fn run(systems: &'static [Entry], options: &Compare) -> Result<()> {
-    let mut turns = turns(systems, options)?;
-    ensure!(!turns.is_empty(), "none of these systems can do any of these scenarios");
-    Builder::new_current_thread().enable_all().build()?.block_on(take(&mut turns, options));
-    let cells: Vec<_> = turns.iter().filter(|turn| !turn.failed).map(Turn::cell).collect();
+    let mut contenders = contenders(systems, options)?;
+    ensure!(!contenders.is_empty(), "none of these systems can do any of these scenarios");
+    Builder::new_current_thread().enable_all().build()?.block_on(take(&mut contenders, options));
+    let cells: Vec<_> =
+        contenders.iter().filter(|contender| !contender.failed).map(Contender::cell).collect();
     show(&cells, options)?;
-    let failures = turns.iter().filter(|turn| turn.failed).count();
-    ensure!(failures == 0, "{failures} of {} cells failed, see above", turns.len());
+    let failures = contenders.iter().filter(|contender| contender.failed).count();
+    ensure!(failures == 0, "{failures} of {} cells failed, see above", contenders.len());
     Ok(())
 }
 
-/// A cell, with its results so far.
-struct Turn {
+/// One system in one scenario, with its samples so far.
+struct Contender {
     scenario: &'static Scenario,
     system: &'static Entry,
     program: PathBuf,
@@ -62,15 +63,15 @@ struct Turn {
 
 /// All cells of one round. The systems of one scenario come directly after each other, so that the
 /// state of the machine is about the same for them.
-fn turns(systems: &'static [Entry], options: &Compare) -> Result<Vec<Turn>> {
+fn contenders(systems: &'static [Entry], options: &Compare) -> Result<Vec<Contender>> {
     let scenarios = chosen_scenarios(&options.scenarios)?;
     let systems = chosen_systems(systems, &options.only)?;
     let systems = systems.into_iter().filter(|system| system.can_any(&scenarios));
     let programs = systems.map(|system| Ok((system, program::of(system)?))).collect::<Result<Vec<_>>>()?;
-    let mut turns = Vec::new();
+    let mut contenders = Vec::new();
     for scenario in scenarios {
         for (system, program) in programs.iter().filter(|(system, _)| system.can(scenario)) {
-            turns.push(Turn {
+            contenders.push(Contender {
                 scenario,
                 system,
                 program: program.clone(),
@@ -80,7 +81,7 @@ fn turns(systems: &'static [Entry], options: &Compare) -> Result<Vec<Turn>> {
             });
         }
     }
-    Ok(turns)
+    Ok(contenders)
 }
 
 fn chosen_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
@@ -110,19 +111,19 @@ fn chosen_systems(systems: &'static [Entry], names: &[String]) -> Result<Vec<&'s
 
 /// The systems of a scenario take turns each second. The speed of a virtual machine can halve for some seconds,
 /// and a longer turn would give all of that to one system.
-async fn take(turns: &mut [Turn], options: &Compare) {
+async fn take(contenders: &mut [Contender], options: &Compare) {
     for round in 1..=options.rounds.get() {
-        for rivals in turns.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
+        for rivals in contenders.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
             let scenario = rivals[0].scenario;
             eprintln!("round {round} of {}: {}", options.rounds, scenario.id);
             let is_timed = !matches!(scenario.shape, Shape::Flood(_) | Shape::Idle(_));
             for _ in 0..if is_timed { options.secs.get() } else { 1 } {
-                for turn in rivals.iter_mut().filter(|turn| !turn.failed) {
-                    turn.measure().await;
+                for contender in rivals.iter_mut().filter(|contender| !contender.failed) {
+                    contender.measure().await;
                 }
             }
-            for turn in rivals {
-                turn.samples.extend(Sample::mean(&std::mem::take(&mut turn.seconds)));
+            for contender in rivals {
+                contender.samples.extend(Sample::mean(&std::mem::take(&mut contender.seconds)));
             }
         }
     }
@@ -162,9 +163,9 @@ fn write(folder: &Path, json: &str, chart: &str) -> Result<()> {
     Ok(())
 }
 
-// === impl Turn ===
+// === impl Contender ===
 
-impl Turn {
+impl Contender {
     async fn measure(&mut self) {
         match self.drive().await {
             Ok(sample) => self.seconds.push(sample),

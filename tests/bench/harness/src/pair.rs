@@ -47,20 +47,20 @@ pub(crate) fn drive<S: System>(options: &Drive) -> Result<()> {
     if scenario.placement == Placement::OneCore {
         usage::stay_on_one_core()?;
     }
-    let sample = S::THREADS.runtime()?.block_on(measure::<S>(scenario, LENGTH))?;
+    let sample = S::THREADS.runtime()?.block_on(measure::<S>(scenario))?;
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&sample)?)?)
 }
 
-async fn measure<S: System>(scenario: &'static Scenario, length: Duration) -> Result<Sample> {
+async fn measure<S: System>(scenario: &'static Scenario) -> Result<Sample> {
     match scenario.shape {
-        Shape::Starts => starts::measure::<S>(length).await,
+        Shape::Starts => starts::measure::<S>().await,
         Shape::Idle(resource) => idle::measure::<S>(scenario, resource).await,
         Shape::Unary | Shape::OneWay | Shape::Flood(_) | Shape::Items => {
             let (mut pair, client) = Pair::start::<S>(scenario).await?;
             let sample = match scenario.shape {
-                Shape::Unary => calls::measure(&client, &pair, length).await,
-                Shape::Items => items::measure(client, &pair, length).await,
-                _ => messages::measure(client, &mut pair, length).await,
+                Shape::Unary => calls::measure(&client, &pair).await,
+                Shape::Items => items::measure(client, &pair).await,
+                _ => messages::measure(client, &mut pair).await,
             };
             // The servers end first, so that the clients need no shutdown in order.
             pair.end().await?;

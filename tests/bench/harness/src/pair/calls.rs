@@ -5,20 +5,20 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Pair, WARM_UP, Work, megabytes};
+use super::{LENGTH, Pair, WARM_UP, Work, megabytes};
 use crate::{
     load::{self, Counter, Order, Window},
     sample::{Figures, Sample},
     system::Client,
 };
 
-pub(super) async fn measure(client: &impl Client, pair: &Pair, length: Duration) -> Result<Sample> {
+pub(super) async fn measure(client: &impl Client, pair: &Pair) -> Result<Sample> {
     let begin = Instant::now() + WARM_UP;
-    let window = Window { begin, end: begin + length };
+    let window = Window { begin, end: begin + LENGTH };
     let load = load::closed_loop(client, pair.scenario, window);
-    let bulk = bulk(client.clone(), pair.scenario.bulk_bytes, WARM_UP + length);
+    let bulk = bulk(client.clone(), pair.scenario.bulk_bytes, WARM_UP + LENGTH);
     let (latencies, cpu, bulk_mb_per_s) = tokio::try_join!(load, pair.cpu_within(window), bulk)?;
-    let work = Work { operations: latencies.len(), elapsed: length, cpu };
+    let work = Work { operations: latencies.len(), elapsed: LENGTH, cpu };
     let figures = Figures { bulk_mb_per_s, ..pair.figures(&work, Some(&latencies))? };
     Ok(Sample { figures, delivery: None })
 }

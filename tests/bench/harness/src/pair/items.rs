@@ -1,19 +1,19 @@
 //! Measures items that a server sends at full speed.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use anyhow::Result;
 use tokio::time::Instant;
 
-use super::{Pair, Work};
+use super::{LENGTH, Pair, Work};
 use crate::{
     load::{Counter, Order},
     sample::{Delivery, Sample},
     system::Client,
 };
 
-pub(super) async fn measure(mut client: impl Client, pair: &Pair, length: Duration) -> Result<Sample> {
-    let order = Order::new(pair.scenario.payload_bytes, length)?;
+pub(super) async fn measure(mut client: impl Client, pair: &Pair) -> Result<Sample> {
+    let order = Order::new(pair.scenario.payload_bytes, LENGTH)?;
     let mut counter = Counter::new(Arc::default(), false);
     let (cpu_before, begin) = (pair.cpu()?, Instant::now());
     let receiving = client.place().spawn(async move {

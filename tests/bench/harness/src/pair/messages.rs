@@ -1,14 +1,11 @@
 //! Measures one-way messages, for a time or up to a number. The receiver counts them.
 
-use std::{
-    sync::{Arc, atomic::AtomicU64, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::AtomicU64, atomic::Ordering::Relaxed};
 
 use anyhow::Result;
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{Pair, Work, megabytes};
+use super::{LENGTH, Pair, Work, megabytes};
 use crate::{
     load::{End, Flow, Tally},
     sample::{Delivery, Figures, Sample},
@@ -17,13 +14,13 @@ use crate::{
     usage::Process,
 };
 
-pub(super) async fn measure(client: impl Client, pair: &mut Pair, length: Duration) -> Result<Sample> {
+pub(super) async fn measure(client: impl Client, pair: &mut Pair) -> Result<Sample> {
     let scenario = pair.scenario;
     let before = Resident::of(pair)?;
     let (cpu_before, begin) = (pair.cpu()?, Instant::now());
     let end = match scenario.shape {
         Shape::Flood(count) => End::After(count),
-        _ => End::At(begin + length),
+        _ => End::At(begin + LENGTH),
     };
     let sent = send(&client, scenario, end).await?;
     let (tally, last) = pair.received(sent).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::{Instant, sleep};
 
-use super::megabytes;
+use super::{LENGTH, megabytes};
 use crate::{
     load::Lifetimes,
     sample::{Figures, Sample},
@@ -16,8 +16,8 @@ use crate::{
 /// A pause between two batches, in which the node of the last batch can end.
 const REST: Duration = Duration::from_millis(1);
 
-pub(super) async fn measure<S: System>(length: Duration) -> Result<Sample> {
-    let end = Instant::now() + length;
+pub(super) async fn measure<S: System>() -> Result<Sample> {
+    let end = Instant::now() + LENGTH;
     let (mut actors, mut elapsed) = (0, Duration::ZERO);
     while Instant::now() < end {
         let lifetimes = Lifetimes::default();
