@@ -1,5 +1,5 @@
 //! Counts the instructions of the hot paths. Each has a budget: its count when the budget was set,
-//! plus 5 %.
+//! plus 5 %, or 10 % over QUIC.
 //!
 //! Each path runs [`TIMES`] times, so that the code around it hardly counts. A budget is for one
 //! time.
@@ -26,8 +26,8 @@ fn within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES * 105 / 100)
 }
 
-/// Fails if a path over QUIC takes more than 10 % above the count of its budget. Such a count differs
-/// a little from run to run.
+/// Fails if a path over QUIC takes more than 10 % above the count of its budget. Such counts differ
+/// by up to 2 % between runs, and the code that encrypts depends on the processor.
 fn over_quic_within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES_OVER_QUIC * 110 / 100)
 }

@@ -1,8 +1,8 @@
 //! Two nodes that talk over QUIC on 127.0.0.1, both on one thread. Many operations are under way at
 //! once, so that the counts show what batches save.
 //!
-//! The sockets are real, but the clock is virtual. In real time, a slow machine would add gossip and
-//! acknowledgements to each count.
+//! The sockets are real. The nodes connect in real time, and then the clock is virtual. Otherwise a slow
+//! machine would count more gossip and more acknowledgements.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -19,7 +19,7 @@ use tokio::{
 const CALLERS: u64 = 64;
 /// How many operations of each kind run before the count, so that windows and buffers have their sizes.
 const WARM_UP: u64 = 10_000;
-/// How far the clock moves each time that all tasks have run: about as long as that takes without valgrind.
+/// How far the clock moves after each round of the tasks.
 const CLOCK_STEP: Duration = Duration::from_micros(50);
 
 /// The service, with the messages of the benchmarks beside peers.
@@ -127,7 +127,7 @@ impl Loopback {
     }
 }
 
-/// Moves the paused clock in steps. This task is always ready, so tokio never jumps to the next timer while
+/// Moves the paused clock in steps. This task never sleeps, so tokio never jumps to the next timer while
 /// packets wait in a socket.
 async fn move_clock() {
     loop {
@@ -136,6 +136,7 @@ async fn move_clock() {
 }
 
 /// A node with packets of Ethernet's size. It keeps no traces: `call_kept` counts what those cost.
+/// Its timeout is long, because the first call runs in real time under valgrind.
 fn node(name: &str, identity: &Identity) -> NodeBuilder {
     let mut config = Config::wan();
     config.quic.channel_window = Config::lan().quic.channel_window;

@@ -61,7 +61,7 @@ struct Contender {
     failed: bool,
 }
 
-/// All cells of one round. The systems of one scenario come directly after each other, so that the
+/// The contenders of all scenarios. The systems of one scenario come directly after each other, so that the
 /// state of the machine is about the same for them.
 fn contenders(systems: &'static [Entry], options: &Compare) -> Result<Vec<Contender>> {
     let scenarios = chosen_scenarios(&options.scenarios)?;
