@@ -109,7 +109,8 @@ impl HostScheme {
         let HostAndPort { host, port } = host_and_port(place)?;
         let port = port.filter(|port| !port.is_empty());
         let port = port.map(|port| port.parse().map_err(|_no_number| "its port is not a number up to 65535"));
-        let port = port.transpose()?.or_else(|| self.own_port()).ok_or("it has no port")?;
+        let missing = if place.parse::<u16>().is_ok() { "it has no host" } else { "it has no port" };
+        let port = port.transpose()?.or_else(|| self.own_port()).ok_or(missing)?;
         let path = match self {
             Self::Quic | Self::Tcp if !["", "/"].contains(&path) => return Err("it has a path"),
             Self::Ws | Self::Wss if !is_url_path(path) => {

@@ -57,7 +57,7 @@ fn a_text_that_is_no_address_is_refused_with_what_is_wrong_and_what_is_right() {
         ("10.0.0.1", "no port", "quic://10.0.0.1:4433"),
         ("quic://10.0.0.1:", "no port", "quic://10.0.0.1:4433"),
         ("[::1]", "no port", "quic://[::1]:4433"),
-        ("7550", "no port", "quic://127.0.0.1:7550"),
+        ("7550", "no host", "quic://127.0.0.1:7550"),
         ("quic://10.0.0.1:70000", "port", "quic://10.0.0.1:4433"),
         ("::1:80", "brackets", "quic://[::1]:80"),
         ("quic://2001:db8::5", "brackets", "quic://[2001:db8::5]:4433"),
