@@ -54,7 +54,7 @@ def echo_programs(folder: str, tcp: str, ws: str) -> list[list[str]]:
     return [
         [f"{folder}/echo", "-node", port],
         ["node", "--experimental-websocket", f"{EXAMPLES}/javascript/echo.mjs", ws],
-        [sys.executable, "-B", "-S", f"{EXAMPLES}/python/echo.py", port],
+        [sys.executable, "-B", "-S", f"{EXAMPLES}/python/echo.py", tcp],
     ]
 
 

@@ -26,7 +26,7 @@ class Session:
     """A connection to HOST:PORT. It is of no use after a `TimeoutError` or a `ConnectionError`."""
 
     def __init__(self, address: str, timeout: float = 30) -> None:
-        host, port = address.rsplit(":", 1)
+        host, port = address.removeprefix("tcp://").rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = self.socket.makefile("rb")
