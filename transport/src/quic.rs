@@ -31,6 +31,8 @@ mod knock;
 mod listen;
 mod newcomer;
 pub(crate) mod outsider;
+#[cfg(target_os = "linux")]
+mod packets;
 pub(crate) mod port;
 mod reason;
 mod session;

@@ -91,7 +91,11 @@ impl QuicEndpoint {
         heap::keep_room_for_bursts();
         let bound = socket.local_addr()?;
         let own = endpoint_config(&tls, &config)?;
-        let endpoint = Endpoint::new(own, accepting.clone(), socket, runtime)?;
+        #[cfg(target_os = "linux")]
+        let socket = Arc::new(super::packets::PacketSocket::new(socket)?);
+        #[cfg(not(target_os = "linux"))]
+        let socket = runtime.wrap_udp_socket(socket)?;
+        let endpoint = Endpoint::new_with_abstract_socket(own, accepting.clone(), socket, runtime)?;
         let (dialing, listening) = (config.dialing(), CancellationToken::new());
         let admits_newcomers = AtomicBool::new(false);
         let own =

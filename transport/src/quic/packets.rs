@@ -1,0 +1,251 @@
+//! Sends and receives the packets of an endpoint on Linux, with fewer system calls than quinn's own socket.
+//!
+//! quinn's socket always asks to be told when it can send, so each packet that leaves ends one `epoll_wait` for
+//! nothing. It also reads until the system says that nothing is left. This socket asks for room only while its
+//! buffer is full, and takes a short read as the proof that nothing is left. So a lone call takes six system calls
+//! in place of ten.
+
+use std::{
+    io::{self, IoSliceMut},
+    net::{SocketAddr, UdpSocket},
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use parking_lot::Mutex;
+use quinn::{
+    AsyncUdpSocket, UdpPoller,
+    udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState},
+};
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    time::sleep,
+};
+
+/// How long senders pause if the system cannot tell them when the buffer has room.
+const BLIND_PAUSE: Duration = Duration::from_millis(1);
+
+/// How many buffers a read offers after a lone packet. Each buffer takes time to prepare, also if it stays empty.
+const FEW_BUFFERS: usize = 3;
+
+/// The UDP socket that quinn works with.
+#[derive(Debug)]
+pub(super) struct PacketSocket {
+    /// Registered for packets that arrive, and for nothing else.
+    socket: AsyncFd<UdpSocket>,
+    state: UdpSocketState,
+    /// Whether the last read had more than one packet.
+    is_busy: AtomicBool,
+    buffer: Arc<SendBuffer>,
+}
+
+/// The system's buffer for the packets that a socket sends.
+#[derive(Debug)]
+struct SendBuffer {
+    /// A second descriptor of the socket, since each descriptor can be registered once.
+    twin: Arc<OwnedFd>,
+    /// The wait that began when the buffer was last found full.
+    wait: Mutex<Option<RoomWait>>,
+}
+
+/// Resolves when the buffer has room. Each connection that waits drives it, so a connection that ends holds up no other.
+type RoomWait = Shared<BoxFuture<'static, ()>>;
+
+/// Tells one connection when it can send.
+#[derive(Debug)]
+struct RoomPoller {
+    buffer: Arc<SendBuffer>,
+    wait: Option<RoomWait>,
+}
+
+impl PacketSocket {
+    /// Needs a running tokio runtime.
+    pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
+        // This also makes the socket non-blocking.
+        let state = UdpSocketState::new((&socket).into())?;
+        let buffer = Arc::new(SendBuffer::of(&socket)?);
+        Ok(Self {
+            socket: register(socket, Interest::READABLE)?,
+            state,
+            is_busy: AtomicBool::new(false),
+            buffer,
+        })
+    }
+}
+
+impl AsyncUdpSocket for PacketSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(RoomPoller { buffer: Arc::clone(&self.buffer), wait: None })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        // A full buffer is the only error that `send` reports. QUIC treats all others as lost packets.
+        self.state.send(self.socket.get_ref().into(), transmit).inspect_err(|_full| self.buffer.note_full())
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        about: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let offered = buffers.len().min(if self.is_busy.load(Relaxed) { BATCH_SIZE } else { FEW_BUFFERS });
+        loop {
+            let mut readiness = ready!(self.socket.poll_read_ready(cx))?;
+            match self.state.recv(self.socket.get_ref().into(), &mut buffers[..offered], about) {
+                Ok(count) => {
+                    self.is_busy.store(count > 1, Relaxed);
+                    if count < offered {
+                        // A packet that arrives from now on makes the socket ready again.
+                        readiness.clear_ready();
+                    }
+                    return Poll::Ready(Ok(count));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => readiness.clear_ready(),
+                // An error is about one packet, and would end the endpoint if quinn saw it.
+                Err(error) => {
+                    tracing::trace!(target: "qmesh::transport", %error, "a packet was not received")
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.get_ref().local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.state.max_gso_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.state.gro_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.state.may_fragment()
+    }
+}
+
+/// Has tokio watch a descriptor that `owner` owns.
+#[expect(deprecated, reason = "the successor is `unsafe`, to guard against descriptors that nobody owns")]
+fn register<T: AsFd + AsRawFd>(owner: T, interest: Interest) -> io::Result<AsyncFd<T>> {
+    AsyncFd::with_interest(owner, interest)
+}
+
+// === impl SendBuffer ===
+
+impl SendBuffer {
+    fn of(socket: &impl AsFd) -> io::Result<Self> {
+        Ok(Self { twin: Arc::new(socket.as_fd().try_clone_to_owned()?), wait: Mutex::new(None) })
+    }
+
+    /// Makes all connections wait for room.
+    #[cold]
+    fn note_full(&self) {
+        let mut wait = self.wait.lock();
+        if wait.as_ref().is_none_or(has_ended) {
+            *wait = Some(wait_for_room(Arc::clone(&self.twin)).boxed().shared());
+        }
+    }
+
+    /// The wait for room, while the buffer is full.
+    fn wait(&self) -> Option<RoomWait> {
+        self.wait.lock().as_ref().filter(|wait| !has_ended(wait)).cloned()
+    }
+}
+
+fn has_ended(wait: &RoomWait) -> bool {
+    wait.peek().is_some()
+}
+
+async fn wait_for_room(socket: Arc<OwnedFd>) {
+    let waited = async { register(socket, Interest::WRITABLE)?.writable().await.map(drop) };
+    if let Err(error) = waited.await {
+        tracing::debug!(target: "qmesh::transport", %error, "cannot wait for room in the UDP buffer");
+        sleep(BLIND_PAUSE).await;
+    }
+}
+
+// === impl RoomPoller ===
+
+impl UdpPoller for RoomPoller {
+    fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { buffer, wait } = self.get_mut();
+        if wait.is_none() {
+            *wait = buffer.wait();
+        }
+        if let Some(room) = wait {
+            ready!(room.poll_unpin(cx));
+            *wait = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, net::Ipv4Addr, os::unix::net::UnixDatagram};
+
+    use tokio::{task::JoinSet, time::timeout};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    async fn room(poller: &mut RoomPoller) {
+        poll_fn(|cx| Pin::new(&mut *poller).poll_writable(cx)).await.unwrap();
+    }
+
+    /// The buffer of a UDP socket is never full on loopback. That of a Unix socket is, until the peer reads.
+    #[tokio::test]
+    async fn senders_wait_while_the_buffer_is_full_and_one_that_has_ended_holds_up_no_other() {
+        let (sender, receiver) = UnixDatagram::pair().unwrap();
+        sender.set_nonblocking(true).unwrap();
+        receiver.set_nonblocking(true).unwrap();
+        let buffer = Arc::new(SendBuffer::of(&sender).unwrap());
+        let poller = || RoomPoller { buffer: Arc::clone(&buffer), wait: None };
+        for _ in 0..2 {
+            let (mut living, mut ended) = (poller(), poller());
+            assert!(room(&mut living).now_or_never().is_some());
+            while sender.send(&[0; 1024]).is_ok() {}
+            buffer.note_full();
+            let mut waiting = JoinSet::new();
+            waiting.spawn(async move { room(&mut living).await });
+            assert!(timeout(Duration::from_millis(20), waiting.join_next()).await.is_err());
+            // The last sender that asks is never polled again.
+            assert!(room(&mut ended).now_or_never().is_none());
+            while receiver.recv(&mut [0; 1024]).is_ok() {}
+            timeout(PATIENCE, waiting.join_next()).await.unwrap().unwrap().unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn no_packet_is_left_behind_after_a_full_read_or_a_short_one() {
+        let bind = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let (sender, socket) = (bind(), PacketSocket::new(bind()).unwrap());
+        let (mut bytes, mut about) = ([[0; 64]; 5], [RecvMeta::default(); 5]);
+        let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
+        for burst in (1..12).flat_map(|burst| [1, burst, burst]) {
+            for _ in 0..burst {
+                sender.send_to(b"packet", socket.local_addr().unwrap()).unwrap();
+            }
+            let mut received = 0;
+            while received < burst {
+                let read = poll_fn(|cx| socket.poll_recv(cx, &mut buffers, &mut about));
+                received += timeout(PATIENCE, read).await.unwrap().unwrap();
+            }
+            assert_eq!(received, burst);
+        }
+    }
+}
