@@ -1,7 +1,7 @@
 //! How busy an endpoint on another node is, as far as this node knows.
 
 use std::{
-    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicU8, AtomicU32, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -11,6 +11,11 @@ use tokio::time::Instant;
 const PASSED_OVER_MAX: u32 = 8;
 /// A call that is answered within this time is *quick*.
 pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
+/// A call that takes longer, but at most this time, is *late*: one of the two processes may have paused.
+const LATE_CALL_MAX: Duration = Duration::from_millis(10);
+/// After this many reads in a row with late calls of a method, it is not quick any more. If one pause were enough, the calls
+/// would be spread, would cost more packets, and would stay late for that reason.
+const LATE_READS_MAX: u8 = 8;
 
 /// The load of an endpoint: this node's unanswered calls, times how long calls wait in the
 /// endpoint's queue.
@@ -21,16 +26,28 @@ pub(crate) struct Load {
     queue_age: AtomicU32,
     /// How often another endpoint was picked.
     passed_over: AtomicU32,
-    /// The methods whose last calls were quick: a bit for each of the first 64.
-    quick_methods: AtomicU64,
+    quick_methods: QuickMethods,
 }
 
-/// Which methods were answered quickly in one read, and which were not. Each has a bit.
+/// For each of the first 64 methods, after how many more reads with late calls it is not quick. 0 if it is not quick.
+#[derive(Debug)]
+struct QuickMethods([AtomicU8; u64::BITS as usize]);
+
+impl Default for QuickMethods {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| AtomicU8::new(0)))
+    }
+}
+
+/// Which methods were answered quickly in one read, which late, and which slowly. Each has a bit.
 #[derive(Debug)]
 pub(super) struct ReplyTimes {
     /// A call that was sent after this time is quick.
     quick_since: Option<Instant>,
+    /// Any other call that was sent after this time is late.
+    late_since: Option<Instant>,
     quick: u64,
+    late: u64,
     slow: u64,
 }
 
@@ -43,32 +60,50 @@ fn bit(method: usize) -> u64 {
 impl ReplyTimes {
     /// For replies that arrive `now`.
     pub(super) fn at(now: Instant) -> Self {
-        Self { quick_since: now.checked_sub(QUICK_CALL_MAX), quick: 0, slow: 0 }
+        let (quick_since, late_since) = (now.checked_sub(QUICK_CALL_MAX), now.checked_sub(LATE_CALL_MAX));
+        Self { quick_since, late_since, quick: 0, late: 0, slow: 0 }
     }
 
     #[inline]
     pub(super) fn add(&mut self, method: usize, sent_at: Instant) {
-        let is_quick = self.quick_since.is_none_or(|since| sent_at > since);
-        *if is_quick { &mut self.quick } else { &mut self.slow } |= bit(method);
+        let is_after = |since: Option<Instant>| since.is_none_or(|since| sent_at > since);
+        let methods = if is_after(self.quick_since) {
+            &mut self.quick
+        } else if is_after(self.late_since) {
+            &mut self.late
+        } else {
+            &mut self.slow
+        };
+        *methods |= bit(method);
     }
 }
 
 impl Load {
-    /// Notes how long calls have taken. One slow call outweighs the quick calls of its method.
+    /// Notes how long calls have taken. One late or slow call outweighs the quick calls of its method.
     pub(super) fn add_times(&self, times: &ReplyTimes) {
-        // An endpoint has one channel that takes calls, and so one task that writes this.
-        self.quick_methods.store((self.quick_methods.load(Relaxed) | times.quick) & !times.slow, Relaxed);
+        let mut methods = times.quick | times.late | times.slow;
+        // An endpoint has one channel that takes calls, and so one task that writes these.
+        while let Some(reads_left) = self.quick_methods.0.get(methods.trailing_zeros() as usize) {
+            let method = 1 << methods.trailing_zeros();
+            let left = match (times.slow & method, times.late & method) {
+                (0, 0) => LATE_READS_MAX,
+                (0, _) => reads_left.load(Relaxed).saturating_sub(1),
+                _ => 0,
+            };
+            reads_left.store(left, Relaxed);
+            methods &= !method;
+        }
     }
 
     /// Notes that calls got no answer in time. No method is quick until it is answered again.
     pub(super) fn forget_times(&self) {
-        self.quick_methods.store(0, Relaxed);
+        self.quick_methods.0.iter().for_each(|reads_left| reads_left.store(0, Relaxed));
     }
 
-    /// Whether the last calls of this method were quick.
+    /// Whether this method is quick: it had a quick call, and since then no slow call and few late ones.
     #[inline]
     pub(super) fn is_quick(&self, method: usize) -> bool {
-        self.quick_methods.load(Relaxed) & bit(method) != 0
+        self.quick_methods.0.get(method).is_some_and(|reads_left| reads_left.load(Relaxed) > 0)
     }
 
     pub(super) fn replied(&self, age: u8) {
@@ -89,5 +124,53 @@ impl Load {
     pub(crate) fn score(&self) -> u64 {
         let age = self.queue_age.load(Relaxed).min(40);
         u64::from(self.in_flight.load(Relaxed) + 1) << age
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const QUICK: u64 = 500;
+    const LATE: u64 = 5_000;
+    const SLOW: u64 = 50_000;
+
+    /// Notes a read with calls of these methods, which took these microseconds.
+    fn read(load: &Load, calls: &[(usize, u64)]) {
+        let now = Instant::now() + Duration::from_secs(1);
+        let mut times = ReplyTimes::at(now);
+        for (method, micros) in calls {
+            times.add(*method, now - Duration::from_micros(*micros));
+        }
+        load.add_times(&times);
+    }
+
+    #[test]
+    fn a_method_stays_quick_through_pauses() {
+        let load = Load::default();
+        for _ in 0..3 {
+            read(&load, &[(0, QUICK)]);
+            (1..LATE_READS_MAX).for_each(|_| read(&load, &[(0, LATE)]));
+            assert!(load.is_quick(0));
+        }
+    }
+
+    #[test]
+    fn a_method_that_stays_late_is_not_quick_although_another_one_is() {
+        let load = Load::default();
+        read(&load, &[(0, QUICK)]);
+        for _ in 0..LATE_READS_MAX {
+            read(&load, &[(0, LATE), (0, QUICK)]);
+            read(&load, &[(1, QUICK)]);
+        }
+        assert_eq!([0, 1].map(|method| load.is_quick(method)), [false, true]);
+    }
+
+    #[test]
+    fn one_slow_call_ends_being_quick_and_a_late_one_does_not_begin_it() {
+        let load = Load::default();
+        read(&load, &[(0, QUICK)]);
+        read(&load, &[(0, QUICK), (0, SLOW), (1, LATE), (2, QUICK), (2, LATE)]);
+        assert_eq!([0, 1, 2].map(|method| load.is_quick(method)), [false; 3]);
     }
 }
