@@ -262,7 +262,11 @@ impl<'a> Run<'a> {
             Phase::Replacing => self.total / 5,
             Phase::Finishing => 0,
         };
-        let in_flight_max = IN_FLIGHT_MAX.min(self.total / 8);
+        let mut in_flight_max = IN_FLIGHT_MAX.min(self.total / 8);
+        if self.phase == Phase::Finishing && !self.has_begun_a_call(&self.setup.replacement) {
+            // The new worker gets no call until it has a session, so the last calls must not be used up before that.
+            in_flight_max = in_flight_max.min(self.setup.workers.len());
+        }
         while self.waiting.len() > kept && self.calls.len() < in_flight_max {
             let Some((batch, lines)) = self.waiting.pop_front() else { return };
             let call = self.client.count(batch, lines);
@@ -282,6 +286,10 @@ impl<'a> Run<'a> {
         ensure!(self.ledger.answered_by(replacement).len() > 0, "{replacement} joined, but got no call");
         let retried = self.setup.node.counts().retries;
         Ok(Outcome { ledger: self.ledger, kill, took: self.took, retried })
+    }
+
+    fn has_begun_a_call(&self, name: &str) -> bool {
+        self.ledger.in_flight_at(name) > 0 || self.ledger.answered_by(name).len() > 0
     }
 
     fn serves(&self, name: &str) -> bool {

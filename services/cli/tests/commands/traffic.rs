@@ -28,6 +28,7 @@ async fn a_second_of_the_mesh_is_one_line_of_json() {
         echo.is_some_and(|echo| {
             echo["rate"].as_f64() > Some(0.0)
                 && echo["failed"]["service_error"].as_f64() > Some(0.0)
+                && row(&echo["methods"], "method", "say").is_some()
                 && echo["p99_us"].as_u64() > Some(0)
         })
     };
@@ -37,7 +38,6 @@ async fn a_second_of_the_mesh_is_one_line_of_json() {
     };
     let echo = row(&seen["services"], "service", "echo.Echo").unwrap();
     assert_eq!(echo["endpoints"].as_array().unwrap().len(), 2, "{seen}");
-    assert!(row(&echo["methods"], "method", "say").is_some(), "{seen}");
     let edge = row(&seen["edges"], "service", "echo.Echo").unwrap();
     assert!(edge["from"].as_str().unwrap().starts_with("client/"), "{seen}");
     assert_eq!(row(&seen["nodes"], "node", "b").unwrap()["sessions"][0]["peer"], "dev", "{seen}");
