@@ -313,6 +313,7 @@ impl Codec {
     }
 
     /// The form of MessagePack, if this codec is one.
+    #[inline]
     const fn form(self) -> Option<MessagePackForm> {
         match self {
             Self::MessagePack => Some(MessagePackForm::Plain),

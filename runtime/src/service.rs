@@ -14,6 +14,7 @@ mod context;
 mod contract;
 mod described;
 mod drain;
+mod encoded_sends;
 mod endpoint;
 mod entities;
 mod form;

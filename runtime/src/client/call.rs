@@ -201,7 +201,7 @@ where
     ) -> State<A, R> {
         let (make, forms) = (self.make, self.forms);
         if let Some(endpoint) = pinning.try_endpoint()
-            && let ReachedEndpoint::Remote { remote, channel } = &*endpoint
+            && let Some(ReachedEndpoint::Remote { remote, channel }) = &*endpoint
         {
             return self.send_to(OpenEndpoint { remote, channel }, arguments, terms, now);
         }

@@ -165,7 +165,7 @@ where
         let pinned = client.pinning().map(|pinning| pinning.try_endpoint());
         let local = match pinned.as_ref().map(Option::as_deref) {
             None => Client::local_endpoint(&client.route().table(client.node()))?,
-            Some(Some(ReachedEndpoint::Local(local))) => Some(downcast::<C>(Arc::clone(local))?),
+            Some(Some(Some(ReachedEndpoint::Local(local)))) => Some(downcast::<C>(Arc::clone(local))?),
             Some(_) => None,
         };
         let local = local.ok_or_else(not_ready)?;
@@ -218,7 +218,7 @@ where
         let (pinned, table);
         let (remote, channel) = if let Some(pinning) = client.pinning() {
             pinned = pinning.try_endpoint()?;
-            let ReachedEndpoint::Remote { remote, channel } = &*pinned else { return None };
+            let Some(ReachedEndpoint::Remote { remote, channel }) = &*pinned else { return None };
             (remote, channel)
         } else {
             table = client.route().table(client.node());

@@ -81,6 +81,7 @@ pub(crate) enum SendRoom {
 }
 
 impl SendRoom {
+    #[inline]
     const fn bytes(self) -> usize {
         match self {
             Self::Awaited => AWAITED_BYTES_MAX,
@@ -101,6 +102,8 @@ pub(crate) struct ChannelCaller {
     progress: Notify,
     credit: OneWayCredit,
     opened: Opened,
+    /// A bit for each of the first 64 methods that the service has not refused.
+    taken_methods: u64,
     refusals: Refusals,
     codec: Codec,
     load: Arc<Load>,
@@ -170,6 +173,9 @@ impl ChannelCaller {
             deadline_wakeup: Notify::new(),
             progress: Notify::new(),
             credit: OneWayCredit::new(tally),
+            taken_methods: (opened.methods.iter().zip(0..u64::BITS))
+                .map(|(method, bit)| u64::from(method.refused.is_empty()) << bit)
+                .sum(),
             refusals: Refusals::of(&opened),
             opened,
             codec,
@@ -304,7 +310,7 @@ impl ChannelCaller {
     #[inline]
     pub(crate) fn send_usual(&self, method: usize, arguments: &[u8]) -> bool {
         let Some(first) = Head::usual_in_one_byte(method) else { return false };
-        let is_taken = self.opened.methods.get(method).is_some_and(|method| method.refused.is_empty())
+        let is_taken = self.taken_methods >> method & 1 == 1
             && arguments.len() as u64 <= self.opened.message_bytes_max
             && self.refusals.is_empty();
         let put = |buffer: &mut BytesMut| {

@@ -10,7 +10,9 @@ use crate::{
         Failure, LogSpan, Method, Reason,
         inherited::{Handler, Inherited},
     },
-    service::{CallScope, Conditions, Contract, OneWays, ServiceCore, reply::unanswered},
+    service::{
+        CallScope, Conditions, Contract, OneWays, ServiceCore, encoded_sends::EncodedSends, reply::unanswered,
+    },
     telemetry::{HandlerTrace, Handling, QueuedCall},
 };
 
@@ -29,6 +31,8 @@ pub(crate) struct Envelope<C: Contract> {
 pub(crate) struct Batch<C: Contract> {
     pub(crate) scope: Arc<CallScope>,
     pub(crate) calls: VecDeque<Envelope<C>>,
+    /// One-way sends that are not decoded yet. If there are any, `calls` has only earlier sends of the same run.
+    pub(super) encoded: Option<Box<EncodedSends>>,
     pub(crate) queued_at: Instant,
 }
 
@@ -90,7 +94,18 @@ fn skipped(reason: Reason, detail: &str) -> Failure {
 
 impl<C: Contract> Batch<C> {
     pub(crate) fn new(scope: Arc<CallScope>, calls: VecDeque<Envelope<C>>, queued_at: Instant) -> Self {
-        Self { scope, calls, queued_at }
+        Self { scope, calls, encoded: None, queued_at }
+    }
+
+    /// How many calls have not begun.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.calls.len() + self.encoded_len()
+    }
+
+    #[inline]
+    pub(super) fn encoded_len(&self) -> usize {
+        self.encoded.as_ref().map_or(0, |sends| sends.len())
     }
 
     /// A batch of one call.
@@ -172,12 +187,13 @@ impl<C: Contract> Batch<C> {
 
     /// Moves the remaining calls to a batch of their own.
     pub(crate) fn split_off(&mut self) -> Self {
-        Self::new(Arc::clone(&self.scope), std::mem::take(&mut self.calls), self.queued_at)
+        let (calls, encoded) = (std::mem::take(&mut self.calls), self.encoded.take());
+        Self { scope: Arc::clone(&self.scope), calls, encoded, queued_at: self.queued_at }
     }
 
     /// Whether `count` calls of `scope` may join this batch.
     pub(super) fn can_take(&self, scope: &Arc<CallScope>, count: usize) -> bool {
-        self.calls.len() + count <= BATCH && Arc::ptr_eq(&self.scope, scope)
+        self.encoded.is_none() && self.calls.len() + count <= BATCH && Arc::ptr_eq(&self.scope, scope)
     }
 
     /// Answers all calls with a failure: they will not run.
@@ -185,6 +201,9 @@ impl<C: Contract> Batch<C> {
         self.count_refused();
         for envelope in std::mem::take(&mut self.calls) {
             self.refuse_one(envelope, failure.clone());
+        }
+        if let Some(sends) = self.encoded.take() {
+            sends.refuse::<C>(&self.scope, failure);
         }
     }
 
@@ -198,13 +217,16 @@ impl<C: Contract> Drop for Batch<C> {
     /// The replies of the remaining calls report a failure when they are dropped. One-way sends
     /// have no reply, and are counted here.
     fn drop(&mut self) {
-        if self.calls.is_empty() {
+        if self.len() == 0 {
             return;
         }
         self.count_refused();
         let hears_of_all = self.scope.core.telemetry.sink.hears_of_failures();
         for call in self.calls.iter().filter_map(|envelope| self.observed(envelope, hears_of_all)) {
             call.refused(&unanswered(false));
+        }
+        if let Some(sends) = &self.encoded {
+            sends.refuse::<C>(&self.scope, &unanswered(false));
         }
     }
 }

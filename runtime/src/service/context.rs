@@ -23,10 +23,11 @@ use crate::{
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
+    codec::BadArguments,
     contract::CallbackId,
     events::MeshEvent,
     service::{
-        ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
+        ChangeSignal, Contract, Described, Host, Mailbox, OneWays, Replies, StateChanges,
         authorize::{self, Decision, Policies},
         keys::Keys,
     },
@@ -356,6 +357,7 @@ impl Conditions {
     }
 
     /// The conditions of a one-way send.
+    #[inline]
     pub(crate) const fn one_way(head: Head) -> Self {
         Self { deadline: None, cancel: None, head }
     }
@@ -391,6 +393,14 @@ impl CallScope {
         Failure::not_executed(Reason::Refused, refusal)
     }
 
+    /// The failure of a one-way send whose arguments cannot be read. Logs it, since the sender gets no answer.
+    #[cold]
+    pub(super) fn unreadable_send<C: Contract>(&self, method: usize, error: &BadArguments) -> Failure {
+        let (service, caller) = (&*self.core.name, self.caller.name());
+        tracing::debug!(target: "qmesh::service", service, caller, %error, "refused a one-way send");
+        self.core.unreadable::<C>(method, error)
+    }
+
     /// Reports a call to telemetry that was refused before it reached the queue.
     #[cold]
     pub(crate) fn observe_refusal(
@@ -400,11 +410,24 @@ impl CallScope {
         trace: &Trace,
         failure: &Failure,
     ) {
+        self.observe_refusal_since(Instant::now(), number, methods, trace, failure);
+    }
+
+    /// Reports a call to telemetry that was refused after it had waited in the queue.
+    #[cold]
+    pub(super) fn observe_refusal_since(
+        &self,
+        queued_at: Instant,
+        number: usize,
+        methods: &[Method],
+        trace: &Trace,
+        failure: &Failure,
+    ) {
         let weight = self.core.telemetry.sink.watched().and_then(|watch| watch.weigh());
         if let Some(method) = methods.get(number)
             && (self.core.telemetry.sink.hears_of_failures() || !trace.is_undecided() || weight.is_some())
         {
-            self.queued_call(number, method, trace, Instant::now(), weight).refused(failure);
+            self.queued_call(number, method, trace, queued_at, weight).refused(failure);
         }
     }
 

@@ -130,6 +130,10 @@ pub(crate) struct LocalEndpoint<C: Contract> {
 }
 
 impl<C: Contract> LocalEndpoint<C> {
+    pub(super) const fn has_entities(&self) -> bool {
+        self.entities.is_some()
+    }
+
     pub(crate) fn new(
         inbox: Arc<Inbox<C>>,
         core: Arc<ServiceCore>,

@@ -31,7 +31,9 @@ use tokio::{
 use crate::{
     call::{Failure, Reason},
     events::{EventLog, MeshEvent},
-    service::{Batch, CallScope, Contract, Envelope, Mailbox, actor::ServiceMessage},
+    service::{
+        Batch, CallScope, Contract, Envelope, Mailbox, actor::ServiceMessage, encoded_sends::EncodedSends,
+    },
     time::{
         duration::{HumanDuration, millis},
         rate_limit::RateLimit,
@@ -208,6 +210,17 @@ impl<C: Contract> Inbox<C> {
         }
     }
 
+    /// Takes slots for `count` one-way sends, after one slot has become free. Returns false, and takes none, if
+    /// the others are not free then. It does not wait for them: handlers that run for long may keep them.
+    pub(super) async fn admit_after_wait(&self, count: usize) -> bool {
+        let Ok(first) = self.slots.acquire().await else { return false };
+        let is_admitted = self.admit_at_once(count - 1);
+        if is_admitted {
+            first.forget();
+        }
+        is_admitted
+    }
+
     /// Gives slots back.
     pub(crate) fn release(&self, count: usize) {
         self.slots.add_permits(count);
@@ -232,6 +245,22 @@ impl<C: Contract> Inbox<C> {
                 queue.waiting.push_back(Batch::new(Arc::clone(scope), calls, now));
             }
         }
+        queue.notify_actor();
+    }
+
+    /// Queues a run of one-way sends that have their slots. If the service has stopped, they are refused.
+    pub(super) fn push_encoded(&self, scope: &Arc<CallScope>, sends: EncodedSends) {
+        let mut batch = Batch::new(Arc::clone(scope), VecDeque::new(), sends.queued_at);
+        batch.encoded = Some(Box::new(sends));
+        let mut queue = self.queue.lock();
+        if let Some(failure) = queue.closed.clone() {
+            drop(queue);
+            self.release(batch.len());
+            return batch.refuse(&failure);
+        }
+        self.throughput.calls_waiting.fetch_add(batch.len(), Relaxed);
+        batch.calls = queue.spare.pop().unwrap_or_default();
+        queue.waiting.push_back(batch);
         queue.notify_actor();
     }
 
@@ -266,8 +295,8 @@ impl<C: Contract> Inbox<C> {
             self.become_idle(queue);
             return None;
         };
-        self.throughput.calls_waiting.fetch_sub(batch.calls.len(), Relaxed);
-        queue.taken = Some(Taken { at: now, calls: batch.calls.len() });
+        self.throughput.calls_waiting.fetch_sub(batch.len(), Relaxed);
+        queue.taken = Some(Taken { at: now, calls: batch.len() });
         queue.in_hand_since = Some(batch.queued_at);
         drop(queue);
         let waited = now.saturating_duration_since(batch.queued_at).as_micros();
@@ -307,16 +336,16 @@ impl<C: Contract> Inbox<C> {
         let mut queue = self.queue.lock();
         let Some(failure) = queue.closed.clone() else {
             queue.in_hand_since = None;
-            self.throughput.calls_waiting.fetch_add(batch.calls.len(), Relaxed);
+            self.throughput.calls_waiting.fetch_add(batch.len(), Relaxed);
             if let Some(taken) = &mut queue.taken {
-                taken.calls = taken.calls.saturating_sub(batch.calls.len());
+                taken.calls = taken.calls.saturating_sub(batch.len());
             }
             queue.waiting.push_front(batch);
             queue.notify_actor();
             return;
         };
         drop(queue);
-        self.release(batch.calls.len());
+        self.release(batch.len());
         batch.refuse(&failure);
     }
 
@@ -330,7 +359,7 @@ impl<C: Contract> Inbox<C> {
         drop(queue);
         self.slots.close();
         for batch in waiting {
-            self.release(batch.calls.len());
+            self.release(batch.len());
             batch.refuse(&failure);
         }
     }

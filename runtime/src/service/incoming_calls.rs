@@ -7,12 +7,14 @@ use qmesh_transport::ChannelWriter;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure, Labels, inherited::Allowance},
+    call::{Caller, Failure, inherited::Allowance},
     codec::{BadArguments, Codec},
     config::{Limits, deadline_after},
     service::{
         ArgumentOrders, BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint,
-        OneWays, Replies, Responder, incoming_stream_call,
+        OneWays, Replies, Responder,
+        encoded_sends::{EncodedSends, SendRun},
+        incoming_stream_call,
         layered_calls::LayeredCalls,
         rights::{AgreedMethod, ChannelRights},
     },
@@ -61,6 +63,8 @@ struct CallReceiver<C: Contract> {
     agreed: Agreed,
     /// Takes the calls instead of `batch` if the service has layers.
     layered: Option<LayeredCalls<C>>,
+    /// Whether nothing but the actor needs the arguments of a send: no layer, entity, other order or raw service.
+    takes_runs: bool,
     batch: VecDeque<Envelope<C>>,
     batch_max: usize,
     /// How many calls the next batch probably has, so that its buffer is allocated once.
@@ -119,8 +123,13 @@ pub(crate) async fn run<C: Contract>(
     }
     let batch_max = endpoint.inbox.capacity().min(BATCH);
     let credit = agreed.limits.one_way_window;
+    let layered = LayeredCalls::new(&endpoint, &replies, &scope);
     let mut receiver = CallReceiver {
-        layered: LayeredCalls::new(&endpoint, &replies, &scope),
+        takes_runs: layered.is_none()
+            && agreed.orders.is_empty()
+            && !endpoint.has_entities()
+            && C::FROM_RAW.is_none(),
+        layered,
         has_call: false,
         pace: link.stream_pace(&agreed.limits),
         endpoint,
@@ -189,7 +198,13 @@ impl<C: Contract> CallReceiver<C> {
         let mut next = first?;
         while let Some(mut chunk) = next {
             let now = Instant::now();
-            while self.gather(&mut chunk, now)? {
+            loop {
+                if chunk.kind() == Some(kind::ONE_WAY) {
+                    self.queue_runs(&mut chunk, now).await;
+                }
+                if !self.gather(&mut chunk, now)? {
+                    break;
+                }
                 self.hand_over(now).await;
             }
             if std::mem::take(&mut self.has_call) {
@@ -205,49 +220,50 @@ impl<C: Contract> CallReceiver<C> {
         Ok(())
     }
 
-    /// Receives frames until the batch is full or the chunk is empty. Returns whether the batch is full.
-    fn gather(&mut self, chunk: &mut Chunk, now: Instant) -> Result<bool, FrameError> {
-        loop {
-            if chunk.kind() == Some(kind::ONE_WAY) && self.layered.is_none() && self.agreed.orders.is_empty()
-            {
-                self.gather_usual_sends(chunk);
+    /// Queues the next frames without decoding them, as far as they are runs of small one-way sends that get
+    /// their slots together. The batch has to be empty.
+    async fn queue_runs(&mut self, chunk: &mut Chunk, mut now: Instant) {
+        while let Some((run, method)) = self.next_run(chunk) {
+            let inbox = &self.endpoint.inbox;
+            if !inbox.admit_at_once(run.count) {
+                // Behind a shorter run may be a `CANCEL` that frees a slot.
+                if run.count < self.batch_max || !inbox.admit_after_wait(run.count).await {
+                    return;
+                }
+                now = Instant::now();
             }
-            if self.gathered() >= self.batch_max {
-                return Ok(true);
-            }
-            let Some(RawFrame { kind, payload }) = chunk.next() else { return Ok(false) };
-            self.receive(kind, &chunk.bytes[payload], now)?;
+            self.credit -= run.count as u64;
+            self.replies.one_way.enter(run.count as u64);
+            let allowance = Allowance::USUAL.at_most(self.agreed.allowance);
+            let sends = EncodedSends::new(chunk.rest(), run, method, self.agreed.codec, allowance, now);
+            inbox.push_encoded(&self.scope, sends);
+            chunk.skip(run.bytes);
         }
     }
 
-    /// Adds the next frames to the batch, as far as they are one-way sends with the usual head and credit,
-    /// which are allowed and can be read. [`receive`](Self::receive) takes all other frames.
-    #[inline(never)]
-    fn gather_usual_sends(&mut self, chunk: &mut Chunk) {
-        self.reserve();
-        let room = self.credit.min(self.batch_max.saturating_sub(self.gathered()) as u64);
-        let (codec, rights) = (self.agreed.codec, &**self.agreed.rights);
-        let allowance = Allowance::USUAL.at_most(self.agreed.allowance);
-        let mut added = 0;
-        while added < room
-            && let Some(RawFrame { kind: kind::ONE_WAY, payload: [first, arguments @ ..] }) = chunk.peek()
-            && let Some(theirs) = Head::method_in_one_byte(*first)
-            && let Some(AgreedMethod { number, is_allowed: true }) = rights.method(theirs)
-            && let Ok(call) = self.scope.core.decode_one_way::<C>(number, codec, arguments)
-        {
-            // Where the buffer need not grow, the envelope is built in its place.
-            let envelope =
-                || Envelope::new(call, number, Conditions::one_way(Head::new(allowance, Labels::NONE)));
-            if self.batch.len() == self.batch.capacity() {
-                push_growing(&mut self.batch, envelope());
-            } else {
-                self.batch.push_back(envelope());
-            }
-            chunk.next();
-            added += 1;
+    /// The run with which the chunk goes on, and the service's number of its method. `None` unless the sends
+    /// have credit, are allowed, and go straight to the actor.
+    fn next_run(&mut self, chunk: &Chunk) -> Option<(SendRun, usize)> {
+        if !self.takes_runs {
+            return None;
         }
-        self.credit -= added;
-        self.one_way += added;
+        if self.credit < self.batch_max as u64 {
+            self.count_credit();
+        }
+        let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
+        let run = SendRun::at_front_of(chunk.rest(), credit.min(self.batch_max))?;
+        let agreed = self.agreed.rights.method(run.method).filter(|method| method.is_allowed)?;
+        let is_one_way = C::METHODS.get(agreed.number).is_some_and(|method| method.one_way);
+        (is_one_way && !self.replies.is_crowded()).then_some((run, agreed.number))
+    }
+
+    /// Receives frames until the batch is full or the chunk is empty. Returns whether the batch is full.
+    fn gather(&mut self, chunk: &mut Chunk, now: Instant) -> Result<bool, FrameError> {
+        while self.gathered() < self.batch_max {
+            let Some(RawFrame { kind, payload }) = chunk.next() else { return Ok(false) };
+            self.receive(kind, &chunk.bytes[payload], now)?;
+        }
+        Ok(true)
     }
 
     fn receive(&mut self, kind: u8, mut payload: &[u8], now: Instant) -> Result<(), FrameError> {
@@ -360,9 +376,7 @@ impl<C: Contract> CallReceiver<C> {
 
     #[cold]
     fn refuse_unreadable(&mut self, method: usize, trace: &Trace, error: &BadArguments) {
-        let (service, caller) = (&*self.scope.core.name, self.scope.caller.name());
-        tracing::debug!(target: "qmesh::service", service, caller, %error, "refused a one-way send");
-        self.refuse_one_way(method, trace, &self.scope.core.unreadable::<C>(method, error));
+        self.refuse_one_way(method, trace, &self.scope.unreadable_send::<C>(method, error));
     }
 
     /// Takes the credit for a one-way send.
@@ -372,15 +386,18 @@ impl<C: Contract> CallReceiver<C> {
     #[inline]
     fn spend_credit(&mut self) -> Result<(), FrameError> {
         if self.credit == 0 {
-            let window = self.agreed.limits.one_way_window;
-            let unacknowledged = self.replies.one_way.unacknowledged() + self.one_way;
-            self.credit = window.saturating_sub(unacknowledged);
+            self.count_credit();
         }
         let Some(left) = self.credit.checked_sub(1) else {
             return Err(FrameError::Uncredited(self.agreed.limits.one_way_window));
         };
         self.credit = left;
         Ok(())
+    }
+
+    fn count_credit(&mut self) {
+        let unacknowledged = self.replies.one_way.unacknowledged() + self.one_way;
+        self.credit = self.agreed.limits.one_way_window.saturating_sub(unacknowledged);
     }
 
     #[cold]
@@ -430,22 +447,11 @@ impl<C: Contract> CallReceiver<C> {
     /// Adds a call to the batch.
     #[inline]
     fn add(&mut self, call: C::Call, method: usize, conditions: Conditions) {
-        self.reserve();
-        self.batch.push_back(Envelope::new(call, method, conditions));
-    }
-
-    #[inline]
-    fn reserve(&mut self) {
         if self.batch.capacity() == 0 {
             self.batch.reserve_exact(self.batch_expected);
         }
+        self.batch.push_back(Envelope::new(call, method, conditions));
     }
-}
-
-#[cold]
-#[inline(never)]
-fn push_growing<T>(queue: &mut VecDeque<T>, value: T) {
-    queue.push_back(value);
 }
 
 /// Takes a slot for a call or a one-way send that arrived at `since`.

@@ -1,6 +1,8 @@
 //! The methods of a running service, and how its calls are decoded: by its contract, or by its description
 //! if it has no Rust contract. The compiler decides which, so a contract pays nothing.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use crate::{
     call::{Failure, Method, Reason},
     codec::{BadArguments, Codec},
@@ -38,7 +40,8 @@ impl ServiceCore {
         }
     }
 
-    /// As [`Contract::decode_one_way`].
+    /// As [`Contract::decode_one_way`]. A `Deserialize` that panics is an error too: the actor decodes some sends,
+    /// and a peer must not be able to restart the service by one of them.
     #[inline(always)]
     pub(crate) fn decode_one_way<C: Contract>(
         &self,
@@ -46,10 +49,11 @@ impl ServiceCore {
         codec: Codec,
         arguments: &[u8],
     ) -> Result<C::Call, BadArguments> {
-        match C::FROM_RAW {
+        let decode = || match C::FROM_RAW {
             None => C::decode_one_way(method, codec, arguments),
             Some(from) => QueuedRawCall::one_way(self.methods::<C>(), method, codec, arguments).map(from),
-        }
+        };
+        catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_panic| Err(BadArguments::panicked()))
     }
 
     /// As [`Contract::decode_stream`].

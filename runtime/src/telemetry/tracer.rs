@@ -86,6 +86,7 @@ impl Tracer {
         self.exported.is_some()
     }
 
+    #[inline]
     pub(crate) const fn recorder(&self) -> Option<&Arc<Recorder>> {
         self.recorder.as_ref()
     }

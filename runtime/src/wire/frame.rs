@@ -401,11 +401,16 @@ impl Chunk {
         self.bytes.get(self.at).copied()
     }
 
-    /// The next frame, without taking it.
+    /// The frames that were not taken.
     #[inline]
-    pub(crate) fn peek(&self) -> Option<RawFrame<&[u8]>> {
-        let (&[kind, length @ ..], rest) = self.bytes.get(self.at..)?.split_first_chunk::<HEADER_BYTES>()?;
-        Some(RawFrame { kind, payload: rest.get(..u32::from_be_bytes(length) as usize)? })
+    pub(crate) fn rest(&self) -> &[u8] {
+        &self.bytes[self.at..]
+    }
+
+    /// Passes over whole frames of this length together.
+    #[inline]
+    pub(crate) const fn skip(&mut self, bytes: usize) {
+        self.at += bytes;
     }
 
     /// Takes the next frames, as far as they are of this kind. After the last frame, the chunk lets go of its

@@ -48,6 +48,7 @@ impl Head {
     /// The head of a call with default values.
     pub(crate) const USUAL: Self = Self::new(Allowance::USUAL, Labels::NONE);
 
+    #[inline]
     pub(crate) const fn new(allowance: Allowance, labels: Labels) -> Self {
         Self { allowance, labels, trace: Trace::Undecided }
     }

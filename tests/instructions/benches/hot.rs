@@ -151,33 +151,33 @@ fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(3_665))]
+#[library_benchmark(config = within(3_830))]
 #[bench::flat_out(here())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(988))]
+#[library_benchmark(config = within(951))]
 #[bench::flat_out(there())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(8_554))]
+#[library_benchmark(config = over_quic_within(8_893))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_178))]
+#[library_benchmark(config = over_quic_within(2_113))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::send))]
 fn send_over_quic(nodes: Loopback) -> Loopback {
     nodes.send(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_634))]
+#[library_benchmark(config = over_quic_within(2_584))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::receive))]
 fn item_over_quic(nodes: Loopback) -> Loopback {
     nodes.receive(black_box(TIMES_OVER_QUIC));

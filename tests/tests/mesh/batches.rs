@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
-use qmesh::{Config, Context, Node, Outcome, Reason, RestartPolicy};
+use qmesh::{Caller, Config, Context, Decision, Node, Outcome, Reason, RestartPolicy, Server};
 use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+use tokio::time::{Instant, sleep, timeout};
 
 /// What a handler does before it notes its number.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -21,10 +21,28 @@ pub(crate) enum Step {
     Retries,
 }
 
+/// A number that the service cannot read if it ends in 3, and whose `Deserialize` panics if it ends in 7.
+#[derive(Debug, Serialize)]
+pub(crate) struct Brittle(u64);
+
+impl<'de> Deserialize<'de> for Brittle {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match u64::deserialize(deserializer)? {
+            number if number % 10 == 3 => Err(D::Error::custom("it ends in 3")),
+            number if number % 10 == 7 => panic!("{EXPECTED}"),
+            number => Ok(Self(number)),
+        }
+    }
+}
+
 #[qmesh::service(name = "tests.Steps")]
 pub(crate) trait Steps {
     #[oneway]
     async fn exclusive(&mut self, cx: &Context, number: u64, step: Step);
+    #[oneway]
+    async fn brittle(&mut self, number: Brittle);
+    #[oneway]
+    async fn beside(&self, cx: &Context, number: u64, step: Step);
     async fn shared(&self, cx: &Context, number: u64, step: Step);
     /// Both return the name of the node.
     async fn quick(&self, cx: &Context) -> String;
@@ -63,6 +81,14 @@ impl Steps for Noted {
         self.take(cx, number, step).await;
     }
 
+    async fn beside(&self, cx: &Context, number: u64, step: Step) {
+        self.take(cx, number, step).await;
+    }
+
+    async fn brittle(&mut self, number: Brittle) {
+        self.0.lock().push(number.0);
+    }
+
     async fn shared(&self, cx: &Context, number: u64, step: Step) {
         self.take(cx, number, step).await;
     }
@@ -86,11 +112,20 @@ impl Faulty for Noted {
 
 /// A host, a guest, and the guest's client, whose channel is open.
 async fn host_and_guest(mesh: &TestMesh, noted: &Noted) -> ([Node; 2], StepsClient) {
+    host_and_guest_with(mesh, noted, |server| server).await
+}
+
+/// The same, for a service with other settings.
+async fn host_and_guest_with(
+    mesh: &TestMesh,
+    noted: &Noted,
+    set_up: impl FnOnce(Server<StepsContract, Noted>) -> Server<StepsContract, Noted>,
+) -> ([Node; 2], StepsClient) {
     expect_panics();
     let mut config = Config::local();
     config.retries_per_second = 1_000_000;
     let noted = noted.clone();
-    let server = StepsServer::new(move || noted.clone());
+    let server = set_up(StepsServer::new(move || noted.clone()));
     let nodes = mesh.host_and_guest(|host| host.config(config).serve(server)).await;
     let client = nodes[1].client::<StepsClient>();
     client.quick().await.unwrap();
@@ -114,11 +149,114 @@ async fn a_send_that_waits_or_panics_costs_the_other_sends_neither_their_run_nor
     }
     sleep(secs(1)).await;
     assert_eq!(noted.numbers(), [0, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11]);
-    // A sender counts the sends of a channel when the channel ends.
+    assert_eq!(outcomes(nodes).await, (11, 0, 1));
+}
+
+fn taken_slots(host: &Node) -> usize {
+    let service = host.tree().into_iter().find(|actor| actor.path == "node/service/tests.Steps");
+    service.unwrap().queue_depth.unwrap()
+}
+
+/// How many sends of the guest were handled, were refused, and have an unknown outcome. A sender counts the sends of a
+/// channel when the channel ends.
+async fn outcomes(nodes: [Node; 2]) -> (u64, u64, u64) {
     let guest = nodes[1].clone();
     TestMesh::end(nodes).await;
     let counts = guest.counts().one_way;
-    assert_eq!((counts.handled, counts.refused, counts.unknown), (11, 0, 1));
+    (counts.handled, counts.refused, counts.unknown)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_send_that_cannot_be_read_is_refused_alone_and_gives_its_slot_back() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
+    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never).queue(20)).await;
+    // Some runs begin with a send that cannot be read, and some end with one.
+    let mut expected = Vec::new();
+    for first in 0..10 {
+        for number in first..first + 60 {
+            client.brittle(Brittle(number)).try_send().unwrap();
+            expected.extend((number % 10 != 3 && number % 10 != 7).then_some(number));
+        }
+        sleep(secs(1)).await;
+        assert_eq!(taken_slots(&nodes[0]), 0);
+    }
+    assert_eq!(noted.numbers(), expected);
+    client.exclusive(0, Step::Waits).await.unwrap();
+    sleep(millis(10)).await;
+    assert_eq!(taken_slots(&nodes[0]), 1, "a slot was given back twice");
+    assert_eq!(outcomes(nodes).await, (481, 120, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_of_sends_waits_for_slots_and_keeps_its_place_before_a_call() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.queue(20)).await;
+    for number in 0..100 {
+        client
+            .exclusive(number, if number % 45 == 5 { Step::Waits } else { Step::Nothing })
+            .try_send()
+            .unwrap();
+    }
+    client.shared(100, Step::Nothing).await.unwrap();
+    assert!(noted.numbers().into_iter().eq(0..=100), "{:?}", noted.numbers());
+    assert_eq!(outcomes(nodes).await, (100, 0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_behind_the_last_panic_of_a_service_are_refused() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
+    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never)).await;
+    for number in 0..100 {
+        client.exclusive(number, step_of(number)).try_send().unwrap();
+    }
+    sleep(secs(1)).await;
+    assert!(noted.numbers().into_iter().eq(0..7), "{:?}", noted.numbers());
+    assert_eq!(outcomes(nodes).await, (7, 92, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_send_that_waits_holds_up_no_send_behind_it() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+    for number in 0..10 {
+        client.beside(number, if number == 3 { Step::Waits } else { Step::Nothing }).try_send().unwrap();
+    }
+    sleep(secs(1)).await;
+    assert_eq!(noted.numbers(), [0, 1, 2, 4, 5, 6, 7, 8, 9, 3]);
+    assert_eq!(outcomes(nodes).await, (10, 0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_send_of_a_run_passes_a_policy_that_denies_its_method() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let policy = |_: &Caller, _: &str, method: &str| {
+        if method == "exclusive" { Decision::Deny } else { Decision::Allow }
+    };
+    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.authorize(policy)).await;
+    for number in 0..20 {
+        assert_eq!(client.exclusive(number, Step::Nothing).try_send().unwrap_err().reason(), Reason::Refused);
+    }
+    sleep(secs(1)).await;
+    assert_eq!((noted.numbers(), nodes[0].counts().refused_calls), (vec![], 20));
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_cancelled_behind_a_run_frees_its_slot_for_the_run() {
+    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.queue(20)).await;
+    let mut calls = join_all((100..120).map(|number| client.shared(number, Step::Waits)));
+    assert!(timeout(millis(5), &mut calls).await.is_err());
+    assert_eq!(taken_slots(&nodes[0]), 20);
+    for number in 0..10 {
+        client.exclusive(number, Step::Nothing).try_send().unwrap();
+    }
+    drop(calls);
+    sleep(millis(10)).await;
+    assert!(noted.numbers().into_iter().eq(0..10), "{:?}", noted.numbers());
+    TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -103,7 +103,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         now: Instant,
     ) -> Result<VecDeque<Envelope<C>>, ActorProcessingErr> {
         let mut taken = TakenBatch::new(Arc::clone(&self.inbox), batch, now);
-        while let Some(next) = taken.batch.calls.front().filter(|_| !self.core.is_discarded()) {
+        while let Some(next) = taken.next_call().filter(|_| !self.core.is_discarded()) {
             if next.waits_for_key() {
                 self.take_key(&mut taken);
             } else if next.is_exclusive() {
@@ -180,7 +180,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let mut inherited = Inherited::new(None, Allowance::USUAL);
         while let Some(method) = taken.next_method(true) {
             let number = taken.enter_next(&mut context, &mut inherited);
-            let is_run = method.one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
+            let is_one_way = method.one_way;
+            let is_run = is_one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
             let mut turn =
                 ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
             let (service, context) = (&mut *service, &context);
@@ -188,8 +189,11 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             // begun stay in the batch, so that a panic or a wait loses none of them.
             let mut run = pin!(async move {
                 loop {
-                    turn.one_way.begun += u64::from(method.one_way);
-                    let mut handler = pin!(C::exclusive(service, context, turn.taken.take_entered()));
+                    let mut handler = pin!(match turn.taken.take_entered_or_encoded() {
+                        Some(call) => C::exclusive(service, context, call),
+                        None => return,
+                    });
+                    turn.one_way.begun += u64::from(is_one_way);
                     poll_fn(|cx| {
                         let polled = handler.as_mut().poll(cx);
                         if polled.is_pending() {

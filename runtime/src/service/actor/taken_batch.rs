@@ -29,11 +29,32 @@ impl<C: Contract> TakenBatch<C> {
         Self { inbox, batch, slots_to_release: 0, taken_at: Some(now) }
     }
 
+    /// The next call. Decodes it if it is encoded, and refuses the sends before it that cannot be read.
+    #[inline]
+    pub(super) fn next_call(&mut self) -> Option<&Envelope<C>> {
+        if self.batch.calls.is_empty() && self.batch.encoded_len() > 0 {
+            self.decode_next();
+        }
+        self.batch.calls.front()
+    }
+
+    #[inline(never)]
+    fn decode_next(&mut self) {
+        let Batch { scope, calls, encoded: Some(sends), .. } = &mut self.batch else { return };
+        while calls.is_empty() && sends.len() > 0 {
+            match sends.take::<C>(scope) {
+                Some(send) => calls.push_back(Envelope::new(send, sends.method, sends.conditions())),
+                None => self.slots_to_release += 1,
+            }
+        }
+    }
+
     /// The method of the next call that should begin, if that method takes `&mut self` as `is_exclusive` says, and if the
     /// call has its key. Refuses the calls before it that are cancelled or late, or whose answers have no room.
     #[inline]
     pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
         loop {
+            self.next_call()?;
             let next = self.batch.calls.front()?;
             let method = next.method()?;
             if method.exclusive != is_exclusive
@@ -70,10 +91,23 @@ impl<C: Contract> TakenBatch<C> {
         let is_alike = |next: &Envelope<C>| {
             next.method_number() == method && next.conditions.head.is_plain_like(context.head())
         };
-        let is_entered =
-            self.batch.calls.front().is_some_and(is_alike) && !self.batch.scope.core.is_discarded();
+        // Encoded sends are like the send before them.
+        let is_entered = match self.batch.calls.front() {
+            Some(next) => is_alike(next) && !self.batch.scope.core.is_discarded(),
+            None => self.batch.encoded_len() > 0,
+        };
         self.slots_to_release += usize::from(is_entered);
         is_entered
+    }
+
+    /// As [`take_entered`](Self::take_entered), after [`enter_like`](Self::enter_like) too. `None` if the call is
+    /// an encoded send that cannot be read.
+    #[inline(always)]
+    pub(super) fn take_entered_or_encoded(&mut self) -> Option<C::Call> {
+        match &mut self.batch {
+            Batch { scope, calls, encoded: Some(sends), .. } if calls.is_empty() => sends.take::<C>(scope),
+            _ => Some(self.take_entered()),
+        }
     }
 
     /// Takes the call that was entered.
@@ -114,7 +148,7 @@ impl<C: Contract> TakenBatch<C> {
     pub(super) fn hand_back(&mut self) {
         self.taken_at = None;
         self.inbox.release(std::mem::take(&mut self.slots_to_release));
-        if !self.batch.calls.is_empty() {
+        if self.batch.len() > 0 {
             self.inbox.put_back(self.batch.split_off());
         }
     }

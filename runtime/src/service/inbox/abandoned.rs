@@ -22,7 +22,7 @@ impl<C: Contract> Inbox<C> {
                     }
                 }
             }
-            queue.waiting.retain(|batch| !batch.calls.is_empty());
+            queue.waiting.retain(|batch| batch.len() > 0);
         }
         self.throughput.calls_waiting.fetch_sub(abandoned.len(), std::sync::atomic::Ordering::Relaxed);
         self.release(abandoned.len());

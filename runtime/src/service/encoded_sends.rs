@@ -1,0 +1,175 @@
+//! A run of small one-way sends that waits in a service's queue as it has arrived.
+//!
+//! The actor decodes each send just before its handler begins. That saves an envelope for each send, and most of
+//! the copies of its arguments.
+
+use tokio::time::Instant;
+
+use crate::{
+    call::{Failure, Labels, inherited::Allowance},
+    codec::{BadArguments, Codec},
+    service::{CallScope, Conditions, Contract, OneWays},
+    telemetry::Trace,
+    wire::{
+        frame::{HEADER_BYTES, kind},
+        head::Head,
+    },
+};
+
+/// Fewer sends are decoded by their channel, which needs no allocation for them.
+const RUN_MIN: usize = 8;
+/// The bytes in front of the arguments: the frame's header, and one for the method and the usual head.
+const PREFIX_BYTES: usize = HEADER_BYTES + 1;
+
+/// Sends of one method with the usual head, one after the other, each with a payload of less than 256 bytes. Larger
+/// arguments are decoded by their channel, while the actor works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SendRun {
+    /// The caller's number of the method.
+    pub(super) method: usize,
+    pub(super) count: usize,
+    /// The length of their frames.
+    pub(super) bytes: usize,
+}
+
+/// The sends of a run that have not begun.
+#[derive(Debug)]
+pub(crate) struct EncodedSends {
+    /// A copy, so that a few sends do not keep a whole read in memory.
+    frames: Box<[u8]>,
+    /// Where the next frame begins.
+    at: usize,
+    left: usize,
+    /// The service's number of the method.
+    pub(super) method: usize,
+    codec: Codec,
+    allowance: Allowance,
+    pub(super) queued_at: Instant,
+}
+
+impl SendRun {
+    /// The run with which these complete frames begin, up to `count_max` sends.
+    pub(super) fn at_front_of(frames: &[u8], count_max: usize) -> Option<Self> {
+        let first = *frames.get(HEADER_BYTES)?;
+        let (mut count, mut bytes) = (0, 0);
+        while count < count_max
+            && let Some(&[kind::ONE_WAY, 0, 0, 0, length @ 1..=u8::MAX, method]) =
+                frames.get(bytes..bytes + PREFIX_BYTES)
+            && method == first
+        {
+            count += 1;
+            bytes += HEADER_BYTES + usize::from(length);
+        }
+        let method = Head::method_in_one_byte(first)?;
+        (count >= RUN_MIN).then_some(Self { method, count, bytes })
+    }
+}
+
+impl EncodedSends {
+    /// The `run` at the front of `frames`, for the service's method of this number.
+    pub(super) fn new(
+        frames: &[u8],
+        run: SendRun,
+        method: usize,
+        codec: Codec,
+        allowance: Allowance,
+        queued_at: Instant,
+    ) -> Self {
+        Self {
+            frames: frames[..run.bytes].into(),
+            at: 0,
+            left: run.count,
+            method,
+            codec,
+            allowance,
+            queued_at,
+        }
+    }
+
+    #[inline]
+    pub(super) const fn len(&self) -> usize {
+        self.left
+    }
+
+    /// Takes the next send, which has to be there. `None` if its arguments cannot be read: it is refused then.
+    #[inline(always)]
+    pub(super) fn take<C: Contract>(&mut self, scope: &CallScope) -> Option<C::Call> {
+        let (start, length) = (self.at, usize::from(self.frames[self.at + HEADER_BYTES - 1]));
+        self.at += HEADER_BYTES + length;
+        self.left -= 1;
+        let (method, codec, arguments) =
+            (self.method, self.codec, &self.frames[start + PREFIX_BYTES..self.at]);
+        match scope.core.decode_one_way::<C>(method, codec, arguments) {
+            Ok(call) => Some(call),
+            Err(error) => {
+                self.refuse_unreadable::<C>(scope, &error);
+                None
+            }
+        }
+    }
+
+    /// The conditions of each send.
+    pub(super) const fn conditions(&self) -> Conditions {
+        Conditions::one_way(Head::new(self.allowance, Labels::NONE))
+    }
+
+    /// Counts all sends that are left as refused.
+    pub(super) fn refuse<C: Contract>(&self, scope: &CallScope, failure: &Failure) {
+        self.count_refused::<C>(self.left, scope, failure);
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn refuse_unreadable<C: Contract>(&self, scope: &CallScope, error: &BadArguments) {
+        self.count_refused::<C>(1, scope, &scope.unreadable_send::<C>(self.method, error));
+    }
+
+    #[cold]
+    fn count_refused<C: Contract>(&self, sends: usize, scope: &CallScope, failure: &Failure) {
+        for _ in 0..sends {
+            scope.observe_refusal_since(self.queued_at, self.method, C::METHODS, &Trace::Undecided, failure);
+        }
+        scope.finish_one_way(OneWays { refused: sends as u64, ..OneWays::default() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::wire::frame;
+
+    /// Frames of this kind and payload.
+    fn frames(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
+        let mut frame = BytesMut::new();
+        frame::put(&mut frame, kind, |buffer| buffer.extend_from_slice(payload));
+        frame.repeat(count)
+    }
+
+    #[test]
+    fn a_run_ends_before_any_other_frame() {
+        let run = frames(9, kind::ONE_WAY, &[6, 0x90]);
+        let others = [
+            frames(0, kind::ONE_WAY, &[]),
+            frames(2, kind::CALL, &[6, 0x90]),
+            frames(2, kind::ONE_WAY, &[4, 0x90]),
+            frames(2, kind::ONE_WAY, &[7, 2, 0x22, 0, 0x90]),
+            frames(2, kind::ONE_WAY, &[6; 256]),
+            [frames(1, kind::ONE_WAY, &[]), frames(1, 6, &[])].concat(),
+        ];
+        for other in others {
+            let found = SendRun::at_front_of(&[&run[..], &other].concat(), 64);
+            assert_eq!(found, Some(SendRun { method: 3, count: 9, bytes: run.len() }));
+        }
+    }
+
+    #[test]
+    fn a_run_has_enough_sends_and_not_too_many_and_the_usual_head() {
+        let count = |frames: &[u8], max| SendRun::at_front_of(frames, max).map(|run| run.count);
+        assert_eq!(count(&frames(70, kind::ONE_WAY, &[0; 255]), 64), Some(64));
+        assert_eq!(count(&frames(70, kind::ONE_WAY, &[0]), RUN_MIN - 1), None);
+        assert_eq!(count(&frames(RUN_MIN - 1, kind::ONE_WAY, &[0]), 64), None);
+        assert_eq!(count(&frames(70, kind::ONE_WAY, &[1, 2, 0x22, 0]), 64), None);
+    }
+}
