@@ -121,28 +121,8 @@ pub(crate) async fn run<C: Contract>(
     if (endpoint.core.callback.is_some() || C::FROM_RAW.is_some()) && endpoint.inbox.is_closed() {
         agreed.rights.tell_of_end();
     }
-    let batch_max = endpoint.inbox.capacity().min(BATCH);
-    let credit = agreed.limits.one_way_window;
-    let layered = LayeredCalls::new(&endpoint, &replies, &scope);
-    let mut receiver = CallReceiver {
-        takes_runs: layered.is_none()
-            && agreed.orders.is_empty()
-            && !endpoint.has_entities()
-            && C::FROM_RAW.is_none(),
-        layered,
-        has_call: false,
-        pace: link.stream_pace(&agreed.limits),
-        endpoint,
-        replies: Arc::clone(&replies),
-        scope,
-        agreed,
-        batch: VecDeque::new(),
-        batch_max,
-        batch_expected: 0,
-        one_way: 0,
-        refused: 0,
-        credit,
-    };
+    let pace = link.stream_pace(&agreed.limits);
+    let mut receiver = CallReceiver::new(endpoint, Arc::clone(&replies), scope, agreed, pace);
     let receiving = async {
         let ended = receiver.receive_all(first, &mut frames).await;
         if let Err(error) = &ended {
@@ -189,6 +169,35 @@ impl Drop for RepliesGuard {
 // === impl CallReceiver ===
 
 impl<C: Contract> CallReceiver<C> {
+    fn new(
+        endpoint: Arc<LocalEndpoint<C>>,
+        replies: Arc<Replies>,
+        scope: Arc<CallScope>,
+        agreed: Agreed,
+        pace: Option<Arc<StreamPace>>,
+    ) -> Self {
+        let layered = LayeredCalls::new(&endpoint, &replies, &scope);
+        Self {
+            takes_runs: layered.is_none()
+                && agreed.orders.is_empty()
+                && !endpoint.has_entities()
+                && C::FROM_RAW.is_none(),
+            batch_max: endpoint.inbox.capacity().min(BATCH),
+            credit: agreed.limits.one_way_window,
+            layered,
+            has_call: false,
+            pace,
+            endpoint,
+            replies,
+            scope,
+            agreed,
+            batch: VecDeque::new(),
+            batch_expected: 0,
+            one_way: 0,
+            refused: 0,
+        }
+    }
+
     /// Receives calls until the caller closes its half of the channel.
     async fn receive_all(
         &mut self,
