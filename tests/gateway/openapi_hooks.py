@@ -12,6 +12,12 @@ def as_it_is(_context: Any, value: Any) -> bytes:
 
 
 @schemathesis.hook
+def filter_body(_context: Any, body: Any) -> bool:
+    """A body of white space counts as no body, which OpenAPI cannot say. schemathesis would expect a refusal."""
+    return not (isinstance(body, bytes) and body.isspace())
+
+
+@schemathesis.hook
 def before_call(_context: Any, case: Any, _arguments: Any) -> None:
     """A valid call of Count could take years."""
     if case.path == "/shop.Cart/Count" and isinstance(case.body, dict):
