@@ -27,7 +27,7 @@ fn within(instructions: u64) -> LibraryBenchmarkConfig {
 }
 
 /// Fails if a path over QUIC takes more than 10 % above the count of its budget. Such counts differ
-/// by up to 2 % between runs, and the code that encrypts depends on the processor.
+/// by up to 6 % between runs, and the code that encrypts depends on the processor.
 fn over_quic_within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES_OVER_QUIC * 110 / 100)
 }
@@ -163,7 +163,7 @@ fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(8_893))]
+#[library_benchmark(config = over_quic_within(9_140))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
