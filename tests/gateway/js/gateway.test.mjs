@@ -71,7 +71,8 @@ for (const [name, WebSocket] of [["Node.js", undefined], ["ws", require("ws")]])
       cart.addMany({}, [item(1n), item(2n)]),
       collect(cart.count({ to: 20, every_ms: 1 })),
       collect(cart.discount({ percent: 50 }, [200n, 2n ** 62n / 100n * 100n])),
-      Promise.all(upTo(500).map(() => cart.whoami())),
+      // After the slow calls with the picture, the service may expect a long wait for these, and refuse a shorter timeout.
+      Promise.all(upTo(500).map(() => cart.whoami({}, LIMIT))),
     ]);
     assert.deepEqual([added, numbers, prices], [2, upTo(20), [100n, 2n ** 62n / 100n * 50n]]);
     assert.deepEqual(new Set(names), new Set(["client/anonymous"]));
