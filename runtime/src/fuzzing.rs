@@ -9,7 +9,7 @@ mod served;
 use std::{
     fmt::Debug,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -214,7 +214,8 @@ pub fn runtime_caller(bytes: &[u8]) {
     let caller = Arc::new(ChannelCaller::new(opened, Codec::MessagePack, Arc::default(), Arc::default()));
     let now = Instant::now();
     let (head, deadline) = (&Head::USUAL, now + Duration::from_secs(1));
-    let calls = [(); 2].map(|()| caller.start(Outbound { method: 0, head, arguments: b"", deadline }, now));
+    let calls = [(); 2]
+        .map(|()| caller.start(Outbound { method: 0, head, arguments: b"", deadline }, now, Waker::noop()));
     let _sent = caller.try_send(1, head, b"", SendRoom::Tried);
     run(async {
         let why =

@@ -1,7 +1,7 @@
 //! Compares every frame and message of the protocol, as the sending code writes it, with the golden
 //! vectors.
 
-use std::{future::poll_fn, sync::Arc, time::Duration};
+use std::{future::poll_fn, sync::Arc, task::Waker, time::Duration};
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -217,7 +217,7 @@ async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let arguments = Codec::MessagePack.encode(&("hi",)).unwrap();
     let deadline = now + Duration::from_secs(10);
     let outbound = Outbound { method: 1, head: &Head::USUAL, arguments: &arguments, deadline };
-    let call = caller.start(outbound, now).unwrap();
+    let call = caller.start(outbound, now, Waker::noop()).unwrap();
     let called = caller.written().await;
     drop(call);
     let cancelled = caller.written().await;
@@ -234,7 +234,7 @@ async fn calls() -> Vec<Vector> {
     let now = Instant::now();
     let outbound =
         Outbound { method: 1, head: &head, arguments: b"\x90", deadline: now + Duration::from_secs(10) };
-    let _call = caller.start(outbound, now).unwrap();
+    let _call = caller.start(outbound, now, Waker::noop()).unwrap();
     let rare = caller.written().await;
     let mut vectors =
         vec![("call", called), ("call_with_head", rare), ("cancel", cancelled), ("one_way", sent)];
@@ -247,15 +247,23 @@ async fn calls() -> Vec<Vector> {
     for (name, trace) in traces {
         let head = Head::USUAL.traced(trace);
         let (arguments, deadline) = (b"\x90".as_slice(), now + Duration::from_secs(10));
-        begun.push(caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now).unwrap());
+        begun.push(
+            caller
+                .start(Outbound { method: 1, head: &head, arguments, deadline }, now, Waker::noop())
+                .unwrap(),
+        );
         vectors.push((name, caller.written().await));
     }
     let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new("ada"))));
     let (arguments, deadline) = (b"\x90".as_slice(), now + Duration::from_secs(10));
-    begun.push(caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now).unwrap());
+    begun.push(
+        caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now, Waker::noop()).unwrap(),
+    );
     vectors.push(("call_with_key", caller.written().await));
     let head = Head::new(Allowance::USUAL, taking_notes());
-    begun.push(caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now).unwrap());
+    begun.push(
+        caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now, Waker::noop()).unwrap(),
+    );
     vectors.push(("call_that_takes_notes", caller.written().await));
     vectors.into_iter().map(|(name, bytes)| (name, bytes.into())).collect()
 }

@@ -3,7 +3,7 @@
 //! A call comes here when no endpoint has an open channel, or when its first attempt has failed.
 //! `retry.rs` decides whether a failed attempt is followed by another one.
 
-use std::sync::Arc;
+use std::{sync::Arc, task::Waker};
 
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, timeout_at};
@@ -108,7 +108,8 @@ impl CallAttempts {
             };
             let choice = Choice::remote(&self.node, &self.route, &remote).after(&self.failed_nodes);
             let encoded = arguments.in_codec(channel.codec())?;
-            let answer = match self.terms.send_attempt(choice, &channel, encoded, Instant::now()) {
+            let sent = self.terms.send_attempt(choice, &channel, encoded, Instant::now(), Waker::noop());
+            let answer = match sent {
                 Ok(call) => self.terms.end_attempt(call.await),
                 Err(failure) => Err(failure),
             };

@@ -9,7 +9,7 @@ use std::{
     future::{self, poll_fn},
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use futures_util::future::BoxFuture;
@@ -112,8 +112,8 @@ impl<C: Contract, A, R: Returns> Call<C, A, R>
 where
     A: Serialize + DeserializeOwned + Send + 'static,
 {
-    /// Starts the call without layers.
-    fn start(&mut self, arguments: A) -> State<A, R> {
+    /// Starts the call without layers. If the call is [sent](State::Sent), its result wakes `caller`.
+    fn start(&mut self, arguments: A, caller: &Waker) -> State<A, R> {
         let now = Instant::now();
         self.invocation.started_at = Some(now);
         let client = &self.invocation.client;
@@ -127,7 +127,7 @@ where
             Err(failure) => return State::failed(failure),
         };
         if let Some(pinning) = client.pinning() {
-            return self.start_pinned(pinning, arguments, terms, now);
+            return self.start_pinned(pinning, arguments, terms, now, caller);
         }
         let table = client.route().table(node);
         match Client::local_endpoint(&table) {
@@ -141,7 +141,7 @@ where
             .pick_for(terms.method, now)
             .and_then(|target| Some(OpenEndpoint { remote: &target.remote, channel: target.channel()? }));
         match open {
-            Some(open) => self.send_to(open, arguments, terms, now),
+            Some(open) => self.send_to(open, arguments, terms, now, caller),
             None => self.attempting(client.new_attempts(terms), &arguments),
         }
     }
@@ -154,11 +154,12 @@ where
         arguments: A,
         mut terms: CallTerms,
         now: Instant,
+        caller: &Waker,
     ) -> State<A, R> {
         let client = &self.invocation.client;
         let choice = Choice::remote(client.node(), client.route(), remote);
         let choice = choice.pinned(client.pinning().is_some());
-        let send = |encoded: &[u8]| terms.send_attempt(choice, channel, encoded, now);
+        let send = |encoded: &[u8]| terms.send_attempt(choice, channel, encoded, now, caller);
         match channel.codec().encode_in_scratch(&arguments, Role::Arguments, send) {
             Ok(Ok(call)) => State::Sent { call, remote: Arc::clone(remote), arguments, terms },
             Ok(Err(failure)) => self.retry(remote, failure, &arguments, terms),
@@ -198,12 +199,13 @@ where
         arguments: A,
         terms: CallTerms,
         now: Instant,
+        caller: &Waker,
     ) -> State<A, R> {
         let (make, forms) = (self.make, self.forms);
         if let Some(endpoint) = pinning.try_endpoint()
             && let Some(ReachedEndpoint::Remote { remote, channel }) = &*endpoint
         {
-            return self.send_to(OpenEndpoint { remote, channel }, arguments, terms, now);
+            return self.send_to(OpenEndpoint { remote, channel }, arguments, terms, now, caller);
         }
         let (pinning, mut attempts) = (Arc::clone(pinning), self.invocation.client.new_attempts(terms));
         State::Boxed(Box::pin(async move {
@@ -231,7 +233,13 @@ where
                     let codec = channel.codec();
                     let arguments = codec.encode_arguments(&arguments)?;
                     let choice = Choice::remote(&attempts.node, &attempts.route, &remote).pinned(true);
-                    let sent = attempts.terms.send_attempt(choice, &channel, &arguments, Instant::now());
+                    let sent = attempts.terms.send_attempt(
+                        choice,
+                        &channel,
+                        &arguments,
+                        Instant::now(),
+                        Waker::noop(),
+                    );
                     drop(turn);
                     let answer = match sent {
                         Ok(call) => attempts.terms.end_attempt(call.await),
@@ -386,8 +394,11 @@ where
                         this.invocation.started_at = Some(Instant::now());
                         this.through_layers(arguments)
                     } else {
-                        this.start(arguments)
+                        this.start(arguments, cx.waker())
                     };
+                    if matches!(this.state, State::Sent { .. }) {
+                        return Poll::Pending;
+                    }
                 }
                 State::Sent { call, terms, .. } => {
                     let answer = ready!(Pin::new(&mut *call).poll(cx));

@@ -1,6 +1,6 @@
 //! The options that a caller sets for one call, and the terms that all its attempts share.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::Arc, task::Waker, time::Duration};
 
 use tokio::time::Instant;
 
@@ -198,7 +198,8 @@ impl CallTerms {
         Some(trace)
     }
 
-    /// Begins the next attempt, and sends it on this channel.
+    /// Begins the next attempt, and sends it on this channel. `caller` is the task that waits, or [`Waker::noop`]
+    /// if that task polls the attempt next.
     #[inline]
     pub(crate) fn send_attempt(
         &mut self,
@@ -206,10 +207,11 @@ impl CallTerms {
         channel: &Arc<ChannelCaller>,
         arguments: &[u8],
         now: Instant,
+        caller: &Waker,
     ) -> Result<InFlight, Failure> {
         let head = self.begin_attempt(choice);
         let call = Outbound { method: self.method, head: &head, arguments, deadline: self.limits.deadline };
-        channel.start(call, now).inspect_err(|failure| self.record_attempt_end(Some(0), Err(failure)))
+        channel.start(call, now, caller).inspect_err(|failure| self.record_attempt_end(Some(0), Err(failure)))
     }
 
     /// Ends the attempt under way with its result.

@@ -20,7 +20,6 @@ use std::{
 
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
 use qmesh_transport::ChannelWriter;
 use tokio::{
     sync::Notify,
@@ -50,7 +49,7 @@ use crate::{
         head::Head,
         link::CallingEnd,
         messages::Opened,
-        outbox::{Outbox, OutboxClosed},
+        outbox::{Outbox, OutboxClosed, Queued},
         stream_pace::StreamPace,
     },
 };
@@ -93,8 +92,7 @@ impl SendRoom {
 /// The calling end of one channel.
 #[derive(Debug)]
 pub(crate) struct ChannelCaller {
-    outbox: Outbox,
-    pending: Mutex<PendingCalls>,
+    outbox: Outbox<PendingCalls>,
     /// Wakes the loop that checks the deadlines: a call was added, or the channel is retired.
     deadline_wakeup: Notify,
     /// Notified when one-way sends were acknowledged, when a retired channel has answered its last
@@ -169,7 +167,6 @@ impl ChannelCaller {
     pub(crate) fn new(opened: Opened, codec: Codec, load: Arc<Load>, tally: Arc<OneWayTally>) -> Self {
         Self {
             outbox: Outbox::new(SendRoom::Awaited.bytes()),
-            pending: Mutex::default(),
             deadline_wakeup: Notify::new(),
             progress: Notify::new(),
             credit: OneWayCredit::new(tally),
@@ -244,39 +241,42 @@ impl ChannelCaller {
         open::check_size(&self.opened, head, length).map(drop)
     }
 
-    /// Sends a call: it is in the outbox when this returns.
-    pub(crate) fn start(self: &Arc<Self>, call: Outbound<'_>, now: Instant) -> Result<InFlight, Failure> {
+    /// Sends a call: it is in the outbox when this returns. Its result wakes `caller`, unless another task has
+    /// polled the call by then.
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        call: Outbound<'_>,
+        now: Instant,
+        caller: &Waker,
+    ) -> Result<InFlight, Failure> {
         let Outbound { method, head, arguments, deadline } = call;
         self.check(method, head, arguments.len())?;
         let remaining = millis(deadline.saturating_duration_since(now)).max(1);
-        let mut pending = self.pending.lock();
-        if let Some(why) = &pending.ended {
-            return Err(Failure::not_sent(Reason::ConnectionLost, why.clone()));
-        }
-        if pending.len() as u64 >= self.opened.calls_max {
-            let detail = format!("{} calls are unanswered on this channel, its limit", self.opened.calls_max);
-            return Err(Failure::not_sent(Reason::Overloaded, detail));
-        }
-        let id = pending.next_id();
-        let mut has_room = true;
-        let pushed = self.outbox.push_below(QUEUED_MAX, &mut has_room, |buffer| {
-            frame::put(buffer, kind::CALL, |buffer| {
-                frame::put_varint(buffer, id as u64);
-                head.put(buffer, method, self.opened.metadata_bytes_max);
-                frame::put_varint(buffer, remaining);
-                buffer.extend_from_slice(arguments);
+        let (slot, was_watched) = self.outbox.with(|queued, pending| {
+            if let Some(why) = &pending.ended {
+                return Err(Failure::not_sent(Reason::ConnectionLost, why.clone()));
+            }
+            let calls_max = self.opened.calls_max;
+            if pending.len() as u64 >= calls_max {
+                let detail = format!("{calls_max} calls are unanswered on this channel, its limit");
+                return Err(Failure::not_sent(Reason::Overloaded, detail));
+            }
+            if queued.len() > QUEUED_MAX {
+                return Err(Failure::not_sent(Reason::Overloaded, "the peer reads too slowly"));
+            }
+            let pushed = queued.push(|buffer| {
+                frame::put(buffer, kind::CALL, |buffer| {
+                    frame::put_varint(buffer, pending.next_id() as u64);
+                    head.put(buffer, method, self.opened.metadata_bytes_max);
+                    frame::put_varint(buffer, remaining);
+                    buffer.extend_from_slice(arguments);
+                });
             });
-        });
-        let Ok(offset) = pushed else {
-            return Err(channel_has_ended());
-        };
-        if !has_room {
-            return Err(Failure::not_sent(Reason::Overloaded, "the peer reads too slowly"));
-        }
-        let slot = pending.insert(SentCall { method, sent_at: now, deadline, offset });
-        let is_watched = std::mem::replace(&mut pending.is_watched, true);
-        drop(pending);
-        if !is_watched {
+            let offset = pushed.map_err(|OutboxClosed| channel_has_ended())?;
+            let slot = pending.insert(SentCall { method, sent_at: now, deadline, offset }, caller);
+            Ok((slot, std::mem::replace(&mut pending.is_watched, true)))
+        })?;
+        if !was_watched {
             self.deadline_wakeup.notify_one();
         }
         self.load.in_flight.fetch_add(1, Relaxed);
@@ -367,15 +367,6 @@ impl ChannelCaller {
         }
     }
 
-    /// Cancels a call. The pending calls have to be locked: once the reply has come, another call
-    /// may have the id.
-    fn cancel(&self, id: usize) {
-        // Fails if the channel has ended, which ends the call too.
-        let _ended = self.outbox.push(|buffer| {
-            frame::put(buffer, kind::CANCEL, |buffer| frame::put_varint(buffer, id as u64));
-        });
-    }
-
     /// Ends the channel. Calls that were not written yet are *not sent*; all others are *unknown*,
     /// for the reason of `why`.
     pub(crate) fn end(&self, why: &Failure) {
@@ -385,16 +376,16 @@ impl ChannelCaller {
         if !self.ended.swap(true, AcqRel) {
             self.credit.close();
         }
-        let mut pending = self.pending.lock();
-        pending.ended.get_or_insert_with(|| why.detail().to_owned());
-        let callers = pending.fail_all(|offset| {
-            if offset >= written {
-                Failure::not_sent(Reason::ConnectionLost, why.detail())
-            } else {
-                why.clone()
-            }
+        let callers = self.outbox.with(|_, pending| {
+            pending.ended.get_or_insert_with(|| why.detail().to_owned());
+            pending.fail_all(|offset| {
+                if offset >= written {
+                    Failure::not_sent(Reason::ConnectionLost, why.detail())
+                } else {
+                    why.clone()
+                }
+            })
         });
-        drop(pending);
         self.progress.notify_waiters();
         self.deadline_wakeup.notify_one();
         callers.into_iter().for_each(Waker::wake);
@@ -458,23 +449,23 @@ impl ChannelCaller {
     /// Takes the next frames from the service under one lock, and then wakes the callers that have their
     /// replies. `callers` is an empty buffer for them.
     fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<(), FrameError> {
-        let mut pending = self.pending.lock();
-        let (unanswered, mut received) = (pending.len(), Ok(()));
-        let mut times = ReplyTimes::at(Instant::now());
-        for _ in 0..self.turn_length(unanswered) {
-            let Some(RawFrame { kind, payload }) = chunk.next() else { break };
-            received = match kind {
-                kind::REPLY => self
-                    .receive_reply(&mut pending, chunk, payload, &mut times)
-                    .map(|caller| callers.extend(caller)),
-                _ => self.receive_news(kind, &chunk.bytes[payload]),
-            };
-            if received.is_err() {
-                break;
+        let (mut times, mut received) = (ReplyTimes::at(Instant::now()), Ok(()));
+        let (has_replies, is_idle) = self.outbox.with(|_, pending| {
+            let unanswered = pending.len();
+            for _ in 0..self.turn_length(unanswered) {
+                let Some(RawFrame { kind, payload }) = chunk.next() else { break };
+                received = match kind {
+                    kind::REPLY => self
+                        .receive_reply(pending, chunk, payload, &mut times)
+                        .map(|caller| callers.extend(caller)),
+                    _ => self.receive_news(kind, &chunk.bytes[payload]),
+                };
+                if received.is_err() {
+                    break;
+                }
             }
-        }
-        let (has_replies, is_idle) = (pending.len() < unanswered, pending.is_empty());
-        drop(pending);
+            (pending.len() < unanswered, pending.is_empty())
+        });
         if has_replies {
             self.load.add_times(&times);
             self.pace.as_ref().inspect(|pace| pace.note_calls());
@@ -539,14 +530,14 @@ impl ChannelCaller {
     /// Ends calls after their deadline. Returns when a retired channel is idle.
     async fn watch_deadlines(&self) {
         loop {
-            let has_calls = {
-                let mut pending = self.pending.lock();
+            let has_calls = self.outbox.with(|_, pending| {
                 pending.is_watched = !pending.is_empty();
                 pending.is_watched
-            };
+            });
             if has_calls {
                 sleep(TICK).await;
-                let late = self.pending.lock().expire(Instant::now(), |id| self.cancel(id));
+                let now = Instant::now();
+                let late = self.outbox.with(|queued, pending| pending.expire(now, |id| cancel(queued, id)));
                 if !late.is_empty() {
                     self.load.forget_times();
                 }
@@ -566,6 +557,14 @@ impl ChannelCaller {
             }
         }
     }
+}
+
+/// Cancels a call that has no reply yet.
+fn cancel(queued: &mut Queued, id: usize) {
+    // Fails if the channel has ended, which ends the call too.
+    let _ended = queued.push(|buffer| {
+        frame::put(buffer, kind::CANCEL, |buffer| frame::put_varint(buffer, id as u64));
+    });
 }
 
 #[cold]
@@ -592,7 +591,7 @@ impl CallingEnd for ChannelCaller {
     }
 
     fn is_busy(&self) -> bool {
-        self.is_sending() || (!self.ended.load(Relaxed) && !self.pending.lock().is_empty())
+        self.is_sending() || (!self.ended.load(Relaxed) && !self.outbox.with(|_, pending| pending.is_empty()))
     }
 
     fn is_sending(&self) -> bool {
@@ -620,7 +619,7 @@ impl Future for InFlight {
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { caller, slot } = &mut *self;
-        caller.pending.lock().poll_result(slot, cx)
+        caller.outbox.with(|_, pending| pending.poll_result(slot, cx))
     }
 }
 
@@ -629,7 +628,7 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.caller.load.in_flight.fetch_sub(1, Relaxed);
         if let Some(slot) = self.slot.take() {
-            self.caller.pending.lock().abandon(slot, |id| self.caller.cancel(id));
+            self.caller.outbox.with(|queued, pending| pending.abandon(slot, |id| cancel(queued, id)));
         }
     }
 }

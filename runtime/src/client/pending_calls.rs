@@ -57,7 +57,7 @@ struct WaitingCall {
 
 #[derive(Debug)]
 enum ResultState {
-    Awaited { id: usize, caller: Option<Waker> },
+    Awaited { id: usize, caller: Waker },
     Known(AttemptResult),
 }
 
@@ -82,8 +82,8 @@ impl PendingCalls {
 
     /// Adds a call, with the id that [`next_id`](Self::next_id) has returned.
     #[inline]
-    pub(super) fn insert(&mut self, sent: SentCall) -> ResultSlot {
-        let result = self.results.insert(ResultState::Awaited { id: self.next_id(), caller: None });
+    pub(super) fn insert(&mut self, sent: SentCall, caller: &Waker) -> ResultSlot {
+        let result = self.results.insert(ResultState::Awaited { id: self.next_id(), caller: caller.clone() });
         self.calls.insert(Some(WaitingCall { sent, result }));
         ResultSlot(result)
     }
@@ -97,9 +97,7 @@ impl PendingCalls {
     ) -> Poll<AttemptResult> {
         let place = slot.as_ref().expect("a call is not polled after it has resolved").0;
         if let ResultState::Awaited { caller, .. } = &mut self.results[place] {
-            if !caller.as_ref().is_some_and(|caller| caller.will_wake(cx.waker())) {
-                *caller = Some(cx.waker().clone());
-            }
+            caller.clone_from(cx.waker());
             return Poll::Pending;
         }
         *slot = None;
@@ -166,7 +164,7 @@ impl ResultState {
     #[inline]
     fn set(&mut self, result: AttemptResult) -> Option<Waker> {
         match std::mem::replace(self, Self::Known(result)) {
-            Self::Awaited { caller, .. } => caller,
+            Self::Awaited { caller, .. } => Some(caller),
             Self::Known(_) => None,
         }
     }

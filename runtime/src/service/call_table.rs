@@ -1,27 +1,19 @@
 //! The calls of one channel that are queued or running, by their number, so that the caller can
 //! cancel them.
 
-use std::sync::Arc;
-
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use std::sync::{
+    Arc,
+    atomic::{Ordering::Acquire, fence},
+};
 
 use crate::call::Cancel;
 
 /// A slot for each call number. Numbers are small, since callers use them again.
 #[derive(Debug, Default)]
-pub(crate) struct CallTable {
-    slots: Mutex<CallSlots>,
-    emptied: Notify,
-}
-
-#[derive(Debug, Default)]
-struct CallSlots {
+pub(super) struct CallTable {
     slots: Vec<CallSlot>,
     /// How many slots are taken.
     taken: usize,
-    /// Whether [`CallTable::wait_until_empty`] is waiting. Otherwise the last call to leave need not notify.
-    is_awaited: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -37,91 +29,74 @@ const SLOTS_KEPT: usize = 256;
 impl CallTable {
     /// Enters a call. Returns `None` if its number is in use or not below `limit`, which breaks the
     /// protocol.
-    pub(crate) fn enter(&self, call: u32, limit: usize) -> Option<Arc<Cancel>> {
+    #[inline]
+    pub(super) fn enter(&mut self, call: u32, limit: usize) -> Option<Arc<Cancel>> {
         let at = usize::try_from(call).ok().filter(|at| *at < limit)?;
-        let mut calls = self.slots.lock();
-        if calls.slots.len() <= at {
-            calls.slots.resize_with(at + 1, CallSlot::default);
+        if self.slots.len() <= at {
+            self.slots.resize_with(at + 1, CallSlot::default);
         }
-        let slot = calls.slots.get_mut(at).filter(|slot| !slot.is_taken)?;
+        let slot = self.slots.get_mut(at).filter(|slot| !slot.is_taken)?;
         slot.is_taken = true;
-        // The handler of the last call may still hold the flag, or the flag may be set.
-        let is_reusable =
-            |cancel: &mut Arc<Cancel>| Arc::get_mut(cancel).is_some_and(|cancel| !cancel.is_cancelled());
-        if !slot.cancel.as_mut().is_some_and(is_reusable) {
+        self.taken += 1;
+        if !slot.cancel.as_ref().is_some_and(is_reusable) {
             slot.cancel = None;
         }
-        let cancel = Arc::clone(slot.cancel.get_or_insert_default());
-        calls.taken += 1;
-        Some(cancel)
+        Some(Arc::clone(slot.cancel.get_or_insert_default()))
     }
 
     /// Frees the slot of a call that was answered.
-    pub(crate) fn leave(&self, call: u32) {
-        let mut calls = self.slots.lock();
-        if let Some(slot) = calls.slots.get_mut(call as usize).filter(|slot| slot.is_taken) {
+    #[inline]
+    pub(super) fn leave(&mut self, call: u32) {
+        if let Some(slot) = self.slots.get_mut(call as usize).filter(|slot| slot.is_taken) {
             slot.is_taken = false;
-            calls.taken -= 1;
-            if calls.taken == 0 && calls.slots.len() > SLOTS_KEPT {
-                calls.slots = Vec::new();
-            }
-            if calls.taken == 0 && calls.is_awaited {
-                self.emptied.notify_one();
+            self.taken -= 1;
+            if self.taken == 0 && self.slots.len() > SLOTS_KEPT {
+                self.slots = Vec::new();
             }
         }
     }
 
-    /// Resolves when no call is queued or running. At most one task may wait at a time.
-    pub(crate) async fn wait_until_empty(&self) {
-        loop {
-            {
-                let mut calls = self.slots.lock();
-                calls.is_awaited = calls.taken > 0;
-                if !calls.is_awaited {
-                    return;
-                }
-            }
-            self.emptied.notified().await;
-        }
+    /// Whether no call is queued or running.
+    #[inline]
+    pub(super) const fn is_empty(&self) -> bool {
+        self.taken == 0
     }
 
-    pub(crate) fn cancel(&self, call: u32) {
-        if let Some(CallSlot { cancel: Some(cancel), is_taken: true }) =
-            self.slots.lock().slots.get(call as usize)
-        {
-            cancel.cancel();
-        }
+    /// The flag of a call that is queued or running.
+    pub(super) fn flag(&self, call: u32) -> Option<Arc<Cancel>> {
+        self.slots.get(call as usize).filter(|slot| slot.is_taken)?.cancel.clone()
     }
 
-    pub(crate) fn cancel_all(&self) {
-        let slots = std::mem::take(&mut self.slots.lock().slots);
-        for cancel in slots.into_iter().filter(|slot| slot.is_taken).filter_map(|slot| slot.cancel) {
-            cancel.cancel();
-        }
+    /// The flags of all calls that are queued or running.
+    pub(super) fn into_flags(self) -> impl Iterator<Item = Arc<Cancel>> {
+        self.slots.into_iter().filter(|slot| slot.is_taken).filter_map(|slot| slot.cancel)
     }
+}
+
+/// The handler of the last call may still hold the flag, or the flag may be set.
+#[inline]
+fn is_reusable(cancel: &Arc<Cancel>) -> bool {
+    let is_unshared = Arc::strong_count(cancel) == 1;
+    // The last holder may have set the flag just before it let go.
+    fence(Acquire);
+    is_unshared && !cancel.is_cancelled()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn the_last_call_that_leaves_ends_the_wait() {
-        let table = Arc::new(CallTable::default());
-        table.wait_until_empty().await;
-        for call in [0, 1] {
-            table.enter(call, 2).unwrap();
-        }
-        let waiting = crate::task::spawn({
-            let table = Arc::clone(&table);
-            async move { table.wait_until_empty().await }
-        });
-        for call in [1, 0] {
-            tokio::task::yield_now().await;
-            assert!(!waiting.is_finished(), "call {call} is under way");
-            table.leave(call);
-        }
-        tokio::task::yield_now().await;
-        assert!(waiting.is_finished());
+    #[test]
+    fn a_call_gets_no_flag_that_is_set_or_that_an_earlier_handler_holds() {
+        let mut table = CallTable::default();
+        let held = table.enter(0, 1).unwrap();
+        table.leave(0);
+        let next = table.enter(0, 1).unwrap();
+        held.cancel();
+        assert!(!next.is_cancelled());
+        next.cancel();
+        drop(next);
+        table.leave(0);
+        assert!(!table.enter(0, 1).unwrap().is_cancelled());
     }
 }

@@ -135,8 +135,7 @@ pub(crate) async fn run<C: Contract>(
             return Ok(());
         }
         // The caller makes no further calls, and still gets the answers of the calls under way.
-        receiver.replies.calls.wait_until_empty().await;
-        receiver.replies.outbox.end();
+        receiver.replies.end_when_answered().await;
         std::future::pending().await
     };
     let ended = tokio::select! {
@@ -284,7 +283,7 @@ impl<C: Contract> CallReceiver<C> {
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
                 let remaining = frame::take_varint(&mut payload, kind)?;
                 let deadline = deadline_after(now, Duration::from_millis(remaining));
-                let cancel = self.replies.calls.enter(call, self.agreed.limits.calls_per_channel);
+                let cancel = self.replies.enter(call, self.agreed.limits.calls_per_channel);
                 if cancel.is_none() {
                     return Err(FrameError::Malformed(kind));
                 }
@@ -323,7 +322,7 @@ impl<C: Contract> CallReceiver<C> {
                 let call = frame::take_varint(&mut payload, kind)?;
                 // The call may have been answered already: then there is nothing to cancel.
                 if let Ok(call) = u32::try_from(call) {
-                    self.replies.calls.cancel(call);
+                    self.replies.cancel(call);
                 }
                 Ok(())
             }

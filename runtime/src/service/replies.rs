@@ -3,18 +3,16 @@
 
 use std::sync::{
     Arc,
-    atomic::{
-        AtomicU64, AtomicUsize,
-        Ordering::{AcqRel, Relaxed},
-    },
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 use qmesh_transport::{ChannelWriter, WriteError};
+use tokio::sync::Notify;
 
 use crate::{
-    call::Failure,
+    call::{Cancel, Failure},
     config::Limits,
     service::{
         OneWays,
@@ -26,7 +24,7 @@ use crate::{
         HIGH_WATER, failure_code,
         frame::{self, kind, status},
         messages::Opened,
-        outbox::{Outbox, OutboxClosed},
+        outbox::{Outbox, OutboxClosed, Queued},
         unread::Unread,
     },
 };
@@ -34,8 +32,7 @@ use crate::{
 /// The replies and acknowledgements of one channel.
 #[derive(Debug)]
 pub(crate) struct Replies {
-    pub(crate) outbox: Outbox,
-    pub(crate) calls: CallTable,
+    pub(crate) outbox: Outbox<Owed>,
     /// How long calls wait in the service's queue, in microseconds. Callers balance their load by
     /// this value.
     queue_age: Arc<AtomicU64>,
@@ -43,8 +40,18 @@ pub(crate) struct Replies {
     pub(crate) one_way: Acknowledgement,
     /// Answers that the peer has not read yet, on all channels of its session.
     pub(crate) unread: Arc<Unread>,
-    /// The share of this channel in `unread`, in bytes.
-    unread_here: AtomicUsize,
+    /// Notified when the last call is answered, if a task waits for that.
+    all_answered: Notify,
+}
+
+/// What the channel owes its caller.
+#[derive(Debug, Default)]
+pub(crate) struct Owed {
+    calls: CallTable,
+    /// The share of this channel in [`Replies::unread`], in bytes.
+    unread_bytes: usize,
+    /// Whether [`Replies::end_when_answered`] is waiting.
+    is_awaited: bool,
 }
 
 // === impl Replies ===
@@ -53,13 +60,36 @@ impl Replies {
     pub(crate) fn new(queue_age: Arc<AtomicU64>, limits: &Limits, unread: Arc<Unread>) -> Self {
         Self {
             outbox: Outbox::new(HIGH_WATER),
-            calls: CallTable::default(),
             queue_age,
             body_bytes_max: limits.message_bytes_max,
             one_way: Acknowledgement::new(limits.one_way_window),
             unread,
-            unread_here: AtomicUsize::new(0),
+            all_answered: Notify::new(),
         }
+    }
+
+    /// As [`CallTable::enter`]. The call leaves the table with its reply.
+    #[inline]
+    pub(crate) fn enter(&self, call: u32, limit: usize) -> Option<Arc<Cancel>> {
+        self.outbox.with(|_, owed| owed.calls.enter(call, limit))
+    }
+
+    /// Cancels a call, unless it was answered.
+    pub(crate) fn cancel(&self, call: u32) {
+        if let Some(flag) = self.outbox.with(|_, owed| owed.calls.flag(call)) {
+            flag.cancel();
+        }
+    }
+
+    /// Ends the outbox when no call is queued or running. At most one task may wait at a time.
+    pub(crate) async fn end_when_answered(&self) {
+        while self.outbox.with(|_, owed| {
+            owed.is_awaited = !owed.calls.is_empty();
+            owed.is_awaited
+        }) {
+            self.all_answered.notified().await;
+        }
+        self.outbox.end();
     }
 
     /// Whether too many answers wait for the peer to read them, on this channel or on all channels
@@ -79,7 +109,7 @@ impl Replies {
         while let Some(batch) = self.outbox.take().await {
             let length = batch.len();
             writer.write_all(batch).await?;
-            self.unread_here.fetch_sub(length, AcqRel);
+            self.outbox.with(|_, owed| owed.unread_bytes -= length);
             self.unread.remove(length);
         }
         Ok(())
@@ -89,22 +119,34 @@ impl Replies {
     /// ended.
     pub(crate) fn end(&self) {
         self.outbox.close();
-        self.unread.remove(self.unread_here.swap(0, AcqRel));
-        self.calls.cancel_all();
+        let owed = self.outbox.with(|_, owed| std::mem::take(owed));
+        self.unread.remove(owed.unread_bytes);
+        owed.calls.into_flags().for_each(|flag| flag.cancel());
     }
 
     /// Appends a frame, and counts its bytes as unread until they are written.
-    fn push(&self, kind: u8, write: impl FnOnce(&mut BytesMut)) -> Result<(), OutboxClosed> {
-        let pushed = self.outbox.push(|buffer| {
+    #[inline]
+    fn push_locked(
+        &self,
+        queued: &mut Queued,
+        owed: &mut Owed,
+        kind: u8,
+        write: impl FnOnce(&mut BytesMut),
+    ) -> Result<(), OutboxClosed> {
+        let pushed = queued.push(|buffer| {
             let before = buffer.len();
             frame::put(buffer, kind, write);
             // Counted under the lock of the outbox: before the frame can be written, and never
             // after the channel has ended.
             let length = buffer.len() - before;
-            self.unread_here.fetch_add(length, AcqRel);
+            owed.unread_bytes += length;
             self.unread.add(length);
         });
         pushed.map(drop)
+    }
+
+    fn push(&self, kind: u8, write: impl FnOnce(&mut BytesMut)) -> Result<(), OutboxClosed> {
+        self.outbox.with(|queued, owed| self.push_locked(queued, owed, kind, write))
     }
 
     /// Sends an answer. Sends a failure instead if the answer exceeds the size limit, or if the
@@ -121,15 +163,19 @@ impl Replies {
 
     fn send(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
         let queue_age = queue_age_byte(self.queue_age.load(Relaxed));
-        let pushed = self.push(kind::REPLY, |buffer| {
-            frame::put_varint(buffer, call.into());
-            put_reply_head(buffer, status, queue_age, retries_spent);
-            buffer.put_slice(body);
-            // The caller may use the number again as soon as it reads this frame.
-            self.calls.leave(call);
+        let pushed = self.outbox.with(|queued, owed| {
+            // The caller may use the number again as soon as it reads the reply.
+            owed.calls.leave(call);
+            if owed.is_awaited && owed.calls.is_empty() {
+                self.all_answered.notify_one();
+            }
+            self.push_locked(queued, owed, kind::REPLY, |buffer| {
+                frame::put_varint(buffer, call.into());
+                put_reply_head(buffer, status, queue_age, retries_spent);
+                buffer.put_slice(body);
+            })
         });
         if pushed.is_err() {
-            self.calls.leave(call);
             tracing::trace!(target: "qmesh::service", call, "the channel ended before the answer was sent");
         }
     }
@@ -166,4 +212,30 @@ impl Replies {
 /// The binary logarithm, rounded down: precise enough to balance load.
 fn queue_age_byte(microseconds: u64) -> u8 {
     u8::try_from((microseconds + 1).ilog2()).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_outbox_ends_after_the_last_answer() {
+        let limits = Limits::default();
+        let replies = Replies::new(Arc::default(), &limits, Arc::new(Unread::new(&limits)));
+        for call in [0, 1] {
+            replies.enter(call, 2).unwrap();
+        }
+        let mut ending = pin!(replies.end_when_answered());
+        for call in [1, 0] {
+            assert_eq!(ending.as_mut().now_or_never(), None, "call {call} is under way");
+            replies.send_answer(call, status::VALUE, b"answer", 0);
+        }
+        assert_eq!(ending.now_or_never(), Some(()));
+        assert!(replies.outbox.take().await.is_some());
+        assert_eq!(replies.outbox.take().await, None);
+    }
 }

@@ -3,8 +3,10 @@
 //! Any task can append a frame. One writer takes all frames that have gathered, and writes them at
 //! once. So no task waits for another one, and a busy channel has large writes.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use qmesh_transport::{ChannelWriter, WriteError};
 use tokio::sync::Notify;
 
@@ -15,9 +17,12 @@ pub(crate) struct OutboxClosed;
 /// After a larger batch, the buffer is freed instead of being kept for the next batch.
 const KEPT_BYTES: usize = 64 * 1024;
 
+/// `T` is what the channel knows of its calls. Each call changes it and appends a frame, so one lock guards both.
 #[derive(Debug)]
-pub(crate) struct Outbox {
-    state: Mutex<State>,
+pub(crate) struct Outbox<T = ()> {
+    state: Mutex<(Queued, T)>,
+    /// Whether the buffer has bytes. Written under the lock.
+    has_frames: AtomicBool,
     /// Wakes the writer.
     filled: Notify,
     /// Wakes the tasks that wait for room.
@@ -25,8 +30,9 @@ pub(crate) struct Outbox {
     high_water: usize,
 }
 
+/// The frames that the writer has not taken.
 #[derive(Debug, Default)]
-struct State {
+pub(crate) struct Queued {
     buffer: BytesMut,
     /// Bytes that the writer has taken so far.
     taken: u64,
@@ -37,66 +43,61 @@ struct State {
     closed: bool,
 }
 
-impl Outbox {
+impl<T: Default> Outbox<T> {
     /// An outbox in which [`wait_for_room`](Self::wait_for_room) waits while more than `high_water` bytes are queued.
     pub(crate) fn new(high_water: usize) -> Self {
-        Self { state: Mutex::default(), filled: Notify::new(), emptied: Notify::new(), high_water }
+        Self {
+            state: Mutex::default(),
+            has_frames: AtomicBool::new(false),
+            filled: Notify::new(),
+            emptied: Notify::new(),
+            high_water,
+        }
     }
 
-    /// Appends what `write` writes. Returns its position in the stream of all bytes of the channel.
+    /// Runs `work` under the lock, and wakes the writer for the frames that `work` appends. `work` must not use
+    /// the outbox itself.
     #[inline]
-    pub(crate) fn push(&self, write: impl FnOnce(&mut BytesMut)) -> Result<u64, OutboxClosed> {
+    pub(crate) fn with<R>(&self, work: impl FnOnce(&mut Queued, &mut T) -> R) -> R {
         let mut state = self.state.lock();
-        if state.closed || state.ending {
-            return Err(OutboxClosed);
-        }
-        let first = state.buffer.is_empty();
-        if first {
-            state.reserve_batch();
-        }
-        let at = state.taken + state.buffer.len() as u64;
-        write(&mut state.buffer);
-        let wake = first && !state.buffer.is_empty();
-        drop(state);
-        if wake {
+        let (queued, calls) = &mut *state;
+        let was_empty = queued.buffer.is_empty();
+        let result = work(queued, calls);
+        if was_empty && !queued.buffer.is_empty() {
+            self.has_frames.store(true, Relaxed);
+            drop(state);
             self.filled.notify_one();
         }
-        Ok(at)
+        result
     }
 
-    /// As [`push`](Self::push), but if more than `limit` bytes are queued, appends nothing and sets
-    /// `room` to false.
+    /// As [`Queued::push`].
     #[inline]
-    pub(crate) fn push_below(
-        &self,
-        limit: usize,
-        room: &mut bool,
-        write: impl FnOnce(&mut BytesMut),
-    ) -> Result<u64, OutboxClosed> {
-        self.push(|buffer| {
-            *room = buffer.len() <= limit;
-            if *room {
-                write(buffer);
-            }
-        })
+    pub(crate) fn push(&self, write: impl FnOnce(&mut BytesMut)) -> Result<u64, OutboxClosed> {
+        self.with(|queued, _| queued.push(write))
+    }
+
+    #[inline]
+    fn queued(&self) -> MappedMutexGuard<'_, Queued> {
+        MutexGuard::map(self.state.lock(), |(queued, _)| queued)
     }
 
     /// Whether more bytes than the high-water mark are queued.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.state.lock().buffer.len() > self.high_water
+        self.queued().buffer.len() > self.high_water
     }
 
-    /// Whether the writer has taken all bytes.
+    /// Whether the writer has taken all bytes. Takes no lock, so another thread may see a change late.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.state.lock().buffer.is_empty()
+        !self.has_frames.load(Relaxed)
     }
 
     /// How many bytes were appended so far.
     pub(crate) fn written(&self) -> u64 {
-        let state = self.state.lock();
-        state.taken + state.buffer.len() as u64
+        let queued = self.queued();
+        queued.taken + queued.buffer.len() as u64
     }
 
     /// Waits until the queued bytes are at or below the high-water mark, or the channel has ended.
@@ -106,8 +107,8 @@ impl Outbox {
             tokio::pin!(emptied);
             emptied.as_mut().enable();
             {
-                let state = self.state.lock();
-                if state.closed || state.buffer.len() <= self.high_water {
+                let queued = self.queued();
+                if queued.closed || queued.buffer.len() <= self.high_water {
                     return;
                 }
             }
@@ -120,21 +121,22 @@ impl Outbox {
     pub(crate) async fn take(&self) -> Option<Bytes> {
         loop {
             {
-                let mut state = self.state.lock();
-                if !state.buffer.is_empty() {
-                    let batch = state.buffer.split().freeze();
-                    state.taken += batch.len() as u64;
-                    state.last_batch = batch.len().min(2 * self.high_water);
+                let mut queued = self.queued();
+                if !queued.buffer.is_empty() {
+                    let batch = queued.buffer.split().freeze();
+                    self.has_frames.store(false, Relaxed);
+                    queued.taken += batch.len() as u64;
+                    queued.last_batch = batch.len().min(2 * self.high_water);
                     if batch.len() > KEPT_BYTES {
                         // Frees the memory after a burst. Otherwise the channel would keep it until
                         // it sends more.
-                        state.buffer = BytesMut::new();
+                        queued.buffer = BytesMut::new();
                     }
-                    drop(state);
+                    drop(queued);
                     self.emptied.notify_waiters();
                     return Some(batch);
                 }
-                if state.ending || state.closed {
+                if queued.ending || queued.closed {
                     return None;
                 }
             }
@@ -153,25 +155,46 @@ impl Outbox {
 
     /// Accepts no further frame; what is queued is still written.
     pub(crate) fn end(&self) {
-        self.state.lock().ending = true;
+        self.queued().ending = true;
         self.filled.notify_one();
     }
 
     /// Drops the queued frames of a channel that has ended. Returns how many bytes the writer had
     /// taken.
     pub(crate) fn close(&self) -> u64 {
-        let mut state = self.state.lock();
-        state.closed = true;
-        state.buffer = BytesMut::new();
-        let taken = state.taken;
-        drop(state);
+        let mut queued = self.queued();
+        queued.closed = true;
+        queued.buffer = BytesMut::new();
+        self.has_frames.store(false, Relaxed);
+        let taken = queued.taken;
+        drop(queued);
         self.emptied.notify_waiters();
         self.filled.notify_one();
         taken
     }
 }
 
-impl State {
+impl Queued {
+    /// Appends what `write` writes. Returns its position in the stream of all bytes of the channel.
+    #[inline]
+    pub(crate) fn push(&mut self, write: impl FnOnce(&mut BytesMut)) -> Result<u64, OutboxClosed> {
+        if self.closed || self.ending {
+            return Err(OutboxClosed);
+        }
+        if self.buffer.is_empty() {
+            self.reserve_batch();
+        }
+        let at = self.taken + self.buffer.len() as u64;
+        write(&mut self.buffer);
+        Ok(at)
+    }
+
+    /// How many bytes are queued.
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
     #[inline(never)]
     fn reserve_batch(&mut self) {
         self.buffer.reserve(self.last_batch);
@@ -193,7 +216,9 @@ mod tests {
         let outbox = Outbox::new(1024);
         assert_eq!(put(&outbox, b"one"), Ok(0));
         assert_eq!(put(&outbox, b"two"), Ok(3));
+        assert!(!outbox.is_empty());
         assert_eq!(outbox.take().await.unwrap(), "onetwo");
+        assert!(outbox.is_empty());
         assert_eq!(put(&outbox, b"three"), Ok(6), "places count on");
     }
 

@@ -42,11 +42,15 @@ const USUAL: &Head = &Head::USUAL;
 fn begin(caller: &Arc<ChannelCaller>, arguments: &[u8]) -> Result<InFlight, Failure> {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(1);
-    caller.start(Outbound { method: 0, head: USUAL, arguments, deadline }, now)
+    caller.start(Outbound { method: 0, head: USUAL, arguments, deadline }, now, Waker::noop())
 }
 
 fn start(caller: &Arc<ChannelCaller>) -> Result<InFlight, Failure> {
     begin(caller, b"args")
+}
+
+fn next_id(caller: &ChannelCaller) -> usize {
+    caller.outbox.with(|_, pending| pending.next_id())
 }
 
 fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
@@ -112,10 +116,10 @@ async fn a_reply_to_a_call_that_nobody_made_breaks_the_protocol() {
 async fn an_id_is_not_used_anew_before_its_reply_has_come() {
     let caller = caller();
     drop(start(&caller).unwrap());
-    assert_eq!(caller.pending.lock().next_id(), 1, "0 is abandoned, not free");
+    assert_eq!(next_id(&caller), 1, "0 is abandoned, not free");
     let _second = start(&caller).unwrap();
     answer(&caller, 0).unwrap();
-    assert_eq!(caller.pending.lock().next_id(), 0);
+    assert_eq!(next_id(&caller), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,11 +127,12 @@ async fn a_late_call_fails_and_keeps_its_id_until_its_reply_has_come() {
     let caller = caller();
     let late = start(&caller).unwrap();
     let mut cancelled = Vec::new();
-    caller.pending.lock().expire(Instant::now() + Duration::from_secs(1), |id| cancelled.push(id));
+    let later = Instant::now() + Duration::from_secs(1);
+    caller.outbox.with(|_, pending| pending.expire(later, |id| cancelled.push(id)));
     assert_eq!(late.await.result.unwrap_err().reason(), Reason::DeadlineExceeded);
-    assert_eq!((cancelled, caller.pending.lock().next_id()), (vec![0], 1));
+    assert_eq!((cancelled, next_id(&caller)), (vec![0], 1));
     answer(&caller, 0).unwrap();
-    assert_eq!(caller.pending.lock().next_id(), 0);
+    assert_eq!(next_id(&caller), 0);
 }
 
 #[tokio::test(start_paused = true)]
