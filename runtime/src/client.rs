@@ -40,6 +40,7 @@ mod routes;
 mod selection;
 mod setters;
 mod stream_call;
+mod turns;
 
 use std::{fmt, sync::Arc};
 

@@ -5,7 +5,7 @@
 //! the loop checks all deadlines every [`TICK`] while calls are unanswered.
 
 use std::{
-    ops::{Range, RangeInclusive},
+    ops::Range,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -23,7 +23,6 @@ use futures_util::FutureExt as _;
 use qmesh_transport::ChannelWriter;
 use tokio::{
     sync::Notify,
-    task::yield_now,
     time::{Instant, sleep},
 };
 
@@ -35,7 +34,7 @@ use crate::{
         one_way_refusals::{NEWS_BYTES_MAX, Refusals},
         open,
         pending_calls::{PendingCalls, ResultSlot, SentCall},
-        route::FOLLOWERS_MAX,
+        turns::{RouteTurns, Turns},
     },
     codec::Codec,
     service::RawReply,
@@ -59,16 +58,12 @@ pub(crate) use crate::client::pending_calls::AttemptResult;
 /// How much later than its deadline a call may fail.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How many replies of one read make a turn. After a turn, their callers run, and their next calls leave. The service
-/// works on those while the other callers run. Otherwise one of the two nodes would always wait.
-const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;
-
 /// Bytes of calls that may be queued towards a peer that does not read.
 const QUEUED_MAX: usize = 32 << 20;
 
 /// When more bytes than this are queued, an awaited one-way send waits until they have left. The service
 /// works on them meanwhile, and they are still in the processor's cache.
-const AWAITED_BYTES_MAX: usize = 64 * 1024;
+const AWAITED_BYTES_MAX: usize = 128 * 1024;
 
 /// How many bytes may be queued before a one-way send.
 #[derive(Clone, Copy, Debug)]
@@ -107,10 +102,7 @@ pub(crate) struct ChannelCaller {
     load: Arc<Load>,
     /// The pace of the session's streams, which learns of the replies.
     pace: Option<Arc<StreamPace>>,
-    /// Whether the loop has read replies that wait for its next turn.
-    is_between_turns: AtomicBool,
-    /// Whether calls have chosen this channel among several since it was last idle.
-    is_one_of_several: AtomicBool,
+    turns: Turns,
     ended: AtomicBool,
     /// A newer session has replaced that of this channel: the calls go on, but no call begins.
     retired: AtomicBool,
@@ -178,8 +170,7 @@ impl ChannelCaller {
             codec,
             load,
             pace: None,
-            is_between_turns: AtomicBool::new(false),
-            is_one_of_several: AtomicBool::new(false),
+            turns: Turns::default(),
             ended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             lost: AtomicBool::new(false),
@@ -191,6 +182,11 @@ impl ChannelCaller {
         Self { pace, ..self }
     }
 
+    /// Lets this channel take turns with the other channels of its route.
+    pub(crate) fn taking(self, turns: Arc<RouteTurns>) -> Self {
+        Self { turns: Turns::of(turns), ..self }
+    }
+
     /// Whether frames wait for the next write, which a further call would join.
     #[inline]
     pub(crate) fn is_gathering(&self) -> bool {
@@ -199,7 +195,7 @@ impl ChannelCaller {
 
     /// Notes that a call has chosen this channel among those to several endpoints.
     pub(crate) fn note_chosen(&self) {
-        self.is_one_of_several.store(true, Relaxed);
+        self.turns.note_chosen();
     }
 
     /// The codec of arguments and answers.
@@ -405,7 +401,7 @@ impl ChannelCaller {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
                     Err(error) => {
                         // Replies that have arrived still reach their callers.
-                        while self.is_between_turns.load(Relaxed) {
+                        while self.turns.is_pausing() {
                             let _may_have_ended = reading.as_mut().now_or_never();
                         }
                         channel_end::from_write_error(&error)
@@ -427,23 +423,14 @@ impl ChannelCaller {
     async fn read_all(&self, frames: &mut Frames) -> Result<(), FrameError> {
         let mut callers = Vec::new();
         while let Some(mut chunk) = frames.next().await? {
+            self.turns.begin().await;
             self.receive_turn(&mut chunk, &mut callers)?;
             while chunk.kind().is_some() {
-                self.is_between_turns.store(true, Relaxed);
-                yield_now().await;
-                self.is_between_turns.store(false, Relaxed);
+                self.turns.pause().await;
                 self.receive_turn(&mut chunk, &mut callers)?;
             }
         }
         Ok(())
-    }
-
-    /// How many replies the next turn has. Each turn costs a packet, and two turns keep both nodes busy: so a turn
-    /// has half of the calls. Other endpoints work meanwhile if there are several: then a whole group of quick calls fits.
-    fn turn_length(&self, unanswered: usize) -> usize {
-        let is_one_of_several = self.is_one_of_several.load(Relaxed);
-        let least = if is_one_of_several { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
-        (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
     }
 
     /// Takes the next frames from the service under one lock, and then wakes the callers that have their
@@ -452,7 +439,7 @@ impl ChannelCaller {
         let (mut times, mut received) = (ReplyTimes::at(Instant::now()), Ok(()));
         let (has_replies, is_idle) = self.outbox.with(|_, pending| {
             let unanswered = pending.len();
-            for _ in 0..self.turn_length(unanswered) {
+            for _ in 0..self.turns.length(unanswered) {
                 let Some(RawFrame { kind, payload }) = chunk.next() else { break };
                 received = match kind {
                     kind::REPLY => self
@@ -471,7 +458,7 @@ impl ChannelCaller {
             self.pace.as_ref().inspect(|pace| pace.note_calls());
         }
         if is_idle {
-            self.is_one_of_several.store(false, Relaxed);
+            self.turns.note_idle();
         }
         callers.drain(..).for_each(Waker::wake);
         if is_idle && self.retired.load(Relaxed) {

@@ -168,7 +168,8 @@ impl PeerEndpoint {
             open::open(link.session(), route.open_request(codec), limits, Some(&link), deadline).await?;
         let channel = Arc::new(
             ChannelCaller::new(opened, codec, Arc::clone(&self.load), Arc::clone(node.counters().one_way()))
-                .ahead_of(pace),
+                .ahead_of(pace)
+                .taking(Arc::clone(&route.turns)),
         );
         link.add_caller(Arc::<ChannelCaller>::clone(&channel));
         // Stored before the next await: if this call is cancelled there, the next one uses the

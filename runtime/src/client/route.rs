@@ -23,8 +23,13 @@ use tokio::time::Instant;
 use crate::{
     call::{Caller, Method},
     client::{
-        PeerEndpoint, load::QUICK_CALL_MAX, outgoing_calls::ChannelCaller, referred::Referred,
-        retry_budget::RetryBudget, selection::Selection,
+        PeerEndpoint,
+        load::QUICK_CALL_MAX,
+        outgoing_calls::ChannelCaller,
+        referred::Referred,
+        retry_budget::RetryBudget,
+        selection::Selection,
+        turns::{FOLLOWERS_MAX, RouteTurns},
     },
     codec::Codec,
     node::{NodeInner, Target, offers},
@@ -37,9 +42,6 @@ use crate::{
         messages::{Open, OpenMethod},
     },
 };
-
-/// How many quick calls may follow a call to its endpoint, in the same write.
-pub(super) const FOLLOWERS_MAX: usize = 39;
 
 /// What a route's channels ask for.
 #[derive(Debug)]
@@ -70,6 +72,7 @@ pub(crate) struct Route {
     /// Where the calls are measured. Set by the first call.
     metrics: Arc<OnceLock<Option<Arc<CallMetrics>>>>,
     pub(crate) budget: Arc<RetryBudget>,
+    pub(crate) turns: Arc<RouteTurns>,
     pub(crate) selection: Selection,
     last_use: Mutex<LastUse>,
     /// The route of which this one is a part. It has the endpoints, whose channels all clients
@@ -129,6 +132,7 @@ impl Route {
             channels_opened: Arc::default(),
             metrics: Arc::default(),
             budget: Arc::new(RetryBudget::new(retries_per_second, retry_share)),
+            turns: Arc::default(),
             selection: Selection::Any,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
             whole: None,
@@ -146,6 +150,7 @@ impl Route {
             channels_opened: Arc::clone(&whole.channels_opened),
             metrics: Arc::clone(&whole.metrics),
             budget: Arc::clone(&whole.budget),
+            turns: Arc::clone(&whole.turns),
             selection,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
             whole: Some(Arc::clone(whole)),

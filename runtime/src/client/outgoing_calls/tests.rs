@@ -88,8 +88,8 @@ async fn a_turn_has_half_of_the_calls_within_its_bounds() {
 async fn a_group_of_quick_calls_is_answered_in_one_turn() {
     let caller = caller_for(400);
     caller.note_chosen();
-    assert_eq!(first_turn(&caller, 40), 40);
-    assert_eq!(first_turn(&caller, 40), 20, "these calls had no choice");
+    assert_eq!(first_turn(&caller, 32), 32);
+    assert_eq!(first_turn(&caller, 32), 16, "these calls had no choice");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,120 @@
+//! When the replies of a channel wake their callers.
+//!
+//! If all callers ran before any of their next calls left, the caller's node and the service's node would wait for each
+//! other. So replies are taken in turns, and the calls that one turn causes leave before the next turn begins.
+
+use std::{
+    ops::RangeInclusive,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use tokio::task::yield_now;
+
+/// How many quick calls may follow a call to its endpoint, in the same write.
+pub(super) const FOLLOWERS_MAX: usize = 31;
+/// How many replies of one read make a turn.
+const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;
+
+/// What the channels of one route share.
+#[derive(Debug, Default)]
+pub(crate) struct RouteTurns {
+    /// Whether a channel has begun a turn, and no call has picked an endpoint since.
+    is_taken: AtomicBool,
+}
+
+/// The turns of one channel.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    route: Arc<RouteTurns>,
+    /// Whether calls have chosen this channel among several since it was last idle.
+    is_one_of_several: AtomicBool,
+    /// Whether the channel has read replies that wait for its next turn.
+    is_pausing: AtomicBool,
+}
+
+impl Turns {
+    pub(super) fn of(route: Arc<RouteTurns>) -> Self {
+        Self { route, ..Self::default() }
+    }
+
+    /// Notes that a call has chosen this channel among those to several endpoints.
+    pub(super) fn note_chosen(&self) {
+        self.is_one_of_several.store(true, Relaxed);
+        self.route.is_taken.store(false, Relaxed);
+    }
+
+    /// Notes that all calls of the channel have their replies.
+    pub(super) fn note_idle(&self) {
+        self.is_one_of_several.store(false, Relaxed);
+    }
+
+    /// How many replies the next turn has. Each turn costs a packet, and two turns keep both nodes busy: so a turn
+    /// has half of the calls. Other endpoints work meanwhile if there are several: then a whole group of quick calls fits.
+    pub(super) fn length(&self, unanswered: usize) -> usize {
+        let is_one_of_several = self.is_one_of_several.load(Relaxed);
+        let least = if is_one_of_several { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
+        (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
+    }
+
+    /// Begins the first turn of a read. Pauses once if another channel of the route has just begun a turn.
+    pub(super) async fn begin(&self) {
+        if !self.is_one_of_several.load(Relaxed) {
+            return;
+        }
+        if self.route.is_taken.load(Relaxed) {
+            self.pause().await;
+        }
+        self.route.is_taken.store(true, Relaxed);
+    }
+
+    /// Lets the callers of the last turn run, and their next calls leave.
+    pub(super) async fn pause(&self) {
+        self.is_pausing.store(true, Relaxed);
+        yield_now().await;
+        self.is_pausing.store(false, Relaxed);
+    }
+
+    pub(super) fn is_pausing(&self) -> bool {
+        self.is_pausing.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn channels() -> [Turns; 2] {
+        let route = Arc::<RouteTurns>::default();
+        [(); 2].map(|()| Turns::of(Arc::clone(&route)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_second_of_two_channels_with_replies_pauses_once() {
+        let [first, second] = channels();
+        first.note_chosen();
+        second.note_chosen();
+        assert_eq!(first.begin().now_or_never(), Some(()));
+        let mut beginning = pin!(second.begin());
+        assert_eq!(beginning.as_mut().now_or_never(), None);
+        assert!(second.is_pausing(), "a failed write has to wait for these replies");
+        assert_eq!(beginning.now_or_never(), Some(()), "although no caller has called again");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_one_after_the_other_never_pause() {
+        let channels = channels();
+        for channel in channels.iter().cycle().take(4) {
+            channel.note_chosen();
+            assert_eq!(channel.begin().now_or_never(), Some(()));
+            channel.note_idle();
+        }
+        assert_eq!(channels[0].begin().now_or_never(), Some(()), "this call had no choice");
+    }
+}
