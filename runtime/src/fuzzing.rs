@@ -69,7 +69,7 @@ const LIMIT: usize = 1024;
 
 impl Peer {
     /// Reads the frames of a peer that sends pieces of this size.
-    fn frames(bytes: &[u8], piece: usize) -> Frames {
+    pub(crate) fn frames(bytes: &[u8], piece: usize) -> Frames {
         Self::frames_in(bytes, &[piece.max(1)], LIMIT)
     }
 
@@ -211,7 +211,13 @@ pub fn runtime_caller(bytes: &[u8]) {
         metadata_bytes_max: 0,
         has_ended: false,
     };
-    let caller = Arc::new(ChannelCaller::new(opened, Codec::MessagePack, Arc::default(), Arc::default()));
+    let caller = Arc::new(ChannelCaller::new(
+        opened,
+        Codec::MessagePack,
+        Arc::default(),
+        Arc::default(),
+        Arc::default(),
+    ));
     let now = Instant::now();
     let (head, deadline) = (&Head::USUAL, now + Duration::from_secs(1));
     let calls = [(); 2]

@@ -212,7 +212,13 @@ fn openings() -> Vec<Vector> {
 /// What a caller writes that has called, cancelled, and sent one way.
 async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let opened = Opened { methods: vec![OpenedMethod::default(); 2], ..answer() };
-    let caller = Arc::new(ChannelCaller::new(opened, Codec::MessagePack, Arc::default(), Arc::default()));
+    let caller = Arc::new(ChannelCaller::new(
+        opened,
+        Codec::MessagePack,
+        Arc::default(),
+        Arc::default(),
+        Arc::default(),
+    ));
     let now = Instant::now();
     let arguments = Codec::MessagePack.encode(&("hi",)).unwrap();
     let deadline = now + Duration::from_secs(10);

@@ -397,6 +397,7 @@ where
                         this.start(arguments, cx.waker())
                     };
                     if matches!(this.state, State::Sent { .. }) {
+                        // The channel has the waker already.
                         return Poll::Pending;
                     }
                 }

@@ -23,6 +23,7 @@ use futures_util::FutureExt as _;
 use qmesh_transport::ChannelWriter;
 use tokio::{
     sync::Notify,
+    task::yield_now,
     time::{Instant, sleep},
 };
 
@@ -156,7 +157,13 @@ impl Drop for CallerGuard {
 }
 
 impl ChannelCaller {
-    pub(crate) fn new(opened: Opened, codec: Codec, load: Arc<Load>, tally: Arc<OneWayTally>) -> Self {
+    pub(crate) fn new(
+        opened: Opened,
+        codec: Codec,
+        load: Arc<Load>,
+        tally: Arc<OneWayTally>,
+        turns: Arc<RouteTurns>,
+    ) -> Self {
         Self {
             outbox: Outbox::new(SendRoom::Awaited.bytes()),
             deadline_wakeup: Notify::new(),
@@ -170,7 +177,7 @@ impl ChannelCaller {
             codec,
             load,
             pace: None,
-            turns: Turns::default(),
+            turns: Turns::of(turns),
             ended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             lost: AtomicBool::new(false),
@@ -180,11 +187,6 @@ impl ChannelCaller {
     /// Lets the streams of the session give way to the calls of this channel.
     pub(crate) fn ahead_of(self, pace: Option<Arc<StreamPace>>) -> Self {
         Self { pace, ..self }
-    }
-
-    /// Lets this channel take turns with the other channels of its route.
-    pub(crate) fn taking(self, turns: Arc<RouteTurns>) -> Self {
-        Self { turns: Turns::of(turns), ..self }
     }
 
     /// Whether frames wait for the next write, which a further call would join.
@@ -523,6 +525,10 @@ impl ChannelCaller {
             });
             if has_calls {
                 sleep(TICK).await;
+                if self.turns.is_pausing() {
+                    // Replies that were read have their turn first.
+                    yield_now().await;
+                }
                 let now = Instant::now();
                 let late = self.outbox.with(|queued, pending| pending.expire(now, |id| cancel(queued, id)));
                 if !late.is_empty() {

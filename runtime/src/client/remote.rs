@@ -166,11 +166,9 @@ impl PeerEndpoint {
         let codec = route.codec(&link);
         let OpenChannel { opened, frames, writer, pace } =
             open::open(link.session(), route.open_request(codec), limits, Some(&link), deadline).await?;
-        let channel = Arc::new(
-            ChannelCaller::new(opened, codec, Arc::clone(&self.load), Arc::clone(node.counters().one_way()))
-                .ahead_of(pace)
-                .taking(Arc::clone(&route.turns)),
-        );
+        let (tally, turns) = (Arc::clone(node.counters().one_way()), Arc::clone(&route.turns));
+        let channel =
+            Arc::new(ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns).ahead_of(pace));
         link.add_caller(Arc::<ChannelCaller>::clone(&channel));
         // Stored before the next await: if this call is cancelled there, the next one uses the
         // channel.

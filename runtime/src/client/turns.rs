@@ -26,7 +26,7 @@ pub(crate) struct RouteTurns {
 }
 
 /// The turns of one channel.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Turns {
     route: Arc<RouteTurns>,
     /// Whether calls have chosen this channel among several since it was last idle.
@@ -36,8 +36,8 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    pub(super) fn of(route: Arc<RouteTurns>) -> Self {
-        Self { route, ..Self::default() }
+    pub(super) const fn of(route: Arc<RouteTurns>) -> Self {
+        Self { route, is_one_of_several: AtomicBool::new(false), is_pausing: AtomicBool::new(false) }
     }
 
     /// Notes that a call has chosen this channel among those to several endpoints.
@@ -59,7 +59,8 @@ impl Turns {
         (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
     }
 
-    /// Begins the first turn of a read. Pauses once if another channel of the route has just begun a turn.
+    /// Begins the first turn of a read. Pauses once if no call has begun since the last such turn on the route,
+    /// because the callers of that turn may not have run yet. If they make no calls, the pause is short and of no use.
     pub(super) async fn begin(&self) {
         if !self.is_one_of_several.load(Relaxed) {
             return;

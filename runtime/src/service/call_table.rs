@@ -73,7 +73,7 @@ impl CallTable {
     }
 }
 
-/// The handler of the last call may still hold the flag, or the flag may be set.
+/// Whether the flag is not set, and the handler of the last call has let go of it.
 #[inline]
 fn is_reusable(cancel: &Arc<Cancel>) -> bool {
     let is_unshared = Arc::strong_count(cancel) == 1;

@@ -3,7 +3,10 @@
 //! Any task can append a frame. One writer takes all frames that have gathered, and writes them at
 //! once. So no task waits for another one, and a busy channel has large writes.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{
+    mem,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -55,8 +58,8 @@ impl<T: Default> Outbox<T> {
         }
     }
 
-    /// Runs `work` under the lock, and wakes the writer for the frames that `work` appends. `work` must not use
-    /// the outbox itself.
+    /// Runs `work` under the lock, and wakes the writer for the frames that `work` appends. If `work` uses the
+    /// outbox itself, it waits for the lock for ever.
     #[inline]
     pub(crate) fn with<R>(&self, work: impl FnOnce(&mut Queued, &mut T) -> R) -> R {
         let mut state = self.state.lock();
@@ -126,8 +129,8 @@ impl<T: Default> Outbox<T> {
                     let batch = queued.buffer.split().freeze();
                     self.has_frames.store(false, Relaxed);
                     queued.taken += batch.len() as u64;
-                    queued.last_batch = batch.len().min(2 * self.high_water);
-                    if batch.len() > KEPT_BYTES {
+                    let reserved = mem::replace(&mut queued.last_batch, batch.len().min(2 * self.high_water));
+                    if batch.len().max(reserved) > KEPT_BYTES {
                         // Frees the memory after a burst. Otherwise the channel would keep it until
                         // it sends more.
                         queued.buffer = BytesMut::new();
@@ -220,6 +223,16 @@ mod tests {
         assert_eq!(outbox.take().await.unwrap(), "onetwo");
         assert!(outbox.is_empty());
         assert_eq!(put(&outbox, b"three"), Ok(6), "places count on");
+    }
+
+    #[tokio::test]
+    async fn a_small_batch_after_a_burst_keeps_no_large_buffer() {
+        let outbox = Outbox::new(2 * KEPT_BYTES);
+        for length in [2 * KEPT_BYTES, 1] {
+            put(&outbox, &vec![0; length]).unwrap();
+            outbox.take().await.unwrap();
+            assert_eq!(outbox.queued().buffer.capacity(), 0);
+        }
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::{call::Outcome, wire::messages::OpenedMethod};
+use crate::{call::Outcome, fuzzing::Peer, wire::messages::OpenedMethod};
 
 impl ChannelCaller {
     /// Takes the frames that were queued.
@@ -34,7 +34,7 @@ fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
         metadata_bytes_max: 8,
         has_ended: false,
     };
-    Arc::new(ChannelCaller::new(opened, Codec::Exact, Arc::default(), Arc::default()))
+    Arc::new(ChannelCaller::new(opened, Codec::Exact, Arc::default(), Arc::default(), Arc::default()))
 }
 
 const USUAL: &Head = &Head::USUAL;
@@ -90,6 +90,26 @@ async fn a_group_of_quick_calls_is_answered_in_one_turn() {
     caller.note_chosen();
     assert_eq!(first_turn(&caller, 32), 32);
     assert_eq!(first_turn(&caller, 32), 16, "these calls had no choice");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_that_waits_for_its_turn_does_not_lose_to_its_deadline() {
+    let caller = caller();
+    caller.note_chosen();
+    let mut call = start(&caller).unwrap();
+    // An earlier turn, whose callers have not called again.
+    caller.turns.begin().await;
+    let mut deadlines = pin!(caller.watch_deadlines());
+    assert_eq!(deadlines.as_mut().now_or_never(), None);
+    tokio::time::advance(Duration::from_secs(2)).await;
+
+    let mut frames = Peer::frames(&replies([0]).bytes, 100);
+    let mut reading = pin!(caller.read_all(&mut frames));
+    assert_eq!(reading.as_mut().now_or_never(), None);
+    assert_eq!(deadlines.now_or_never(), None);
+    assert!((&mut call).now_or_never().is_none(), "the channel pauses, and the call has not failed");
+    assert_eq!(reading.await, Ok(()));
+    assert_eq!(call.await.result.unwrap().body, "answer");
 }
 
 #[tokio::test(start_paused = true)]
