@@ -98,6 +98,7 @@ fn goals() -> Vec<Goal> {
     let peer = |system, scenario, figure| Mark { system, scenario, figure };
     let own = |scenario, figure| Mark { system: SUBJECT, scenario, figure };
     let mut goals = vec![
+        goal("S1", P50, Most(1.2, peer(LIMIT, "S1", P50))),
         goal("S1", P50, Most(1.1, peer(LIMIT, "S1", P50))),
         goal("S1", Cpu, Most(1.15, peer(LIMIT, "S1", Cpu))),
     ];
