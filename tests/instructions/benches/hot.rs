@@ -163,7 +163,7 @@ fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(9_140))]
+#[library_benchmark(config = over_quic_within(8_778))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
