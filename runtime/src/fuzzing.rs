@@ -27,9 +27,9 @@ use tokio::{
 pub use served::runtime_served;
 
 use crate::{
-    call::{Method, Parameter, Reason, key::CallKey, stream::Receiver},
+    call::{Failure, Method, Parameter, Reason, key::CallKey, stream::Receiver},
     client::{
-        outgoing_calls::{ChannelCaller, Outbound, SendRoom},
+        outgoing_calls::{ChannelCaller, InFlight, Outbound, SendRoom},
         outgoing_stream_call::{self, StreamCaller},
     },
     codec::Codec,
@@ -201,6 +201,25 @@ fn message<M: Message + Default + PartialEq + Debug>(bytes: &[u8]) {
     }
 }
 
+impl ChannelCaller {
+    /// The calling end of a channel that belongs to no node and to no route.
+    pub(crate) fn alone(opened: Opened, codec: Codec) -> Arc<Self> {
+        Arc::new(Self::new(opened, codec, Arc::default(), Arc::default(), Arc::default()))
+    }
+
+    /// Starts a call that has ten seconds. Its result wakes no task until one polls the call.
+    pub(crate) fn start_unwatched(
+        self: &Arc<Self>,
+        method: usize,
+        head: &Head,
+        arguments: &[u8],
+    ) -> Result<InFlight, Failure> {
+        let now = Instant::now();
+        let deadline = now + Duration::from_secs(10);
+        self.start(Outbound { method, head, arguments, deadline }, now, Waker::noop())
+    }
+}
+
 /// What a service sends on a call channel to a caller with two calls and a one-way send under way.
 pub fn runtime_caller(bytes: &[u8]) {
     let opened = Opened {
@@ -211,18 +230,9 @@ pub fn runtime_caller(bytes: &[u8]) {
         metadata_bytes_max: 0,
         has_ended: false,
     };
-    let caller = Arc::new(ChannelCaller::new(
-        opened,
-        Codec::MessagePack,
-        Arc::default(),
-        Arc::default(),
-        Arc::default(),
-    ));
-    let now = Instant::now();
-    let (head, deadline) = (&Head::USUAL, now + Duration::from_secs(1));
-    let calls = [(); 2]
-        .map(|()| caller.start(Outbound { method: 0, head, arguments: b"", deadline }, now, Waker::noop()));
-    let _sent = caller.try_send(1, head, b"", SendRoom::Tried);
+    let caller = ChannelCaller::alone(opened, Codec::MessagePack);
+    let calls = [(); 2].map(|()| caller.start_unwatched(0, &Head::USUAL, b""));
+    let _sent = caller.try_send(1, &Head::USUAL, b"", SendRoom::Tried);
     run(async {
         let why =
             Arc::clone(&caller).run(Peer::frames(bytes, 100), ChannelWriter::new(Sink::default())).await;

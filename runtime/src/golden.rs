@@ -1,7 +1,7 @@
 //! Compares every frame and message of the protocol, as the sending code writes it, with the golden
 //! vectors.
 
-use std::{future::poll_fn, sync::Arc, task::Waker, time::Duration};
+use std::{future::poll_fn, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -20,7 +20,7 @@ use crate::{
         stream::{Receiver, stream},
     },
     client::{
-        outgoing_calls::{ChannelCaller, Outbound, SendRoom, TrySend, take_spent},
+        outgoing_calls::{ChannelCaller, SendRoom, TrySend, take_spent},
         outgoing_stream_call,
     },
     codec::Codec,
@@ -212,18 +212,9 @@ fn openings() -> Vec<Vector> {
 /// What a caller writes that has called, cancelled, and sent one way.
 async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let opened = Opened { methods: vec![OpenedMethod::default(); 2], ..answer() };
-    let caller = Arc::new(ChannelCaller::new(
-        opened,
-        Codec::MessagePack,
-        Arc::default(),
-        Arc::default(),
-        Arc::default(),
-    ));
-    let now = Instant::now();
+    let caller = ChannelCaller::alone(opened, Codec::MessagePack);
     let arguments = Codec::MessagePack.encode(&("hi",)).unwrap();
-    let deadline = now + Duration::from_secs(10);
-    let outbound = Outbound { method: 1, head: &Head::USUAL, arguments: &arguments, deadline };
-    let call = caller.start(outbound, now, Waker::noop()).unwrap();
+    let call = caller.start_unwatched(1, &Head::USUAL, &arguments).unwrap();
     let called = caller.written().await;
     drop(call);
     let cancelled = caller.written().await;
@@ -236,41 +227,21 @@ async fn calls() -> Vec<Vector> {
     let (caller, [called, cancelled, sent]) = caller().await;
     let mut metadata = Metadata::default();
     metadata.set("tenant".to_owned(), "blue".to_owned());
-    let head = Head::new(Allowance { hops: 31, retries: 4 }, Labels::new(Some(Arc::new(metadata)), None));
-    let now = Instant::now();
-    let outbound =
-        Outbound { method: 1, head: &head, arguments: b"\x90", deadline: now + Duration::from_secs(10) };
-    let _call = caller.start(outbound, now, Waker::noop()).unwrap();
-    let rare = caller.written().await;
-    let mut vectors =
-        vec![("call", called), ("call_with_head", rare), ("cancel", cancelled), ("one_way", sent)];
-    let mut begun = Vec::new();
-    let traces = [
-        ("call_with_trace", trace()),
-        ("call_without_trace", Trace::Unsampled),
-        ("call_of_a_kept_trace", kept()),
+    let labels = Labels::new(Some(Arc::new(metadata)), None);
+    let heads = [
+        ("call_with_head", Head::new(Allowance { hops: 31, retries: 4 }, labels)),
+        ("call_with_trace", Head::USUAL.traced(trace())),
+        ("call_without_trace", Head::USUAL.traced(Trace::Unsampled)),
+        ("call_of_a_kept_trace", Head::USUAL.traced(kept())),
+        ("call_with_key", Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new("ada"))))),
+        ("call_that_takes_notes", Head::new(Allowance::USUAL, taking_notes())),
     ];
-    for (name, trace) in traces {
-        let head = Head::USUAL.traced(trace);
-        let (arguments, deadline) = (b"\x90".as_slice(), now + Duration::from_secs(10));
-        begun.push(
-            caller
-                .start(Outbound { method: 1, head: &head, arguments, deadline }, now, Waker::noop())
-                .unwrap(),
-        );
+    let (mut vectors, mut begun) =
+        (vec![("call", called), ("cancel", cancelled), ("one_way", sent)], Vec::new());
+    for (name, head) in heads {
+        begun.push(caller.start_unwatched(1, &head, b"\x90").unwrap());
         vectors.push((name, caller.written().await));
     }
-    let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new("ada"))));
-    let (arguments, deadline) = (b"\x90".as_slice(), now + Duration::from_secs(10));
-    begun.push(
-        caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now, Waker::noop()).unwrap(),
-    );
-    vectors.push(("call_with_key", caller.written().await));
-    let head = Head::new(Allowance::USUAL, taking_notes());
-    begun.push(
-        caller.start(Outbound { method: 1, head: &head, arguments, deadline }, now, Waker::noop()).unwrap(),
-    );
-    vectors.push(("call_that_takes_notes", caller.written().await));
     vectors.into_iter().map(|(name, bytes)| (name, bytes.into())).collect()
 }
 

@@ -34,19 +34,13 @@ fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
         metadata_bytes_max: 8,
         has_ended: false,
     };
-    Arc::new(ChannelCaller::new(opened, Codec::Exact, Arc::default(), Arc::default(), Arc::default()))
+    ChannelCaller::alone(opened, Codec::Exact)
 }
 
 const USUAL: &Head = &Head::USUAL;
 
-fn begin(caller: &Arc<ChannelCaller>, arguments: &[u8]) -> Result<InFlight, Failure> {
-    let now = Instant::now();
-    let deadline = now + Duration::from_secs(1);
-    caller.start(Outbound { method: 0, head: USUAL, arguments, deadline }, now, Waker::noop())
-}
-
 fn start(caller: &Arc<ChannelCaller>) -> Result<InFlight, Failure> {
-    begin(caller, b"args")
+    caller.start_unwatched(0, USUAL, b"args")
 }
 
 fn next_id(caller: &ChannelCaller) -> usize {
@@ -101,7 +95,7 @@ async fn a_reply_that_waits_for_its_turn_does_not_lose_to_its_deadline() {
     caller.turns.begin().await;
     let mut deadlines = pin!(caller.watch_deadlines());
     assert_eq!(deadlines.as_mut().now_or_never(), None);
-    tokio::time::advance(Duration::from_secs(2)).await;
+    tokio::time::advance(Duration::from_secs(11)).await;
 
     let mut frames = Peer::frames(&replies([0]).bytes, 100);
     let mut reading = pin!(caller.read_all(&mut frames));
@@ -147,7 +141,7 @@ async fn a_late_call_fails_and_keeps_its_id_until_its_reply_has_come() {
     let caller = caller();
     let late = start(&caller).unwrap();
     let mut cancelled = Vec::new();
-    let later = Instant::now() + Duration::from_secs(1);
+    let later = Instant::now() + Duration::from_secs(10);
     caller.outbox.with(|_, pending| pending.expire(later, |id| cancelled.push(id)));
     assert_eq!(late.await.result.unwrap_err().reason(), Reason::DeadlineExceeded);
     assert_eq!((cancelled, next_id(&caller)), (vec![0], 1));
@@ -179,7 +173,7 @@ async fn calls_past_a_bound_are_not_sent() {
     let _held = (start(&caller).unwrap(), start(&caller).unwrap());
     let full = start(&caller).unwrap_err();
     assert_eq!((full.outcome(), full.reason()), (Outcome::NotSent, Reason::Overloaded));
-    let large = begin(&caller, b"too large").unwrap_err();
+    let large = caller.start_unwatched(0, USUAL, b"too large").unwrap_err();
     assert_eq!((large.outcome(), large.reason()), (Outcome::NotSent, Reason::TooLarge));
 }
 
