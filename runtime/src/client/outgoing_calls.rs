@@ -20,6 +20,7 @@ use std::{
 
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
+use prefetch_index::prefetch_index;
 use qmesh_transport::ChannelWriter;
 use tokio::{
     sync::Notify,
@@ -332,6 +333,7 @@ impl ChannelCaller {
             if has_room {
                 self.credit.sent.store(before + 1, Relaxed);
                 put(buffer);
+                prefetch_ahead(buffer);
             }
         })?;
         Ok(has_room)
@@ -549,6 +551,15 @@ impl ChannelCaller {
                 return;
             }
         }
+    }
+}
+
+/// Loads two cache lines that later sends will fill. A burst of sends writes to memory that has left the cache, and
+/// the outbox's unlock would wait for each of these writes.
+#[inline]
+fn prefetch_ahead(buffer: &[u8]) {
+    for distance in [512, 576] {
+        prefetch_index(buffer, buffer.len() + distance);
     }
 }
 
