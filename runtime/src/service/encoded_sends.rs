@@ -11,13 +11,15 @@ use crate::{
     service::{CallScope, Conditions, Contract, OneWays},
     telemetry::Trace,
     wire::{
-        frame::{HEADER_BYTES, kind},
+        frame::{self, HEADER_BYTES, kind},
         head::Head,
     },
 };
 
 /// Fewer sends are decoded by their channel, which needs no allocation for them.
 const RUN_MIN: usize = 8;
+/// The most sends in a run.
+pub(super) const RUN_MAX: usize = 256;
 /// The bytes in front of the arguments: the frame's header, and one for the method and the usual head.
 const PREFIX_BYTES: usize = HEADER_BYTES + 1;
 
@@ -57,8 +59,10 @@ impl SendRun {
                 frames.get(bytes..bytes + PREFIX_BYTES)
             && method == first
         {
-            count += 1;
-            bytes += HEADER_BYTES + usize::from(length);
+            let length = HEADER_BYTES + usize::from(length);
+            let alike = frame::count_alike::<PREFIX_BYTES>(&frames[bytes..], length, count_max - count);
+            count += alike;
+            bytes += alike * length;
         }
         let method = Head::method_in_one_byte(first)?;
         (count >= RUN_MIN).then_some(Self { method, count, bytes })
@@ -138,7 +142,6 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::wire::frame;
 
     /// Frames of this kind and payload.
     fn frames(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
@@ -162,6 +165,16 @@ mod tests {
             let found = SendRun::at_front_of(&[&run[..], &other].concat(), 64);
             assert_eq!(found, Some(SendRun { method: 3, count: 9, bytes: run.len() }));
         }
+    }
+
+    #[test]
+    fn the_sends_of_a_run_may_differ_in_length() {
+        let run = [2, 3, 2].map(|length| frames(4, kind::ONE_WAY, &[6; 3][..length])).concat();
+        assert_eq!(SendRun::at_front_of(&run, 64), Some(SendRun { method: 3, count: 12, bytes: run.len() }));
+        assert_eq!(
+            SendRun::at_front_of(&run, 9),
+            Some(SendRun { method: 3, count: 9, bytes: 5 * 7 + 4 * 8 })
+        );
     }
 
     #[test]

@@ -143,7 +143,11 @@ impl<C: Contract> Inbox<C> {
 
     /// How many calls hold a slot: the waiting and the running ones.
     pub(crate) fn occupied(&self) -> usize {
-        self.capacity.saturating_sub(self.slots.available_permits())
+        self.capacity.saturating_sub(self.free_slots())
+    }
+
+    pub(super) fn free_slots(&self) -> usize {
+        self.slots.available_permits()
     }
 
     pub(crate) const fn capacity(&self) -> usize {

@@ -13,7 +13,7 @@ use crate::{
     service::{
         ArgumentOrders, BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint,
         OneWays, Replies, Responder,
-        encoded_sends::{EncodedSends, SendRun},
+        encoded_sends::{EncodedSends, RUN_MAX, SendRun},
         incoming_stream_call,
         layered_calls::LayeredCalls,
         rights::{AgreedMethod, ChannelRights},
@@ -255,11 +255,14 @@ impl<C: Contract> CallReceiver<C> {
         if !self.takes_runs {
             return None;
         }
-        if self.credit < self.batch_max as u64 {
+        // A long run needs free slots, and leaves room to queue the next runs while the actor works on it.
+        let inbox = &self.endpoint.inbox;
+        let count_max = inbox.free_slots().min(inbox.capacity() / 4).clamp(self.batch_max, RUN_MAX);
+        if self.credit < count_max as u64 {
             self.count_credit();
         }
         let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
-        let run = SendRun::at_front_of(chunk.rest(), credit.min(self.batch_max))?;
+        let run = SendRun::at_front_of(chunk.rest(), credit.min(count_max))?;
         let agreed = self.agreed.rights.method(run.method).filter(|method| method.is_allowed)?;
         let is_one_way = C::METHODS.get(agreed.number).is_some_and(|method| method.one_way);
         (is_one_way && !self.replies.is_crowded()).then_some((run, agreed.number))

@@ -140,6 +140,21 @@ pub(crate) fn header(kind: u8, length: usize) -> [u8; HEADER_BYTES] {
     [kind, a, b, c, d]
 }
 
+/// Counts the first frame, which is complete and has `length` bytes, and the complete frames directly behind it
+/// that begin with the same `N` bytes. Stops at `count_max`.
+///
+/// The place of each frame is known before its header is read, so the processor reads many headers at once.
+#[inline]
+pub(crate) fn count_alike<const N: usize>(frames: &[u8], length: usize, count_max: usize) -> usize {
+    let (first, mut count) = (frames.first_chunk::<N>(), 1);
+    let mut rest = &frames[length..];
+    while count < count_max && rest.len() >= length && rest.first_chunk() == first {
+        rest = &rest[length..];
+        count += 1;
+    }
+    count
+}
+
 #[inline]
 pub(crate) fn put_varint(buffer: &mut BytesMut, value: u64) {
     let [low, high, ..] = value.to_le_bytes();
@@ -369,7 +384,9 @@ impl Frames {
         let mut at = 0;
         loop {
             match self.length_at(at) {
-                Ok(Some(length)) => at += length,
+                Ok(Some(length)) => {
+                    at += length * count_alike::<HEADER_BYTES>(&self.buffer[at..], length, usize::MAX);
+                }
                 Err(error) if at == 0 => return Err(error),
                 Ok(None) | Err(_) => return Ok(at),
             }

@@ -1,19 +1,23 @@
 //! Calls and one-way sends that travel and run together. Each of them has the fate that it would have alone.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
 use qmesh::{Caller, Config, Context, Decision, Node, Outcome, Reason, RestartPolicy, Server};
 use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 /// What a handler does before it notes its number.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     Nothing,
     Waits,
+    /// Takes 10 µs without waiting.
+    Computes,
+    /// Notes how many slots of the service are taken.
+    CountsSlots,
     Panics,
     /// Begins a call of `tests.Faulty` and drops it. The first attempt keeps its share of the retries.
     DropsACall,
@@ -57,22 +61,32 @@ pub(crate) trait Faulty {
 }
 
 #[derive(Clone, Default)]
-struct Noted(Arc<Mutex<Vec<u64>>>);
+struct Noted {
+    numbers: Arc<Mutex<Vec<u64>>>,
+    /// The node of the service, for one `Step::CountsSlots`.
+    host: Arc<Mutex<Option<Node>>>,
+}
 
 impl Noted {
     async fn take(&self, cx: &Context, number: u64, step: Step) {
         match step {
             Step::Nothing => {}
             Step::Waits => sleep(millis(20)).await,
+            // The clock moves at the first poll.
+            Step::Computes => assert!(advance(Duration::from_micros(10)).now_or_never().is_none()),
+            Step::CountsSlots => {
+                let host = self.host.lock().take().unwrap();
+                self.numbers.lock().push(taken_slots(&host) as u64);
+            }
             Step::Panics => panic!("{EXPECTED}"),
             Step::DropsACall => assert!(cx.client::<FaultyClient>().fail(number).now_or_never().is_none()),
             Step::Retries => assert!(cx.client::<FaultyClient>().fail(number).await.is_err()),
         }
-        self.0.lock().push(number);
+        self.numbers.lock().push(number);
     }
 
     fn numbers(&self) -> Vec<u64> {
-        self.0.lock().clone()
+        self.numbers.lock().clone()
     }
 }
 
@@ -86,7 +100,7 @@ impl Steps for Noted {
     }
 
     async fn brittle(&mut self, number: Brittle) {
-        self.0.lock().push(number.0);
+        self.numbers.lock().push(number.0);
     }
 
     async fn shared(&self, cx: &Context, number: u64, step: Step) {
@@ -105,7 +119,7 @@ impl Steps for Noted {
 
 impl Faulty for Noted {
     async fn fail(&self, number: u64) {
-        self.0.lock().push(number);
+        self.numbers.lock().push(number);
         panic!("{EXPECTED}");
     }
 }
@@ -201,6 +215,29 @@ async fn a_run_of_sends_waits_for_slots_and_keeps_its_place_before_a_call() {
     client.shared(100, Step::Nothing).await.unwrap();
     assert!(noted.numbers().into_iter().eq(0..=100), "{:?}", noted.numbers());
     assert_eq!(outcomes(nodes).await, (100, 0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_sends_of_a_long_run_give_their_slots_back_after_64_sends() {
+    for (step, slots_at_the_end) in [(Step::Nothing, 200), (Step::Computes, 64)] {
+        for is_exclusive in [true, false] {
+            let (mesh, noted) = (TestMesh::new(), Noted::default());
+            let (nodes, client) = host_and_guest(&mesh, &noted).await;
+            *noted.host.lock() = Some(nodes[0].clone());
+            for number in 0..200 {
+                let step = if number == 199 { Step::CountsSlots } else { step };
+                if is_exclusive {
+                    client.exclusive(number, step).try_send().unwrap();
+                } else {
+                    client.beside(number, step).try_send().unwrap();
+                }
+            }
+            sleep(secs(1)).await;
+            assert_eq!(noted.numbers(), Vec::from_iter((0..199).chain([slots_at_the_end, 199])), "{step:?}");
+            assert_eq!(taken_slots(&nodes[0]), 0);
+            assert_eq!(outcomes(nodes).await, (200, 0, 0));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,14 +1,18 @@
 //! The batch that a service's actor has in hand.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Method, inherited::Inherited},
-    service::{Batch, Conditions, Context, Contract, Envelope, Inbox},
+    service::{BATCH, Batch, Conditions, Context, Contract, Envelope, Inbox},
     wire::{head::Head, unread::Unread},
 };
+
+/// The actor looks at the clock after every [`BATCH`] sends of a long run. After this time it puts the rest back, so
+/// that slow handlers delay neither the actor's other messages nor the release of slots.
+const RUN_TIME_MAX: Duration = Duration::from_micros(100);
 
 /// A batch in the actor's hand. When it is dropped, also by a panic, the calls that have not begun
 /// go back to the queue.
@@ -17,8 +21,9 @@ pub(super) struct TakenBatch<C: Contract> {
     pub(super) batch: Batch<C>,
     /// Calls that have begun or were refused, and whose slots are not given back yet.
     pub(super) slots_to_release: usize,
-    /// When the actor took the batch. None once the first call has begun.
-    taken_at: Option<Instant>,
+    taken_at: Instant,
+    /// Whether no call has begun.
+    is_fresh: bool,
 }
 
 /// The slot of a call whose handler runs in a task of its own.
@@ -26,16 +31,28 @@ pub(super) struct OccupiedSlot<C: Contract>(Arc<Inbox<C>>);
 
 impl<C: Contract> TakenBatch<C> {
     pub(super) const fn new(inbox: Arc<Inbox<C>>, batch: Batch<C>, now: Instant) -> Self {
-        Self { inbox, batch, slots_to_release: 0, taken_at: Some(now) }
+        Self { inbox, batch, slots_to_release: 0, taken_at: now, is_fresh: true }
     }
 
     /// The next call. Decodes it if it is encoded, and refuses the sends before it that cannot be read.
     #[inline]
     pub(super) fn next_call(&mut self) -> Option<&Envelope<C>> {
-        if self.batch.calls.is_empty() && self.batch.encoded_len() > 0 {
+        if self.batch.calls.is_empty() && self.has_encoded_send() {
             self.decode_next();
         }
         self.batch.calls.front()
+    }
+
+    /// Whether an encoded send is left that may begin before the batch goes back to the queue.
+    #[inline]
+    fn has_encoded_send(&self) -> bool {
+        let left = self.batch.encoded_len();
+        left > 0 && (!left.is_multiple_of(BATCH) || self.may_go_on())
+    }
+
+    #[inline(never)]
+    fn may_go_on(&self) -> bool {
+        self.is_fresh || (self.taken_at.elapsed() < RUN_TIME_MAX && !self.batch.scope.core.is_discarded())
     }
 
     #[inline(never)]
@@ -65,7 +82,7 @@ impl<C: Contract> TakenBatch<C> {
             }
             self.slots_to_release += 1;
             // The first call begins when the batch is taken, and needs no look at the clock.
-            let known_time = self.taken_at.take();
+            let known_time = std::mem::take(&mut self.is_fresh).then_some(self.taken_at);
             let skip = if method.one_way { None } else { self.reason_to_skip(next, known_time) };
             match skip {
                 None => return Some(method),
@@ -94,7 +111,7 @@ impl<C: Contract> TakenBatch<C> {
         // Encoded sends are like the send before them.
         let is_entered = match self.batch.calls.front() {
             Some(next) => is_alike(next) && !self.batch.scope.core.is_discarded(),
-            None => self.batch.encoded_len() > 0,
+            None => self.has_encoded_send(),
         };
         self.slots_to_release += usize::from(is_entered);
         is_entered
@@ -146,7 +163,7 @@ impl<C: Contract> TakenBatch<C> {
     /// Gives back the slots of the calls that have ended, and puts the calls that have not begun
     /// back into the queue.
     pub(super) fn hand_back(&mut self) {
-        self.taken_at = None;
+        self.is_fresh = false;
         self.inbox.release(std::mem::take(&mut self.slots_to_release));
         if self.batch.len() > 0 {
             self.inbox.put_back(self.batch.split_off());

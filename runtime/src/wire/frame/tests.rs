@@ -97,6 +97,14 @@ proptest! {
     }
 
     #[test]
+    fn frames_with_equal_headers_are_read_however_they_are_cut(
+        frames in vec((0_u8..2, vec(0_u8..2, 0..3)), 0..60),
+        pieces in vec(1_usize..100, 1..10),
+    ) {
+        prop_assert_eq!(read_in(&written(&frames), &pieces, 50), (frames, None));
+    }
+
+    #[test]
     fn a_cut_or_a_length_too_large_ends_what_is_read_there_and_not_before(
         frames in vec((any::<u8>(), vec(any::<u8>(), 0..50)), 0..10),
         last in (any::<u8>(), 51_u32..),
