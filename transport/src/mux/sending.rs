@@ -1,9 +1,6 @@
 //! What a side sends, and in which order: first short notices, then the bytes of channels in turns.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    ops::RangeInclusive,
-};
+use std::collections::{BTreeSet, VecDeque};
 
 use super::{
     Batch, Mux,
@@ -13,9 +10,8 @@ use super::{
 };
 use crate::CloseCode;
 
-/// How many bytes a channel sends before the next one has its turn: a quarter of the batch, within these bounds.
-/// The receiver copies less after longer turns.
-const TURN_BYTES: RangeInclusive<usize> = 16 << 10..=64 << 10;
+/// How many bytes a channel sends before the next one has its turn.
+const TURN_BYTES: usize = 16 << 10;
 
 /// What waits to be sent.
 #[derive(Debug)]
@@ -153,12 +149,11 @@ impl Mux {
             self.outbox.pings.sent += 1;
             batch.put_header(Header::Ping { number: self.outbox.pings.sent });
         }
-        let turn_bytes = (limit / 4).clamp(*TURN_BYTES.start(), *TURN_BYTES.end());
         while batch.len() < limit
             && let Some(turn) = self.outbox.schedule.next()
         {
             let is_alone = self.outbox.schedule.is_empty();
-            let share = if is_alone { turn_bytes.max(limit - batch.len()) } else { turn_bytes };
+            let share = if is_alone { TURN_BYTES.max(limit - batch.len()) } else { TURN_BYTES };
             self.take_data(turn.channel, turn.is_fresh, share, batch);
         }
         self.unblock();

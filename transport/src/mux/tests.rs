@@ -192,16 +192,6 @@ fn a_small_write_goes_before_the_rest_of_a_large_one() {
 }
 
 #[test]
-fn turns_are_longer_in_a_large_batch() {
-    let mut dialer = pair(LARGE).dialer;
-    let [one, other] = [(); 2].map(|()| open(&mut dialer).unwrap());
-    for id in [one, other] {
-        assert!(write(&mut dialer, id, vec![0; 400_000]).is_empty());
-    }
-    assert_eq!(data_sent(&mut dialer, 256 << 10), [(one, 65_536), (other, 65_536)].repeat(2));
-}
-
-#[test]
 fn one_channel_alone_sends_large_frames_and_small_writes_share_one() {
     let mut dialer = pair(LARGE).dialer;
     let id = open(&mut dialer).unwrap();
