@@ -16,7 +16,7 @@ use crate::{
     telemetry::{HandlerTrace, Handling, QueuedCall},
 };
 
-/// The most calls in a batch, which an actor takes for one message.
+/// The most calls in a batch, which an actor takes for one message. A run of encoded sends may be longer.
 pub(crate) const BATCH: usize = 64;
 
 /// A call, its method and its conditions.

@@ -3,12 +3,14 @@
 //! The actor decodes each send just before its handler begins. That saves an envelope for each send, and most of
 //! the copies of its arguments.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Labels, inherited::Allowance},
     codec::{BadArguments, Codec},
-    service::{CallScope, Conditions, Contract, OneWays},
+    service::{BATCH, CallScope, Conditions, Contract, OneWays},
     telemetry::Trace,
     wire::{
         frame::{self, HEADER_BYTES, kind},
@@ -19,7 +21,10 @@ use crate::{
 /// Fewer sends are decoded by their channel, which needs no allocation for them.
 const RUN_MIN: usize = 8;
 /// The most sends in a run.
-pub(super) const RUN_MAX: usize = 256;
+const RUN_MAX: usize = 256;
+/// After this time the actor puts the rest of a long run back, so that slow handlers delay neither the actor's other
+/// messages nor the release of slots.
+pub(super) const RUN_TIME_MAX: Duration = Duration::from_micros(100);
 /// The bytes in front of the arguments: the frame's header, and one for the method and the usual head.
 const PREFIX_BYTES: usize = HEADER_BYTES + 1;
 
@@ -50,6 +55,16 @@ pub(crate) struct EncodedSends {
 }
 
 impl SendRun {
+    /// How many sends the next run may have, for a queue of this capacity and a service of this recent speed.
+    ///
+    /// A run that is longer than a batch leaves room to queue the next runs while the actor works. It also has to be
+    /// quick, because the estimate of a call's wait does not count the run that the actor has in hand.
+    pub(super) fn count_max(capacity: usize, free_slots: usize, nanos_per_call: u64) -> usize {
+        let in_time = RUN_TIME_MAX.as_nanos() / u128::from(nanos_per_call.max(1));
+        let in_time = usize::try_from(in_time).unwrap_or(usize::MAX);
+        free_slots.min(capacity / 4).min(in_time).clamp(capacity.min(BATCH), RUN_MAX)
+    }
+
     /// The run with which these complete frames begin, up to `count_max` sends.
     pub(super) fn at_front_of(frames: &[u8], count_max: usize) -> Option<Self> {
         let first = *frames.get(HEADER_BYTES)?;
@@ -175,6 +190,17 @@ mod tests {
             SendRun::at_front_of(&run, 9),
             Some(SendRun { method: 3, count: 9, bytes: 5 * 7 + 4 * 8 })
         );
+    }
+
+    #[test]
+    fn only_a_quick_service_with_room_gets_runs_that_are_longer_than_a_batch() {
+        assert_eq!(SendRun::count_max(4096, 4096, 0), 256);
+        assert_eq!(SendRun::count_max(512, 512, 100), 128, "a quarter of the queue");
+        assert_eq!(SendRun::count_max(1024, 70, 100), 70, "the free slots");
+        assert_eq!(SendRun::count_max(1024, 1024, 1000), 100, "100 µs of work");
+        assert_eq!(SendRun::count_max(1024, 1024, 2_000_000), 64);
+        assert_eq!(SendRun::count_max(1024, 0, 100), 64, "a run of one batch waits for its slots");
+        assert_eq!(SendRun::count_max(20, 20, 100), 20);
     }
 
     #[test]

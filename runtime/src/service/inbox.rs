@@ -32,7 +32,9 @@ use crate::{
     call::{Failure, Reason},
     events::{EventLog, MeshEvent},
     service::{
-        Batch, CallScope, Contract, Envelope, Mailbox, actor::ServiceMessage, encoded_sends::EncodedSends,
+        Batch, CallScope, Contract, Envelope, Mailbox,
+        actor::ServiceMessage,
+        encoded_sends::{EncodedSends, SendRun},
     },
     time::{
         duration::{HumanDuration, millis},
@@ -143,11 +145,13 @@ impl<C: Contract> Inbox<C> {
 
     /// How many calls hold a slot: the waiting and the running ones.
     pub(crate) fn occupied(&self) -> usize {
-        self.capacity.saturating_sub(self.free_slots())
+        self.capacity.saturating_sub(self.slots.available_permits())
     }
 
-    pub(super) fn free_slots(&self) -> usize {
-        self.slots.available_permits()
+    /// How many one-way sends the next run may have.
+    pub(super) fn run_count_max(&self) -> usize {
+        let nanos_per_call = self.throughput.nanos_per_call.load(Relaxed);
+        SendRun::count_max(self.capacity, self.slots.available_permits(), nanos_per_call)
     }
 
     pub(crate) const fn capacity(&self) -> usize {

@@ -13,7 +13,7 @@ use crate::{
     service::{
         ArgumentOrders, BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint,
         OneWays, Replies, Responder,
-        encoded_sends::{EncodedSends, RUN_MAX, SendRun},
+        encoded_sends::{EncodedSends, SendRun},
         incoming_stream_call,
         layered_calls::LayeredCalls,
         rights::{AgreedMethod, ChannelRights},
@@ -255,9 +255,7 @@ impl<C: Contract> CallReceiver<C> {
         if !self.takes_runs {
             return None;
         }
-        // A long run needs free slots, and leaves room to queue the next runs while the actor works on it.
-        let inbox = &self.endpoint.inbox;
-        let count_max = inbox.free_slots().min(inbox.capacity() / 4).clamp(self.batch_max, RUN_MAX);
+        let count_max = self.endpoint.inbox.run_count_max();
         if self.credit < count_max as u64 {
             self.count_credit();
         }

@@ -218,7 +218,7 @@ async fn a_run_of_sends_waits_for_slots_and_keeps_its_place_before_a_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_sends_of_a_long_run_give_their_slots_back_after_64_sends() {
+async fn slow_sends_of_a_long_run_give_their_slots_back_before_the_run_ends() {
     for (step, slots_at_the_end) in [(Step::Nothing, 200), (Step::Computes, 64)] {
         for is_exclusive in [true, false] {
             let (mesh, noted) = (TestMesh::new(), Noted::default());

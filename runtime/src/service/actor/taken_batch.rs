@@ -1,18 +1,14 @@
 //! The batch that a service's actor has in hand.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Method, inherited::Inherited},
-    service::{BATCH, Batch, Conditions, Context, Contract, Envelope, Inbox},
+    service::{BATCH, Batch, Conditions, Context, Contract, Envelope, Inbox, encoded_sends::RUN_TIME_MAX},
     wire::{head::Head, unread::Unread},
 };
-
-/// The actor looks at the clock after every [`BATCH`] sends of a long run. After this time it puts the rest back, so
-/// that slow handlers delay neither the actor's other messages nor the release of slots.
-const RUN_TIME_MAX: Duration = Duration::from_micros(100);
 
 /// A batch in the actor's hand. When it is dropped, also by a panic, the calls that have not begun
 /// go back to the queue.
@@ -37,13 +33,14 @@ impl<C: Contract> TakenBatch<C> {
     /// The next call. Decodes it if it is encoded, and refuses the sends before it that cannot be read.
     #[inline]
     pub(super) fn next_call(&mut self) -> Option<&Envelope<C>> {
-        if self.batch.calls.is_empty() && self.has_encoded_send() {
+        if self.batch.calls.is_empty() && self.batch.encoded_len() > 0 {
             self.decode_next();
         }
         self.batch.calls.front()
     }
 
-    /// Whether an encoded send is left that may begin before the batch goes back to the queue.
+    /// Whether an encoded send is left that may begin before the batch goes back to the queue. Looks at the
+    /// clock at least every [`BATCH`] sends.
     #[inline]
     fn has_encoded_send(&self) -> bool {
         let left = self.batch.encoded_len();
@@ -52,15 +49,16 @@ impl<C: Contract> TakenBatch<C> {
 
     #[inline(never)]
     fn may_go_on(&self) -> bool {
-        self.is_fresh || (self.taken_at.elapsed() < RUN_TIME_MAX && !self.batch.scope.core.is_discarded())
+        self.is_fresh || self.taken_at.elapsed() < RUN_TIME_MAX
     }
 
     #[inline(never)]
     fn decode_next(&mut self) {
-        let Batch { scope, calls, encoded: Some(sends), .. } = &mut self.batch else { return };
-        while calls.is_empty() && sends.len() > 0 {
+        while self.has_encoded_send()
+            && let Batch { scope, calls, encoded: Some(sends), .. } = &mut self.batch
+        {
             match sends.take::<C>(scope) {
-                Some(send) => calls.push_back(Envelope::new(send, sends.method, sends.conditions())),
+                Some(send) => return calls.push_back(Envelope::new(send, sends.method, sends.conditions())),
                 None => self.slots_to_release += 1,
             }
         }
