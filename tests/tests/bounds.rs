@@ -91,10 +91,17 @@ fn constants(content: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// The value of an expression: numbers, products, shifts and durations.
 fn value(expression: &str) -> Option<Value> {
-    for (unit, millis) in [("hours", 3_600_000), ("mins", 60_000), ("secs", 1000), ("millis", 1)] {
+    let units = [
+        ("hours", 3_600_000_000),
+        ("mins", 60_000_000),
+        ("secs", 1_000_000),
+        ("millis", 1000),
+        ("micros", 1),
+    ];
+    for (unit, micros) in units {
         if let Some(rest) = expression.strip_prefix(&format!("Duration::from_{unit}(")) {
             let count = number(rest.trim_end_matches(')'))?;
-            return Some(Value::Time(Duration::from_millis(count * millis)));
+            return Some(Value::Time(Duration::from_micros(count * micros)));
         }
     }
     number(expression).map(Value::Count).or_else(|| expression.parse().ok().map(Value::Real))
@@ -152,6 +159,9 @@ impl Value {
                     }
                 }
                 texts
+            }
+            Self::Time(time) if !time.subsec_micros().is_multiple_of(1000) => {
+                vec![format!("{} µs", time.as_micros())]
             }
             Self::Time(time) => {
                 let millis = time.as_millis();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::{
     call::{Failure, Labels, inherited::Allowance},
     codec::{BadArguments, Codec},
-    service::{BATCH, CallScope, Conditions, Contract, OneWays},
+    service::{CallScope, Conditions, Contract, OneWays},
     telemetry::Trace,
     wire::{
         frame::{self, HEADER_BYTES, kind},
@@ -55,14 +55,14 @@ pub(crate) struct EncodedSends {
 }
 
 impl SendRun {
-    /// How many sends the next run may have, for a queue of this capacity and a service of this recent speed.
+    /// How many sends a long run may have, for a queue of this capacity and a service of this recent speed.
     ///
-    /// A run that is longer than a batch leaves room to queue the next runs while the actor works. It also has to be
+    /// A long run has more sends than a batch. It leaves room to queue the next runs while the actor works. It also has to be
     /// quick, because the estimate of a call's wait does not count the run that the actor has in hand.
-    pub(super) fn count_max(capacity: usize, free_slots: usize, nanos_per_call: u64) -> usize {
+    pub(super) fn long_count_max(capacity: usize, free_slots: usize, nanos_per_call: u64) -> usize {
         let in_time = RUN_TIME_MAX.as_nanos() / u128::from(nanos_per_call.max(1));
         let in_time = usize::try_from(in_time).unwrap_or(usize::MAX);
-        free_slots.min(capacity / 4).min(in_time).clamp(capacity.min(BATCH), RUN_MAX)
+        free_slots.min(capacity / 4).min(in_time).min(RUN_MAX)
     }
 
     /// The run with which these complete frames begin, up to `count_max` sends.
@@ -194,13 +194,11 @@ mod tests {
 
     #[test]
     fn only_a_quick_service_with_room_gets_runs_that_are_longer_than_a_batch() {
-        assert_eq!(SendRun::count_max(4096, 4096, 0), 256);
-        assert_eq!(SendRun::count_max(512, 512, 100), 128, "a quarter of the queue");
-        assert_eq!(SendRun::count_max(1024, 70, 100), 70, "the free slots");
-        assert_eq!(SendRun::count_max(1024, 1024, 1000), 100, "100 µs of work");
-        assert_eq!(SendRun::count_max(1024, 1024, 2_000_000), 64);
-        assert_eq!(SendRun::count_max(1024, 0, 100), 64, "a run of one batch waits for its slots");
-        assert_eq!(SendRun::count_max(20, 20, 100), 20);
+        assert_eq!(SendRun::long_count_max(4096, 4096, 0), 256);
+        assert_eq!(SendRun::long_count_max(512, 512, 100), 128, "a quarter of the queue");
+        assert_eq!(SendRun::long_count_max(1024, 70, 100), 70, "the free slots");
+        assert_eq!(SendRun::long_count_max(1024, 1024, 1000), 100, "100 µs of work");
+        assert_eq!(SendRun::long_count_max(1024, 1024, 2_000_000), 0);
     }
 
     #[test]

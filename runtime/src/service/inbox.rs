@@ -148,10 +148,10 @@ impl<C: Contract> Inbox<C> {
         self.capacity.saturating_sub(self.slots.available_permits())
     }
 
-    /// How many one-way sends the next run may have.
-    pub(super) fn run_count_max(&self) -> usize {
+    /// How many one-way sends a long run may have now.
+    pub(super) fn long_run_count_max(&self) -> usize {
         let nanos_per_call = self.throughput.nanos_per_call.load(Relaxed);
-        SendRun::count_max(self.capacity, self.slots.available_permits(), nanos_per_call)
+        SendRun::long_count_max(self.capacity, self.slots.available_permits(), nanos_per_call)
     }
 
     pub(crate) const fn capacity(&self) -> usize {

@@ -255,7 +255,7 @@ impl<C: Contract> CallReceiver<C> {
         if !self.takes_runs {
             return None;
         }
-        let count_max = self.endpoint.inbox.run_count_max();
+        let count_max = self.endpoint.inbox.long_run_count_max().max(self.batch_max);
         if self.credit < count_max as u64 {
             self.count_credit();
         }

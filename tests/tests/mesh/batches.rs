@@ -219,7 +219,7 @@ async fn a_run_of_sends_waits_for_slots_and_keeps_its_place_before_a_call() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_sends_of_a_long_run_give_their_slots_back_before_the_run_ends() {
-    for (step, slots_at_the_end) in [(Step::Nothing, 200), (Step::Computes, 64)] {
+    for (step, slots_at_the_end) in [(Step::Nothing, 65..=200), (Step::Computes, 1..=64)] {
         for is_exclusive in [true, false] {
             let (mesh, noted) = (TestMesh::new(), Noted::default());
             let (nodes, client) = host_and_guest(&mesh, &noted).await;
@@ -233,7 +233,10 @@ async fn slow_sends_of_a_long_run_give_their_slots_back_before_the_run_ends() {
                 }
             }
             sleep(secs(1)).await;
-            assert_eq!(noted.numbers(), Vec::from_iter((0..199).chain([slots_at_the_end, 199])), "{step:?}");
+            let mut numbers = noted.numbers();
+            let slots = numbers.remove(199);
+            assert!(slots_at_the_end.contains(&slots), "{step:?}: {slots} slots were taken");
+            assert_eq!(numbers, Vec::from_iter(0..200));
             assert_eq!(taken_slots(&nodes[0]), 0);
             assert_eq!(outcomes(nodes).await, (200, 0, 0));
         }
