@@ -3,6 +3,7 @@
 
 mod changes;
 mod executor;
+mod woken;
 
 use std::{
     future::poll_fn,
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use changes::{Changes, Following};
 pub(crate) use executor::{Executor, Shards};
+pub(crate) use woken::when_woken;
 
 /// A task that is dropped with its owner.
 #[derive(Debug)]

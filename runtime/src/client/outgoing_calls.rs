@@ -1,8 +1,9 @@
 //! The calling end of a call channel: here calls leave this node.
 //!
 //! Calls are encoded on the caller's task and appended to the outbox. The channel's loop writes the
-//! outbox, and hands each reply to the caller that waits for it. Calls have no timers of their own:
-//! the loop checks all deadlines every [`TICK`] while calls are unanswered.
+//! outbox, and hands each reply to the caller that waits for it. It also watches their [`deadlines`].
+
+mod deadlines;
 
 use std::{
     ops::Range,
@@ -15,18 +16,13 @@ use std::{
         },
     },
     task::{Context, Poll, Waker},
-    time::Duration,
 };
 
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use prefetch_index::prefetch_index;
 use qmesh_transport::ChannelWriter;
-use tokio::{
-    sync::Notify,
-    task::yield_now,
-    time::{Instant, sleep},
-};
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     call::{Failure, Reason},
@@ -41,6 +37,7 @@ use crate::{
     codec::Codec,
     service::RawReply,
     supervisor::Work,
+    task::when_woken,
     telemetry::counters::OneWayTally,
     time::duration::millis,
     wire::{
@@ -56,9 +53,6 @@ use crate::{
 };
 
 pub(crate) use crate::client::pending_calls::AttemptResult;
-
-/// How much later than its deadline a call may fail.
-const TICK: Duration = Duration::from_millis(5);
 
 /// Bytes of calls that may be queued towards a peer that does not read.
 const QUEUED_MAX: usize = 32 << 20;
@@ -90,7 +84,7 @@ impl SendRoom {
 #[derive(Debug)]
 pub(crate) struct ChannelCaller {
     outbox: Outbox<PendingCalls>,
-    /// Wakes the loop that checks the deadlines: a call was added, or the channel is retired.
+    /// Wakes the loop that checks the deadlines: a call has an earlier one, or the channel is retired.
     deadline_wakeup: Notify,
     /// Notified when one-way sends were acknowledged, when a retired channel has answered its last
     /// call, and when the channel has ended.
@@ -251,7 +245,7 @@ impl ChannelCaller {
         let Outbound { method, head, arguments, deadline } = call;
         self.check(method, head, arguments.len())?;
         let remaining = millis(deadline.saturating_duration_since(now)).max(1);
-        let (slot, was_watched) = self.outbox.with(|queued, pending| {
+        let (slot, is_earliest) = self.outbox.with(|queued, pending| {
             if let Some(why) = &pending.ended {
                 return Err(Failure::not_sent(Reason::ConnectionLost, why.clone()));
             }
@@ -273,9 +267,9 @@ impl ChannelCaller {
             });
             let offset = pushed.map_err(|OutboxClosed| channel_has_ended())?;
             let slot = pending.insert(SentCall { method, sent_at: now, deadline, offset }, caller);
-            Ok((slot, std::mem::replace(&mut pending.is_watched, true)))
+            Ok((slot, pending.note_deadline(deadline)))
         })?;
-        if !was_watched {
+        if is_earliest {
             self.deadline_wakeup.notify_one();
         }
         self.load.in_flight.fetch_add(1, Relaxed);
@@ -395,13 +389,14 @@ impl ChannelCaller {
     pub(crate) async fn run(self: Arc<Self>, mut frames: Frames, mut writer: ChannelWriter) -> Failure {
         let why = {
             let mut reading = pin!(self.read(&mut frames));
+            let (writing, watching) = (pin!(self.outbox.write_to(&mut writer)), pin!(self.watch_deadlines()));
             tokio::select! {
                 biased;
-                ended = &mut reading => match ended {
+                ended = when_woken(reading.as_mut()) => match ended {
                     Ok(()) => channel_end::connection_lost("the service closed the channel"),
                     Err(error) => channel_end::from_read_error(&error),
                 },
-                ended = self.outbox.write_to(&mut writer) => match ended {
+                ended = when_woken(writing) => match ended {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
                     Err(error) => {
                         // Replies that have arrived still reach their callers.
@@ -411,7 +406,7 @@ impl ChannelCaller {
                         channel_end::from_write_error(&error)
                     }
                 },
-                () = self.watch_deadlines() => channel_end::connection_lost("the channel was retired"),
+                () = when_woken(watching) => channel_end::connection_lost("the channel was retired"),
             }
         };
         // The service sees the end of a retired channel. On a broken channel this fails.
@@ -515,41 +510,6 @@ impl ChannelCaller {
                 Ok(())
             }
             other => Err(FrameError::Unexpected(other)),
-        }
-    }
-
-    /// Ends calls after their deadline. Returns when a retired channel is idle.
-    async fn watch_deadlines(&self) {
-        loop {
-            let has_calls = self.outbox.with(|_, pending| {
-                pending.is_watched = !pending.is_empty();
-                pending.is_watched
-            });
-            if has_calls {
-                sleep(TICK).await;
-                if self.turns.is_pausing() {
-                    // Replies that were read have their turn first.
-                    yield_now().await;
-                }
-                let now = Instant::now();
-                let late = self.outbox.with(|queued, pending| pending.expire(now, |id| cancel(queued, id)));
-                if !late.is_empty() {
-                    self.load.forget_times();
-                }
-                late.into_iter().for_each(Waker::wake);
-            } else if !self.retired.load(Relaxed) {
-                self.deadline_wakeup.notified().await;
-            } else if self.is_busy() {
-                // Only one-way sends are left, unless a call begins that has found the channel just
-                // before it was retired.
-                tokio::select! {
-                    biased;
-                    () = self.deadline_wakeup.notified() => {}
-                    () = self.wait_until_idle() => {}
-                }
-            } else {
-                return;
-            }
         }
     }
 }

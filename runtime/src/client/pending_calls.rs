@@ -28,8 +28,8 @@ pub(super) struct PendingCalls {
     /// By the id of the call. `None` if the caller has given up.
     calls: Slab<Option<WaitingCall>>,
     results: Slab<ResultState>,
-    /// Whether the channel's loop checks the deadlines.
-    pub(super) is_watched: bool,
+    /// No call that waits has an earlier deadline. The call of this deadline may have its reply already.
+    earliest_deadline: Option<Instant>,
     /// Why the channel has ended, if it has.
     pub(super) ended: Option<String>,
 }
@@ -86,6 +86,21 @@ impl PendingCalls {
         let result = self.results.insert(ResultState::Awaited { id: self.next_id(), caller: caller.clone() });
         self.calls.insert(Some(WaitingCall { sent, result }));
         ResultSlot(result)
+    }
+
+    /// Notes the deadline of a new call. Returns whether it is the earliest one now.
+    #[inline]
+    pub(super) fn note_deadline(&mut self, deadline: Instant) -> bool {
+        let is_earliest = self.earliest_deadline.is_none_or(|earliest| deadline < earliest);
+        if is_earliest {
+            self.earliest_deadline = Some(deadline);
+        }
+        is_earliest
+    }
+
+    /// Before this time, [`expire`](Self::expire) has nothing to do.
+    pub(super) const fn earliest_deadline(&self) -> Option<Instant> {
+        self.earliest_deadline
     }
 
     /// Takes the result and empties `slot`, or notes that this task waits for the result.
@@ -147,6 +162,8 @@ impl PendingCalls {
                 );
             }
         }
+        self.earliest_deadline =
+            self.calls.iter().filter_map(|(_, call)| Some(call.as_ref()?.sent.deadline)).min();
         callers
     }
 

@@ -1,7 +1,7 @@
 //! The serving end of a call channel: here calls enter this node. Calls that arrive in one read are
 //! queued together.
 
-use std::{borrow::Cow, collections::VecDeque, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
 use qmesh_transport::ChannelWriter;
 use tokio::time::Instant;
@@ -18,6 +18,7 @@ use crate::{
         layered_calls::LayeredCalls,
         rights::{AgreedMethod, ChannelRights},
     },
+    task::when_woken,
     telemetry::Trace,
     wire::{
         frame::{self, Chunk, FrameError, Frames, RawFrame, kind},
@@ -138,19 +139,22 @@ pub(crate) async fn run<C: Contract>(
         receiver.replies.end_when_answered().await;
         std::future::pending().await
     };
-    let ended = tokio::select! {
-        biased;
-        ended = receiving => ended,
-        written = replies.write_to(&mut writer) => {
-            if written.is_ok() {
-                // Fails only if the session has ended, which closes the channel as well.
-                drop(writer.finish());
-            }
-            Ok(())
+    let writing = async {
+        if replies.write_to(&mut writer).await.is_ok() {
+            // Fails only if the session has ended, which closes the channel as well.
+            drop(writer.finish());
         }
-        // A channel that waits for the service does not read, and would not notice the end of its
-        // session.
-        _ = link.session().closed() => Ok(()),
+    };
+    let ended = {
+        let (receiving, writing, closed) = (pin!(receiving), pin!(writing), pin!(link.session().closed()));
+        tokio::select! {
+            biased;
+            ended = when_woken(receiving) => ended,
+            () = when_woken(writing) => Ok(()),
+            // A channel that waits for the service does not read, and would not notice the end of its
+            // session.
+            _ = when_woken(closed) => Ok(()),
+        }
     };
     drop(ending);
     ended.inspect_err(|error| writer.reset(error.reset_code()))
@@ -222,7 +226,9 @@ impl<C: Contract> CallReceiver<C> {
             self.hand_over(now).await;
             drop(large_frames_permit);
             // Reads no further calls from a caller that does not read its answers.
-            self.replies.wait_for_room().await;
+            if self.replies.is_crowded() {
+                self.replies.wait_for_room().await;
+            }
             next = frames.next().await?;
         }
         Ok(())

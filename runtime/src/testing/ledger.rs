@@ -11,7 +11,7 @@ use crate::{
     testing::Log,
 };
 
-/// How late a call may learn of its end. A channel checks its deadlines every 5 ms.
+/// How late a call may learn of its end. A channel checks a deadline up to 5 ms late.
 const LATE_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of broken rules that are listed.
 const TOLD_MAX: usize = 20;

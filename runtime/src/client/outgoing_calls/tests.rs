@@ -1,5 +1,7 @@
 //! The calling end of a channel, without a channel.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::*;
@@ -24,7 +26,7 @@ fn caller() -> Arc<ChannelCaller> {
     caller_for(2)
 }
 
-fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
+pub(super) fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
     let methods = vec![OpenedMethod::default(); 2];
     let opened = Opened {
         methods,
@@ -47,7 +49,7 @@ fn next_id(caller: &ChannelCaller) -> usize {
     caller.outbox.with(|_, pending| pending.next_id())
 }
 
-fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
+pub(super) fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
     caller.told(replies([id]))
 }
 

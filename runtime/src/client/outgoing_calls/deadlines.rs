@@ -1,0 +1,132 @@
+//! Ends the calls of a channel after their deadlines.
+//!
+//! Calls have no timers of their own. The channel has one timer, for the first tick after the earliest deadline.
+//! The timer does not run at every tick: if a process sleeps with a timer that near, the kernel has to set the
+//! hardware's timer anew, which costs a lone call about a microsecond on a virtual machine.
+
+use std::{future::pending, sync::atomic::Ordering::Relaxed, task::Waker, time::Duration};
+
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep_until},
+};
+
+use super::{ChannelCaller, cancel};
+use crate::config::deadline_after;
+
+/// How much later than its deadline a call may fail.
+const TICK: Duration = Duration::from_millis(5);
+
+impl ChannelCaller {
+    /// Ends calls after their deadline. Returns when a retired channel is idle.
+    pub(super) async fn watch_deadlines(&self) {
+        let mut checked_at = Instant::now();
+        loop {
+            let due = async {
+                match self.outbox.with(|_, calls| calls.earliest_deadline()) {
+                    Some(deadline) => sleep_until(first_tick(checked_at, deadline)).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = due => checked_at = self.end_late_calls().await,
+                () = self.deadline_wakeup.notified() => {}
+                () = self.wait_until_idle(), if self.retired.load(Relaxed) => return,
+            }
+        }
+    }
+
+    /// Returns the time with which it has compared the deadlines.
+    async fn end_late_calls(&self) -> Instant {
+        if self.turns.is_pausing() {
+            // Replies that were read have their turn first.
+            yield_now().await;
+        }
+        let now = Instant::now();
+        let late = self.outbox.with(|queued, calls| calls.expire(now, |id| cancel(queued, id)));
+        if !late.is_empty() {
+            self.load.forget_times();
+        }
+        late.into_iter().for_each(Waker::wake);
+        now
+    }
+}
+
+/// The first tick after `checked_at` that is not before the deadline. So all calls are checked once a tick at most.
+fn first_tick(checked_at: Instant, deadline: Instant) -> Instant {
+    let wait = deadline.saturating_duration_since(checked_at).max(TICK);
+    let nanos = wait.as_nanos().next_multiple_of(TICK.as_nanos());
+    deadline_after(checked_at, Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::poll_fn, pin::pin, sync::Arc};
+
+    use futures_util::FutureExt as _;
+    use tokio::time::{sleep, timeout};
+
+    use super::{
+        super::tests::{answer, caller_for},
+        *,
+    };
+    use crate::{
+        client::outgoing_calls::{InFlight, Outbound},
+        wire::{head::Head, link::CallingEnd as _},
+    };
+
+    fn start(caller: &Arc<ChannelCaller>, millis: u64) -> InFlight {
+        let now = Instant::now();
+        let deadline = now + Duration::from_millis(millis);
+        caller
+            .start(Outbound { method: 0, head: &Head::USUAL, arguments: b"", deadline }, now, Waker::noop())
+            .unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_call_ends_at_the_first_tick_after_its_own_deadline() {
+        let (caller, began) = (caller_for(9), Instant::now());
+        let watching = tokio::spawn({
+            let caller = Arc::clone(&caller);
+            async move { caller.watch_deadlines().await }
+        });
+        let end_of = async |call: InFlight| {
+            timeout(Duration::from_secs(60), call).await.unwrap().result.unwrap_err();
+            began.elapsed().as_millis()
+        };
+        let long = start(&caller, 10_000);
+        sleep(Duration::from_millis(100)).await;
+        let (answered, short, middle) = (start(&caller, 10), start(&caller, 21), start(&caller, 500));
+        answer(&caller, 1).unwrap();
+        assert!(answered.await.result.is_ok());
+        assert_eq!([end_of(short).await, end_of(middle).await, end_of(long).await], [125, 600, 10_000]);
+        assert_eq!(end_of(start(&caller, 50)).await, 10_050, "after a time without calls");
+        watching.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_channel_sleeps_until_a_deadline_is_near() {
+        let caller = caller_for(9);
+        let _call = start(&caller, 10_000);
+        let (polls, mut watching) = (Cell::new(0), pin!(caller.watch_deadlines()));
+        let counted = poll_fn(|cx| {
+            polls.set(polls.get() + 1);
+            watching.as_mut().poll(cx)
+        });
+        timeout(Duration::from_secs(9), counted).await.unwrap_err();
+        assert_eq!(polls.get(), 2, "at the start, and when the timeout ends");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_retired_channel_ends_with_its_last_reply_also_if_the_caller_has_given_up() {
+        let caller = caller_for(9);
+        drop(start(&caller, 10_000));
+        let mut watching = pin!(caller.watch_deadlines());
+        assert_eq!(watching.as_mut().now_or_never(), None);
+        caller.retire();
+        assert_eq!(watching.as_mut().now_or_never(), None);
+        answer(&caller, 0).unwrap();
+        assert_eq!(watching.now_or_never(), Some(()));
+    }
+}

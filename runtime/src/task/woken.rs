@@ -1,0 +1,102 @@
+//! Saves the polls of a future that was not woken.
+//!
+//! `select!` polls all of its branches whenever one of them wakes the task. That is costly if a branch needs
+//! a lock to learn that it still has to wait, as the read of a QUIC stream does.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+/// The waker of one branch.
+struct BranchWaker {
+    is_woken: AtomicBool,
+    task: Waker,
+}
+
+/// Polls `branch` once, and then only after it has woken its waker.
+pub(crate) fn when_woken<F: Future>(mut branch: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    let mut own: Option<(Arc<BranchWaker>, Waker)> = None;
+    poll_fn(move |cx| {
+        own.take_if(|(state, _)| !state.task.will_wake(cx.waker()));
+        let (state, waker) = own.get_or_insert_with(|| {
+            let state = Arc::new(BranchWaker { is_woken: AtomicBool::new(true), task: cx.waker().clone() });
+            (Arc::clone(&state), Waker::from(state))
+        });
+        // The load spares most polls the swap, which takes longer.
+        if state.is_woken.load(Relaxed) && state.is_woken.swap(false, Acquire) {
+            branch.as_mut().poll(&mut Context::from_waker(waker))
+        } else {
+            Poll::Pending
+        }
+    })
+}
+
+impl Wake for BranchWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.is_woken.store(true, Release);
+        self.task.wake_by_ref();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, pin::pin, time::Duration};
+
+    use futures_util::FutureExt as _;
+    use tokio::{
+        sync::{mpsc, oneshot},
+        task::yield_now,
+        time::{Instant, sleep, timeout},
+    };
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_branch_is_not_polled_when_another_one_wakes_the_task() {
+        let (polls, (done, mut receiver)) = (Cell::new(0), oneshot::channel());
+        let waiting = pin!(poll_fn(|cx| {
+            polls.set(polls.get() + 1);
+            receiver.poll_unpin(cx)
+        }));
+        let busy = async {
+            for _ in 0..10 {
+                yield_now().await;
+            }
+            done.send(7).unwrap();
+        };
+        assert_eq!(tokio::join!(when_woken(waiting), busy), (Ok(7), ()));
+        assert_eq!(polls.get(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_branch_wakes_the_task_that_polled_it_last() {
+        let sleeping = pin!(sleep(Duration::from_secs(1)));
+        let mut branch = pin!(when_woken(sleeping));
+        assert_eq!(branch.as_mut().now_or_never(), None);
+        let began = Instant::now();
+        timeout(Duration::from_secs(9), branch).await.unwrap();
+        assert_eq!(began.elapsed().as_secs(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_branch_goes_on_after_tokio_has_made_it_yield() {
+        let (sender, mut receiver) = mpsc::channel(1000);
+        (0..1000).for_each(|number| sender.try_send(number).unwrap());
+        drop(sender);
+        let draining = pin!(async { while receiver.recv().await.is_some() {} });
+        timeout(Duration::from_secs(1), when_woken(draining)).await.unwrap();
+    }
+}
