@@ -73,6 +73,7 @@ mod tests {
     };
     use crate::{
         client::outgoing_calls::{InFlight, Outbound},
+        task::when_woken,
         wire::{head::Head, link::CallingEnd as _},
     };
 
@@ -87,22 +88,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_call_ends_at_the_first_tick_after_its_own_deadline() {
         let (caller, began) = (caller_for(9), Instant::now());
-        let watching = tokio::spawn({
-            let caller = Arc::clone(&caller);
-            async move { caller.watch_deadlines().await }
-        });
         let end_of = async |call: InFlight| {
             timeout(Duration::from_secs(60), call).await.unwrap().result.unwrap_err();
             began.elapsed().as_millis()
         };
-        let long = start(&caller, 10_000);
-        sleep(Duration::from_millis(100)).await;
-        let (answered, short, middle) = (start(&caller, 10), start(&caller, 21), start(&caller, 500));
-        answer(&caller, 1).unwrap();
-        assert!(answered.await.result.is_ok());
-        assert_eq!([end_of(short).await, end_of(middle).await, end_of(long).await], [125, 600, 10_000]);
-        assert_eq!(end_of(start(&caller, 50)).await, 10_050, "after a time without calls");
-        watching.abort();
+        let calling = async {
+            let long = start(&caller, 10_000);
+            sleep(Duration::from_millis(100)).await;
+            let (answered, short, middle) = (start(&caller, 10), start(&caller, 21), start(&caller, 500));
+            answer(&caller, 1).unwrap();
+            assert!(answered.await.result.is_ok());
+            assert_eq!([end_of(short).await, end_of(middle).await, end_of(long).await], [125, 600, 10_000]);
+            assert_eq!(end_of(start(&caller, 50)).await, 10_050, "after a time without calls");
+        };
+        // With a waker of its own, the watch only goes on when something has woken it.
+        let watching = pin!(caller.watch_deadlines());
+        tokio::select! {
+            () = when_woken(watching) => panic!("the channel is not retired"),
+            () = calling => {}
+        }
     }
 
     #[tokio::test(start_paused = true)]
