@@ -28,7 +28,7 @@ mod writing;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    task::{Context, Poll, Waker},
+    task::{Poll, Waker},
 };
 
 pub(crate) use self::{
@@ -37,7 +37,12 @@ pub(crate) use self::{
     hello::{Allowed, Hello, HelloError, get_plain, put_plain},
     message::{get_message, put_message},
 };
-use self::{channel::ChannelState, receiving::Inbox, sending::Outbox, waiting::Waiting};
+use self::{
+    channel::ChannelState,
+    receiving::Inbox,
+    sending::Outbox,
+    waiting::{WaitId, Waiter, Waiting},
+};
 use crate::{CloseCode, SessionClosed};
 
 /// The side of a session. The dialer's channels have even numbers, the acceptor's have odd numbers.
@@ -69,6 +74,7 @@ pub(crate) struct Mux {
     opening: Waiting,
     accepting: Waiting,
     ending: Waiting,
+    last_wait: WaitId,
     /// Tasks that have something to do now. The owner of this value wakes them.
     woken: Vec<Waker>,
 }
@@ -98,6 +104,7 @@ impl Mux {
             opening: Waiting::default(),
             accepting: Waiting::default(),
             ending: Waiting::default(),
+            last_wait: WaitId::default(),
             woken: Vec::new(),
         }
     }
@@ -123,12 +130,25 @@ impl Mux {
         to.append(&mut self.woken);
     }
 
-    pub(crate) fn poll_open(&mut self, cx: &Context<'_>) -> Poll<Result<u64, SessionClosed>> {
+    /// The id for a new wait to open a channel, to accept one, or for the end of the session.
+    const fn begin_wait(&mut self) -> WaitId {
+        self.last_wait.0 += 1;
+        self.last_wait
+    }
+
+    /// Drops the waker of a wait, which would keep its task's memory.
+    fn end_wait(&mut self, id: WaitId) {
+        for waiting in [&mut self.opening, &mut self.accepting, &mut self.ending] {
+            waiting.forget(id);
+        }
+    }
+
+    fn poll_open(&mut self, waiter: Waiter<'_>) -> Poll<Result<u64, SessionClosed>> {
         if let Some(ended) = &self.ended {
             return Poll::Ready(Err(ended.clone()));
         }
         if self.open[self.role as usize] >= self.theirs.channels_max {
-            return self.opening.wait(cx);
+            return self.opening.wait(waiter);
         }
         let id = self.next;
         self.next += 2;
@@ -137,18 +157,18 @@ impl Mux {
         Poll::Ready(Ok(id))
     }
 
-    pub(crate) fn poll_accept(&mut self, cx: &Context<'_>) -> Poll<Result<u64, SessionClosed>> {
+    fn poll_accept(&mut self, waiter: Waiter<'_>) -> Poll<Result<u64, SessionClosed>> {
         match (self.unaccepted.pop_front(), &self.ended) {
             (Some(id), _) => Poll::Ready(Ok(id)),
             (None, Some(ended)) => Poll::Ready(Err(ended.clone())),
-            (None, None) => self.accepting.wait(cx),
+            (None, None) => self.accepting.wait(waiter),
         }
     }
 
-    pub(crate) fn poll_ended(&mut self, cx: &Context<'_>) -> Poll<SessionClosed> {
+    fn poll_ended(&mut self, waiter: Waiter<'_>) -> Poll<SessionClosed> {
         match &self.ended {
             Some(ended) => Poll::Ready(ended.clone()),
-            None => self.ending.wait(cx),
+            None => self.ending.wait(waiter),
         }
     }
 

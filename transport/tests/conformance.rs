@@ -61,6 +61,7 @@ macro_rules! suite {
                 the_reason_of_an_end_never_changes,
                 dropping_the_last_handle_closes,
                 what_waits_fails_when_the_session_ends,
+                a_session_forgets_a_task_that_has_stopped_waiting,
                 the_end_of_a_killed_peer_is_noticed,
                 a_restarted_node_disowns_its_old_sessions,
                 an_idle_session_lives_on,

@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Allowed, Batch, Hello, Mux, SideRole, varint::Decoded};
+use super::{Allowed, Batch, Hello, Mux, SideRole, Waiter, varint::Decoded};
 
 /// The first frame of a peer.
 pub fn transport_mux_hello(bytes: &[u8]) {
@@ -29,7 +29,7 @@ pub fn transport_mux_session(mut bytes: &[u8]) {
         let (piece, rest) = rest.split_at(rest.len().min((*length).into()));
         side.receive(piece);
         bytes = rest;
-        drop(side.poll_accept(&cx));
+        drop(side.poll_accept(Waiter::idle()));
         for channel in 0..4 {
             buffer.clear();
             drop(side.poll_read(channel, &cx, &mut buffer, 16));

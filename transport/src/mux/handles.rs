@@ -9,7 +9,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 
-use super::Mux;
+use super::{Mux, WaitId, Waiter};
 use crate::{
     Address, Channel, ChannelId, ChannelReader, ChannelWriter, CloseCode, PeerIdentity, RawReader, RawWriter,
     ReadError, ResetCode, Session, SessionClosed, SessionStats, WriteError, session::shorten_reason,
@@ -42,9 +42,26 @@ struct MuxWriter<S: Side> {
     channel: u64,
 }
 
+/// Ends a wait when its future is dropped.
+struct WaitGuard<'a, S: Side> {
+    side: &'a S,
+    id: WaitId,
+}
+
+impl<S: Side> Drop for WaitGuard<'_, S> {
+    fn drop(&mut self) {
+        self.side.act(|mux| mux.end_wait(self.id));
+    }
+}
+
 // === impl MuxSession ===
 
 impl<S: Side> MuxSession<S> {
+    async fn wait<T>(&self, poll: fn(&mut Mux, Waiter<'_>) -> Poll<T>) -> T {
+        let guard = WaitGuard { side: &self.side, id: self.side.act(Mux::begin_wait) };
+        poll_fn(|cx| self.side.act(|mux| poll(mux, Waiter { id: guard.id, waker: cx.waker() }))).await
+    }
+
     fn channel(&self, id: u64) -> Channel {
         Channel {
             id: ChannelId(id),
@@ -57,11 +74,11 @@ impl<S: Side> MuxSession<S> {
 #[async_trait]
 impl<S: Side> Session for MuxSession<S> {
     async fn open(&self) -> Result<Channel, SessionClosed> {
-        poll_fn(|cx| self.side.act(|mux| mux.poll_open(cx))).await.map(|id| self.channel(id))
+        self.wait(Mux::poll_open).await.map(|id| self.channel(id))
     }
 
     async fn accept(&self) -> Result<Channel, SessionClosed> {
-        poll_fn(|cx| self.side.act(|mux| mux.poll_accept(cx))).await.map(|id| self.channel(id))
+        self.wait(Mux::poll_accept).await.map(|id| self.channel(id))
     }
 
     fn close(&self, code: CloseCode, reason: &str) {
@@ -69,7 +86,7 @@ impl<S: Side> Session for MuxSession<S> {
     }
 
     async fn closed(&self) -> SessionClosed {
-        poll_fn(|cx| self.side.act(|mux| mux.poll_ended(cx))).await
+        self.wait(Mux::poll_ended).await
     }
 
     fn peer(&self) -> &PeerIdentity {

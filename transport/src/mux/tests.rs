@@ -45,7 +45,7 @@ fn pass(from: &mut Mux, to: &mut Mux, limit: usize) {
 }
 
 fn open(mux: &mut Mux) -> Option<u64> {
-    match mux.poll_open(&cx()) {
+    match mux.poll_open(Waiter::idle()) {
         Poll::Ready(Ok(id)) => Some(id),
         Poll::Ready(Err(_)) | Poll::Pending => None,
     }
@@ -134,7 +134,7 @@ fn what_nobody_will_read_gives_its_window_back() {
             drop_both(&mut pair.dialer, id);
         }
         pair.exchange();
-        assert_eq!(pair.acceptor.poll_accept(&cx()), Poll::Ready(Ok(id)));
+        assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(id)));
         if round % 3 == 1 {
             // Given up by the reader, after it has arrived.
             drop_both(&mut pair.acceptor, id);
@@ -211,9 +211,9 @@ fn the_peers_channels_are_accepted_in_the_order_of_their_opening() {
     let (first, second) = (open(&mut pair.dialer).unwrap(), open(&mut pair.dialer).unwrap());
     write(&mut pair.dialer, second, "x");
     pair.exchange();
-    assert_eq!(pair.acceptor.poll_accept(&cx()), Poll::Ready(Ok(first)));
-    assert_eq!(pair.acceptor.poll_accept(&cx()), Poll::Ready(Ok(second)));
-    assert!(pair.acceptor.poll_accept(&cx()).is_pending());
+    assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(first)));
+    assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(second)));
+    assert!(pair.acceptor.poll_accept(Waiter::idle()).is_pending());
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_channel_that_is_over_makes_room_for_another_and_leaves_nothing() {
     assert_eq!(open(&mut pair.dialer), None);
     pair.dialer.finish(id).unwrap();
     pair.exchange();
-    assert_eq!(pair.acceptor.poll_accept(&cx()), Poll::Ready(Ok(id)));
+    assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(id)));
     for mux in [&mut pair.acceptor, &mut pair.dialer] {
         drop_both(mux, id);
     }
@@ -243,7 +243,7 @@ fn a_hundred_thousand_channels_opened_and_closed_leave_nothing() {
         }
         pair.exchange();
         for id in &ids {
-            assert_eq!(pair.acceptor.poll_accept(&cx()), Poll::Ready(Ok(*id)));
+            assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(*id)));
             assert_eq!(read(&mut pair.acceptor, *id, 100), Poll::Ready(Ok(b"question".to_vec())));
             write(&mut pair.acceptor, *id, "answer");
             pair.acceptor.finish(*id).unwrap();
@@ -356,7 +356,7 @@ fn a_million_hostile_opens_stay_within_the_bounds() {
         keeps_up.receive(&bytes_of(&[Header::Reset { channel, code }, Header::Stop { channel, code }]));
         largest = largest.max(keeps_up.channels.len());
         if channel % 64 == 0 {
-            while let Poll::Ready(Ok(id)) = keeps_up.poll_accept(&cx()) {
+            while let Poll::Ready(Ok(id)) = keeps_up.poll_accept(Waiter::idle()) {
                 drop_both(&mut keeps_up, id);
             }
             keeps_up.take(&mut sink, 1 << 16);

@@ -1,5 +1,13 @@
 //! What sessions promise.
 
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Wake, Waker},
+};
+
 use bytes::{Bytes, BytesMut};
 use qmesh_transport::{CloseCode, Role, SessionClosed};
 use tokio::time::{Instant, sleep};
@@ -83,6 +91,31 @@ pub(crate) async fn what_waits_fails_when_the_session_ends(fixture: &impl Fixtur
     assert_eq!(accept.unwrap_err(), told);
     assert_eq!(read, Err(told.clone().into()));
     assert_eq!(stopped, told.into());
+}
+
+/// A session may serve millions of channels, and the task of each waits for the session's end.
+pub(crate) async fn a_session_forgets_a_task_that_has_stopped_waiting(fixture: &impl Fixture) {
+    struct Task(AtomicBool);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Relaxed);
+        }
+    }
+
+    let (pair, task) = (Pair::new(fixture).await, Arc::new(Task(AtomicBool::new(false))));
+    let waker = Waker::from(Arc::clone(&task));
+    let mut cx = Context::from_waker(&waker);
+    assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());
+    assert!(pair.dialed.accept().as_mut().poll(&mut cx).is_pending());
+    assert_eq!(Arc::strong_count(&task), 2, "the session still has the task's waker");
+
+    // The end of one wait leaves another wait of the same task alone.
+    let mut closed = pair.dialed.closed();
+    assert!(closed.as_mut().poll(&mut cx).is_pending());
+    assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());
+    pair.dialed.close(CODE, "");
+    assert!(task.0.load(Relaxed), "the task was not woken");
 }
 
 pub(crate) async fn the_end_of_a_killed_peer_is_noticed<F: Fixture>(fixture: &F) {
