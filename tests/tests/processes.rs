@@ -95,20 +95,25 @@ impl Lane {
     /// Waits until a killed node is neither in the directory nor has a session.
     async fn gone(&self, name: &str, stalls: &Stalls) -> Gone {
         let killed_at = Instant::now();
-        let (mut known_at, mut connected_at, mut retries) = (killed_at, killed_at, 0);
-        let mut lost_before = stalls.lost();
+        let mut known_at = killed_at;
+        // When the session was first seen to be gone, and the machine's pauses until then. The last look that
+        // found a session would not do: this loop may have paused for long after it.
+        let (mut ended, mut retries) = (None, None);
         loop {
             let is_known = self.client.nodes().iter().any(|node| node.name == name);
             if is_known {
                 known_at = Instant::now();
             }
             if watch::session_age(&self.client, name).is_some() {
-                (connected_at, lost_before) = (Instant::now(), stalls.lost());
-            }
-            if connected_at.elapsed() < PICKED_LATEST + (stalls.lost() - lost_before) {
-                retries = self.client.counts().retries;
-            } else if !is_known {
-                return Gone { after: known_at - killed_at, retries };
+                (ended, retries) = (None, None);
+            } else {
+                let (ended_at, lost_before) = *ended.get_or_insert_with(|| (Instant::now(), stalls.lost()));
+                if ended_at.elapsed() >= PICKED_LATEST + (stalls.lost() - lost_before) {
+                    let retries = *retries.get_or_insert_with(|| self.client.counts().retries);
+                    if !is_known {
+                        return Gone { after: known_at - killed_at, retries };
+                    }
+                }
             }
             sleep(millis(5)).await;
         }
