@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use changes::{Changes, Following};
 pub(crate) use executor::{Executor, Shards};
-pub(crate) use woken::when_woken;
+pub(crate) use woken::{when_woken, when_woken_or};
 
 /// A task that is dropped with its owner.
 #[derive(Debug)]

@@ -37,7 +37,7 @@ use crate::{
     codec::Codec,
     service::RawReply,
     supervisor::Work,
-    task::when_woken,
+    task::{when_woken, when_woken_or},
     telemetry::counters::OneWayTally,
     time::duration::millis,
     wire::{
@@ -84,7 +84,7 @@ impl SendRoom {
 #[derive(Debug)]
 pub(crate) struct ChannelCaller {
     outbox: Outbox<PendingCalls>,
-    /// Wakes the loop that checks the deadlines: a call has an earlier one, or the channel is retired.
+    /// Wakes the loop that checks the deadlines: a new call has the earliest deadline, or the channel is retired.
     deadline_wakeup: Notify,
     /// Notified when one-way sends were acknowledged, when a retired channel has answered its last
     /// call, and when the channel has ended.
@@ -392,7 +392,8 @@ impl ChannelCaller {
             let (writing, watching) = (pin!(self.outbox.write_to(&mut writer)), pin!(self.watch_deadlines()));
             tokio::select! {
                 biased;
-                ended = when_woken(reading.as_mut()) => match ended {
+                // The callers' next calls end a pause. On a busy runtime, the pause's own wake-up comes late.
+                ended = when_woken_or(reading.as_mut(), || self.turns.is_pausing()) => match ended {
                     Ok(()) => channel_end::connection_lost("the service closed the channel"),
                     Err(error) => channel_end::from_read_error(&error),
                 },
@@ -400,9 +401,7 @@ impl ChannelCaller {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
                     Err(error) => {
                         // Replies that have arrived still reach their callers.
-                        while self.turns.is_pausing() {
-                            let _may_have_ended = reading.as_mut().now_or_never();
-                        }
+                        while reading.as_mut().now_or_never().is_none() && self.turns.is_pausing() {}
                         channel_end::from_write_error(&error)
                     }
                 },

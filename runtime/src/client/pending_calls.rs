@@ -154,16 +154,19 @@ impl PendingCalls {
     /// Fails the calls whose deadline has passed, and passes their ids to `cancel`. Returns their callers.
     pub(super) fn expire(&mut self, now: Instant, mut cancel: impl FnMut(usize)) -> Vec<Waker> {
         let mut callers = Vec::new();
+        self.earliest_deadline = None;
         for (id, call) in &mut self.calls {
             if let Some(late) = call.take_if(|call| call.sent.deadline <= now) {
                 cancel(id);
                 callers.extend(
                     self.results[late.result].set(AttemptResult::none(Failure::unanswered_in_time())),
                 );
+            } else if let Some(call) = call {
+                let deadline = call.sent.deadline;
+                self.earliest_deadline =
+                    Some(self.earliest_deadline.map_or(deadline, |known| known.min(deadline)));
             }
         }
-        self.earliest_deadline =
-            self.calls.iter().filter_map(|(_, call)| Some(call.as_ref()?.sent.deadline)).min();
         callers
     }
 

@@ -1,4 +1,4 @@
-//! Saves the polls of a future that was not woken.
+//! Skips the polls of a future that was not woken.
 //!
 //! `select!` polls all of its branches whenever one of them wakes the task. That is costly if a branch needs
 //! a lock to learn that it still has to wait, as the read of a QUIC stream does.
@@ -23,7 +23,15 @@ struct BranchWaker {
 }
 
 /// Polls `branch` once, and then only after it has woken its waker.
-pub(crate) fn when_woken<F: Future>(mut branch: Pin<&mut F>) -> impl Future<Output = F::Output> {
+pub(crate) fn when_woken<F: Future>(branch: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    when_woken_or(branch, || false)
+}
+
+/// Like [`when_woken`], but also polls `branch` whenever `is_due` returns true.
+pub(crate) fn when_woken_or<F: Future>(
+    mut branch: Pin<&mut F>,
+    is_due: impl Fn() -> bool,
+) -> impl Future<Output = F::Output> {
     let mut own: Option<(Arc<BranchWaker>, Waker)> = None;
     poll_fn(move |cx| {
         own.take_if(|(state, _)| !state.task.will_wake(cx.waker()));
@@ -32,7 +40,7 @@ pub(crate) fn when_woken<F: Future>(mut branch: Pin<&mut F>) -> impl Future<Outp
             (Arc::clone(&state), Waker::from(state))
         });
         // The load spares most polls the swap, which takes longer.
-        if state.is_woken.load(Relaxed) && state.is_woken.swap(false, Acquire) {
+        if (state.is_woken.load(Relaxed) && state.is_woken.swap(false, Acquire)) || is_due() {
             branch.as_mut().poll(&mut Context::from_waker(waker))
         } else {
             Poll::Pending
@@ -79,6 +87,16 @@ mod tests {
         };
         assert_eq!(tokio::join!(when_woken(waiting), busy), (Ok(7), ()));
         assert_eq!(polls.get(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_branch_that_is_due_is_polled_without_a_wake_up() {
+        let (is_due, yielding) = (Cell::new(false), pin!(yield_now()));
+        let mut branch = pin!(when_woken_or(yielding, || is_due.get()));
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(branch.as_mut().poll(&mut cx).is_pending());
+        is_due.set(true);
+        assert!(branch.poll(&mut cx).is_ready());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! Ends the calls of a channel after their deadlines.
 //!
-//! Calls have no timers of their own. The channel has one timer, for the first tick after the earliest deadline.
-//! The timer does not run at every tick: if a process sleeps with a timer that near, the kernel has to set the
-//! hardware's timer anew, which costs a lone call about a microsecond on a virtual machine.
+//! Calls have no timers of their own. The channel checks their deadlines at ticks, which are 5 ms apart, and
+//! sleeps until the first tick after the earliest deadline. A timer for every tick would cost a lone call about a
+//! microsecond on a virtual machine, because the kernel sets the hardware's timer anew for each short sleep.
 
 use std::{future::pending, sync::atomic::Ordering::Relaxed, task::Waker, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::{
 use super::{ChannelCaller, cancel};
 use crate::config::deadline_after;
 
-/// How much later than its deadline a call may fail.
+/// The time between two ticks. A call may fail that much later than its deadline.
 const TICK: Duration = Duration::from_millis(5);
 
 impl ChannelCaller {
@@ -37,7 +37,7 @@ impl ChannelCaller {
         }
     }
 
-    /// Returns the time with which it has compared the deadlines.
+    /// Fails the late calls. Returns the time of the check.
     async fn end_late_calls(&self) -> Instant {
         if self.turns.is_pausing() {
             // Replies that were read have their turn first.
