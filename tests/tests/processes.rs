@@ -96,8 +96,7 @@ impl Lane {
     async fn gone(&self, name: &str, stalls: &Stalls) -> Gone {
         let killed_at = Instant::now();
         let mut known_at = killed_at;
-        // When the session was first seen to be gone, and the machine's pauses until then. The last look that
-        // found a session would not do: this loop may have paused for long after it.
+        // The time of the first look that found no session, and the machine's pauses until then.
         let (mut ended, mut retries) = (None, None);
         loop {
             let is_known = self.client.nodes().iter().any(|node| node.name == name);
@@ -108,11 +107,12 @@ impl Lane {
                 (ended, retries) = (None, None);
             } else {
                 let (ended_at, lost_before) = *ended.get_or_insert_with(|| (Instant::now(), stalls.lost()));
-                if ended_at.elapsed() >= PICKED_LATEST + (stalls.lost() - lost_before) {
-                    let retries = *retries.get_or_insert_with(|| self.client.counts().retries);
-                    if !is_known {
-                        return Gone { after: known_at - killed_at, retries };
-                    }
+                // Two looks in a row must find the time over, because `stalls` may learn of a pause after this loop.
+                match retries {
+                    _ if ended_at.elapsed() < PICKED_LATEST + (stalls.lost() - lost_before) => retries = None,
+                    None => retries = Some(self.client.counts().retries),
+                    Some(_) if is_known => {}
+                    Some(retries) => return Gone { after: known_at - killed_at, retries },
                 }
             }
             sleep(millis(5)).await;

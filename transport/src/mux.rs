@@ -136,7 +136,7 @@ impl Mux {
         self.last_wait
     }
 
-    /// Drops the waker of a wait, which would keep its task's memory.
+    /// Drops the waker of a wait, which would otherwise keep its task's memory.
     fn end_wait(&mut self, id: WaitId) {
         for waiting in [&mut self.opening, &mut self.accepting, &mut self.ending] {
             waiting.forget(id);

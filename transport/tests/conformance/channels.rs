@@ -1,13 +1,13 @@
 //! What every channel promises.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::Arc, task::Context, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, future::join_all};
 use qmesh_transport::{Channel, CloseCode, ReadError, ResetCode, Session, WriteError};
 use tokio::time::timeout;
 
-use super::{Fixture, Pair, read_all, talk};
+use super::{Fixture, Pair, read_all, sessions::Task, talk};
 
 const CODE: ResetCode = ResetCode(77);
 
@@ -191,7 +191,9 @@ pub(crate) async fn a_channel_beyond_the_limit_waits_until_others_are_over<F: Fi
         channel.writer.write_all(Bytes::from_static(b"x")).await.unwrap();
         open.push((channel, pair.accepted.accept().await.unwrap()));
     }
-    assert!(pair.dialed.open().now_or_never().is_none());
+    let task = Arc::new(Task::default());
+    assert!(pair.dialed.open().poll_unpin(&mut Context::from_waker(&Arc::clone(&task).into())).is_pending());
+    assert_eq!(Arc::strong_count(&task), 1, "the session still has the waker of a wait that was given up");
     drop(open);
     pair.dialed.open().await.unwrap();
 }

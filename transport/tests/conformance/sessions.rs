@@ -16,6 +16,16 @@ use super::{Fixture, Pair, mesh, talk};
 
 const CODE: CloseCode = CloseCode(99);
 
+/// A task that only notes that it was woken.
+#[derive(Default)]
+pub(super) struct Task(AtomicBool);
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
 pub(crate) async fn both_sides_know_whom_they_talk_to<F: Fixture>(fixture: &F) {
     let mesh = mesh();
     let (ours, theirs) = (mesh.credentials("a").unwrap(), mesh.credentials("b").unwrap());
@@ -95,15 +105,7 @@ pub(crate) async fn what_waits_fails_when_the_session_ends(fixture: &impl Fixtur
 
 /// A session may serve millions of channels, and the task of each waits for the session's end.
 pub(crate) async fn a_session_forgets_a_task_that_has_stopped_waiting(fixture: &impl Fixture) {
-    struct Task(AtomicBool);
-
-    impl Wake for Task {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, Relaxed);
-        }
-    }
-
-    let (pair, task) = (Pair::new(fixture).await, Arc::new(Task(AtomicBool::new(false))));
+    let (pair, task) = (Pair::new(fixture).await, Arc::new(Task::default()));
     let waker = Waker::from(Arc::clone(&task));
     let mut cx = Context::from_waker(&waker);
     assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());
