@@ -121,31 +121,31 @@ fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(24_333))]
+#[library_benchmark(config = within(22_783))]
 #[bench::one_at_a_time(there())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(24_351))]
+#[library_benchmark(config = within(22_803))]
 #[bench::one_at_a_time(keeping(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(52_249))]
+#[library_benchmark(config = within(50_770))]
 #[bench::one_at_a_time(keeping(1_000_000))]
 fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(24_879))]
+#[library_benchmark(config = within(23_336))]
 #[bench::one_at_a_time(unsampled())]
 fn call_unsampled(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(39_126))]
+#[library_benchmark(config = within(38_299))]
 #[bench::one_at_a_time(layered())]
 fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
@@ -157,20 +157,20 @@ fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(951))]
+#[library_benchmark(config = within(889))]
 #[bench::flat_out(there())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(8_778))]
+#[library_benchmark(config = over_quic_within(8_735))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_113))]
+#[library_benchmark(config = over_quic_within(2_096))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::send))]
 fn send_over_quic(nodes: Loopback) -> Loopback {
     nodes.send(black_box(TIMES_OVER_QUIC));
