@@ -81,8 +81,8 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             Err(error) => error.to_string(),
         },
         Ok(Ok(Some(RawFrame { kind, .. }))) => FrameError::Unexpected(kind).to_string(),
-        // The peer has closed the channel before its first frame.
-        Ok(Ok(None)) => return,
+        // The peer has closed the channel, or given it up, before its first frame.
+        Ok(Ok(None) | Err(FrameError::Read(_))) => return,
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no first frame in time".to_owned(),
     };
