@@ -10,7 +10,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -24,6 +23,9 @@ from functools import partial
 from typing import Any, Literal, NoReturn, TypeVar
 
 from playwright.sync_api import Browser, Route, sync_playwright
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from ports import free_port
 
 Found = TypeVar("Found")
 
@@ -122,12 +124,6 @@ def fail(what: str) -> NoReturn:
 def check(holds: object, what: str) -> None:
     if not holds:
         fail(what)
-
-
-def port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
 
 
 def wait(what: str, ready: Callable[[], Found], seconds: float = 30) -> Found:
@@ -264,7 +260,7 @@ def refusals(url: str) -> None:
 
 def refuses_to_start(mesh: Mesh) -> None:
     """On an address that others reach, there is no console without a token."""
-    command = [mesh.qmesh, "serve", "clock.Clock", "--name", "open", "--data-dir", mesh.data, "--console", f"0.0.0.0:{port()}"]
+    command = [mesh.qmesh, "serve", "clock.Clock", "--name", "open", "--data-dir", mesh.data, "--console", f"0.0.0.0:{free_port()}"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=30)
     check(ended.returncode == 2 and "token" in ended.stderr, f"a console for everybody: {ended}")
 
@@ -741,7 +737,7 @@ def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
     file = os.path.join(data, "token")
     with open(file, "w") as written:
         written.write(f"{TOKEN}\n")
-    at = port()
+    at = free_port()
     mesh.serve("clock.Clock", "guarded", "--console", f"0.0.0.0:{at}", "--console-token-file", file)
     url = f"http://127.0.0.1:{at}/"
     check(ask(url, "nodes")[0] == 401, "no token is needed")
@@ -905,7 +901,7 @@ def messages_are_shown(browser: Browser, qmesh: str) -> None:
     with tempfile.TemporaryDirectory() as data:
         mesh = Mesh(qmesh, data)
         try:
-            url = mesh.serve("clock.Clock", "asked", "--console", str(port())) or ""
+            url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
             for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back):
                 began = time.monotonic()
                 shows(browser, mesh, url)
@@ -928,7 +924,7 @@ def pictures(browser: Browser, url: str, folder: str) -> None:
 def main() -> None:
     qmesh = os.path.abspath(sys.argv[1])
     with tempfile.TemporaryDirectory() as data, sync_playwright() as playwright:
-        mesh, at = Mesh(qmesh, data), port()
+        mesh, at = Mesh(qmesh, data), free_port()
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER)
         try:
             url = mesh.serve("clock.Clock", "asked", "--console", str(at)) or ""

@@ -18,8 +18,10 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "telemetry"))
 import prometheus
+from ports import free_port
 
 ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
 FOLDER = os.path.join(ROOT, "examples/deploy/grafana/dashboards")
@@ -148,7 +150,7 @@ def main() -> None:
     unseen = [metric for metric in documented() if not re.search(rf"\b{metric}(_total|_seconds|_bytes|_ratio|_bucket|_count)*\b", shown)]
     check(not unseen, f"no panel shows {unseen}")
     with tempfile.TemporaryDirectory() as data:
-        ports = [prometheus.port() for _ in range(6)]
+        ports = [free_port() for _ in range(6)]
         processes: list[subprocess.Popen[bytes]] = []
         try:
             processes.extend(start(qmesh, data, ports))

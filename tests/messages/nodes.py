@@ -6,8 +6,10 @@ import sys
 from dataclasses import dataclass
 from typing import Any
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tunnels"))
-from programs import PATIENCE, Stage, accepts, free_port, run, stage, wait
+from ports import free_port
+from programs import PATIENCE, Stage, accepts, run, stage, wait
 
 __all__ = ["PATIENCE", "Mesh", "Node", "accepts", "agree", "free_port", "run", "seeds", "stage", "wait"]
 

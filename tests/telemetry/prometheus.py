@@ -8,17 +8,18 @@ QMESH is the binary. It needs `prometheus` and `promtool`.
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import tempfile
 import time
-import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from concurrent import futures
 from typing import Any, NoReturn, TypeVar
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from ports import free_port
 
 Found = TypeVar("Found")
 
@@ -28,6 +29,8 @@ SECONDS = 20
 WINDOW = 16
 # A scrape may take so long, which is also the time between two.
 SCRAPE = 1
+# How many seconds `wait` waits. Builds run beside this test, and may hold up the disk.
+PATIENCE = 60
 
 
 def fail(what: str) -> NoReturn:
@@ -39,12 +42,6 @@ def check(holds: object, what: str) -> None:
         fail(what)
 
 
-def port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
-
-
 def get(url: str) -> str:
     with urllib.request.urlopen(url, timeout=5) as response:
         return str(response.read(), "utf-8")
@@ -52,14 +49,15 @@ def get(url: str) -> str:
 
 def wait(what: str, ready: Callable[[], Found], right: Callable[[Found], bool] = bool) -> Found:
     """Waits until what is found is right, and returns it."""
-    found: Found | None = None
-    for _ in range(200):
+    found: Found | OSError | None = None
+    end = time.monotonic() + PATIENCE
+    while time.monotonic() < end:
         try:
             found = ready()
             if right(found):
                 return found
-        except (urllib.error.URLError, OSError):
-            pass
+        except OSError as error:
+            found = error
         time.sleep(0.1)
     fail(f"no {what}: {found}")
 
@@ -109,9 +107,9 @@ def scrape(data: str, targets: list[str], at: int) -> subprocess.Popen[bytes]:
             f"--config.file={config}",
             f"--storage.tsdb.path={data}/tsdb",
             f"--web.listen-address=127.0.0.1:{at}",
+            "--log.level=warn",
         ],
         stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
     )
 
 
@@ -152,7 +150,7 @@ def rate_is_right(base: str, count: str, calls: list[tuple[float, float]], end: 
 def main() -> None:
     qmesh = os.path.abspath(sys.argv[1])
     with tempfile.TemporaryDirectory() as data:
-        ports = [port(), port(), port()]
+        ports = [free_port(), free_port(), free_port()]
         processes = []
         try:
             processes.append(serve(qmesh, data, "clock.Clock", "asked", ports[0]))

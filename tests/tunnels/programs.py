@@ -28,6 +28,9 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, NoReturn, TypeVar
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from ports import free_port
+
 PATIENCE = 30
 BULK_BYTES = 256 << 20
 
@@ -46,13 +49,6 @@ def wait(what: str, ready: Callable[[], object]) -> None:
     while not ready():
         check(time.monotonic() < end, f"{what}: not within {PATIENCE} s")
         time.sleep(0.05)
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def accepts(port: int) -> bool:

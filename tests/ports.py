@@ -1,0 +1,37 @@
+"""Ports for the programs that a test starts."""
+
+import errno
+import random
+import socket
+from collections.abc import Iterator
+
+FIRST = 10_000
+
+
+def candidates() -> Iterator[int]:
+    """Each port once, and none that the system gives to a socket that names no port."""
+    with open("/proc/sys/net/ipv4/ip_local_port_range") as file:
+        low, high = map(int, file.read().split())
+    ports = [port for port in range(FIRST, 1 << 16) if not low <= port <= high]
+    random.shuffle(ports)
+    yield from ports
+
+
+UNUSED = candidates()
+
+
+def free_port() -> int:
+    """A TCP port that is free, and stays free until the test's program listens there.
+
+    A port from `bind(0)` would not stay free: the system may give it to the next node, or return it again.
+    """
+    for port in UNUSED:
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                continue
+        return port
+    raise OSError(f"no port from {FIRST} on is free outside net.ipv4.ip_local_port_range; make that range smaller")
