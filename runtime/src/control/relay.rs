@@ -22,7 +22,7 @@ use crate::{
     },
     service::ServedStream,
     wire::{
-        frame::{Frames, kind},
+        frame::{FrameError, Frames, kind},
         framed,
         link::Link,
         messages::Open,
@@ -68,7 +68,7 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
             elsewhere(node, guest, request, frames, writer).await;
         }
         // The channel was cancelled before its first frame.
-        Ok(Ok(None)) => {}
+        Ok(Ok(None) | Err(FrameError::Read(_))) => {}
         Ok(Err(_)) | Err(_) => {
             frames.stop(ResetCode::PROTOCOL);
             node.counters().broken_channel();

@@ -210,16 +210,18 @@ async fn a_service_that_has_no_place_says_so() {
 
 #[tokio::test(start_paused = true)]
 async fn a_channel_that_is_given_up_before_its_first_frame_is_not_broken() {
-    let mesh = TestMesh::new();
-    let node = mesh.node("node-0").start().await.unwrap();
-    let caller = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
-    let (session, _control) = caller.introduce("tests").await.unwrap();
-    let given_up = stranger::open(&*session, vec![kind::OPEN]).await.unwrap();
-    sleep(millis(100)).await;
-    drop(given_up);
-    sleep(millis(100)).await;
-    assert_eq!(node.counts().broken_channels, 0);
-    node.shutdown().await;
+    for caller in [Stranger::in_memory, Stranger::guest_in_memory] {
+        let mesh = TestMesh::new();
+        let node = mesh.node("node-0").start().await.unwrap();
+        let caller = caller(&mesh.network, &mesh.identity, "node-0").unwrap();
+        let (session, _control) = caller.introduce("tests").await.unwrap();
+        let given_up = stranger::open(&*session, vec![kind::OPEN]).await.unwrap();
+        sleep(millis(100)).await;
+        drop(given_up);
+        sleep(millis(100)).await;
+        assert_eq!(node.counts().broken_channels, 0);
+        node.shutdown().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
