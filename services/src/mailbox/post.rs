@@ -123,7 +123,8 @@ impl Post {
                     _ if is_tick => office.tick(),
                     _ => {}
                 }
-                (0..64).for_each(|_| office.run_timer(self.now()));
+                let now = self.now();
+                (0..64).for_each(|_| office.run_timer(now));
                 (office.has_work(), office.next_timer())
             };
             if is_tick {
