@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use qmesh::testing::{Fault, Mesh};
 use qmesh_services::mailbox::{DeadReason, Embedded, MailboxService, Mailboxes, Message, Settings};
@@ -10,6 +11,11 @@ use tokio::time::sleep;
 use crate::scene::{Scene, secs, text};
 
 const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
+
+/// A payload whose end lies in a block, from format 3 on.
+fn with_a_tail() -> Vec<u8> {
+    (0..251).cycle().take(16 << 10).collect()
+}
 
 /// Writes a file of the present format to `QMESH_WRITE_MAILBOXES`, for the test below. A new format gets a new file.
 #[tokio::test(start_paused = true)]
@@ -27,6 +33,7 @@ async fn write_a_file_of_the_present_format() {
     batch.remove(0).reject("no").await.unwrap();
     batch.remove(0).fail("later").await.unwrap();
     bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOR_EVER)).await.unwrap();
+    bob.mail.send(Message::to("bob/tail", with_a_tail()).ttl(FOR_EVER)).await.unwrap();
     // The tables take over what the journal has.
     post.shutdown().await;
     let post = scene.post("post", |_| {}).await;
@@ -51,7 +58,14 @@ async fn a_file_of_format_2_opens_whole() {
     opens_whole(include_bytes!("mailboxes-2.db.zst")).await;
 }
 
-async fn opens_whole(packed: &[u8]) {
+#[tokio::test(start_paused = true)]
+async fn a_file_of_format_3_opens_whole() {
+    let tails = opens_whole(include_bytes!("mailboxes-3.db.zst")).await;
+    assert!(tails == [with_a_tail()]);
+}
+
+/// Checks what the files of all formats have. Returns the payloads of `bob/tail`.
+async fn opens_whole(packed: &[u8]) -> Vec<Bytes> {
     let scene = Scene::new();
     std::fs::write(scene.file("post"), zstd::decode_all(packed).unwrap()).unwrap();
     // The first start gives the file the present format.
@@ -73,6 +87,7 @@ async fn opens_whole(packed: &[u8]) {
     assert_eq!((dead.reason, &*dead.detail), (DeadReason::Rejected, "no"));
     assert_eq!(bob.peek("bob/large").await[0].payload, vec![7; 20_000]);
     assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the rule for senders is there");
+    bob.peek("bob/tail").await.into_iter().map(|one| one.message.payload).collect()
 }
 
 #[tokio::test(start_paused = true)]

@@ -159,8 +159,13 @@ async fn blocks_of_many_small_rows_agree_with_a_map_also_after_a_power_cut() {
 }
 
 #[tokio::test]
-async fn a_power_cut_at_any_sync_of_the_upgrade_from_format_1_loses_nothing() {
-    let old = zstd::decode_all(&include_bytes!("../../../tests/messages/mailboxes-1.db.zst")[..]).unwrap();
+async fn a_power_cut_at_any_sync_of_an_upgrade_loses_nothing() {
+    upgrade_with_power_cuts(include_bytes!("../../../tests/messages/mailboxes-1.db.zst")).await;
+    upgrade_with_power_cuts(include_bytes!("../../../tests/messages/mailboxes-2.db.zst")).await;
+}
+
+async fn upgrade_with_power_cuts(packed: &[u8]) {
+    let old = zstd::decode_all(packed).unwrap();
     let disk = |fails_at| {
         Disk(Arc::new(Mutex::new(Platter { cached: old.clone(), synced: old.clone(), fails_at, syncs: 0 })))
     };
@@ -179,6 +184,17 @@ async fn a_power_cut_at_any_sync_of_the_upgrade_from_format_1_loses_nothing() {
     for disk in cut_off.iter().flat_map(|disk| [disk; 4]) {
         assert!(rows(disk.after_power_cut(&mut rng)).await == expected);
     }
+}
+
+#[tokio::test]
+async fn bodies_a_little_above_a_power_of_two_waste_no_pages() {
+    let (disk, body) = (Disk::default(), Bytes::from(vec![7; (16 << 10) + 100]));
+    let mut store = Embedded::on(disk.clone()).unwrap();
+    let change = Change::Set { entry: Bytes::new(), body: Some(body.clone()) };
+    apply(&mut store, (0..200).map(|at| (key("a", at), change.clone())).collect(), &[]).await;
+    let is_used = |page: &&[u8]| page.iter().any(|byte| *byte != 0);
+    let used = disk.0.lock().synced.chunks(4096).filter(is_used).count() * 4096;
+    assert!((200 * body.len()..220 * body.len()).contains(&used), "{used} bytes");
 }
 
 #[tokio::test]

@@ -6,8 +6,6 @@ use std::io;
 
 use crate::mailbox::Seq;
 
-/// The length that says that a body is in the table of bodies.
-const APART: u32 = u32::MAX;
 /// The bytes of a row before its entry: `at`, `origin`, and the lengths of entry and body.
 const HEAD_BYTES: usize = 20;
 
@@ -16,32 +14,36 @@ const HEAD_BYTES: usize = 20;
 pub(super) struct Packed<'a> {
     pub(super) seq: Seq,
     pub(super) entry: &'a [u8],
-    /// `None` if the body is in the table of bodies.
-    pub(super) body: Option<&'a [u8]>,
+    /// Whether the body begins with pieces in the table of bodies.
+    pub(super) has_pieces: bool,
+    /// The rest of the body.
+    pub(super) tail: &'a [u8],
 }
 
 impl<'a> Packed<'a> {
     pub(super) fn bytes(&self) -> usize {
-        HEAD_BYTES + self.entry.len() + self.body.map_or(0, <[u8]>::len)
+        HEAD_BYTES + self.entry.len() + self.tail.len()
     }
 
     pub(super) fn put(&self, block: &mut Vec<u8>) {
-        let length = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(APART);
+        let length = |bytes: &[u8]| i32::try_from(bytes.len()).unwrap_or(i32::MAX).cast_unsigned();
+        let tail = if self.has_pieces { !length(self.tail) } else { length(self.tail) };
         block.extend(self.seq.at.to_le_bytes());
-        for number in [self.seq.origin, length(self.entry), self.body.map_or(APART, length)] {
+        for number in [self.seq.origin, length(self.entry), tail] {
             block.extend(number.to_le_bytes());
         }
         block.extend_from_slice(self.entry);
-        block.extend_from_slice(self.body.unwrap_or_default());
+        block.extend_from_slice(self.tail);
     }
 
     fn take(block: &mut &'a [u8]) -> Option<Self> {
         let at = u64::from_le_bytes(*block.split_off(..8)?.first_chunk()?);
         let mut number = || Some(u32::from_le_bytes(*block.split_off(..4)?.first_chunk()?));
-        let (origin, entry, body) = (number()?, number()?, number()?);
+        let (origin, entry, tail) = (number()?, number()?, number()?);
         let entry = block.split_off(..entry as usize)?;
-        let body = if body == APART { None } else { Some(block.split_off(..body as usize)?) };
-        Some(Self { seq: Seq { at, origin }, entry, body })
+        let has_pieces = tail.cast_signed() < 0;
+        let tail = block.split_off(..if has_pieces { !tail } else { tail } as usize)?;
+        Some(Self { seq: Seq { at, origin }, entry, has_pieces, tail })
     }
 }
 
@@ -69,8 +71,9 @@ pub fn services_block(bytes: &[u8]) {
     if let Ok(rows) = rows(bytes) {
         assert_eq!(written(&rows), bytes);
     }
-    let (entry, body) = bytes.split_at(bytes.len() / 3);
-    let both = [None, Some(body)].map(|body| Packed { seq: Seq { at: 1, origin: 2 }, entry, body });
+    let (entry, tail) = bytes.split_at(bytes.len() / 3);
+    let both =
+        [true, false].map(|has_pieces| Packed { seq: Seq { at: 1, origin: 2 }, entry, has_pieces, tail });
     let block = written(&both);
     assert_eq!(rows(&block).ok(), Some(both.to_vec()));
     assert!(rows(&block[..block.len() - 1]).is_err());

@@ -74,24 +74,23 @@ impl<'t> Writer<'t> {
         change: Latest<'_>,
     ) -> Result<(), redb::Error> {
         if let Latest::Set { entry, body: None } = change {
-            return self.add(mailbox, Packed { seq, entry, body: old.map_or(Some(&[]), |old| old.body) });
+            let (has_pieces, tail) = old.map_or((false, &[][..]), |old| (old.has_pieces, old.tail));
+            return self.add(mailbox, Packed { seq, entry, has_pieces, tail });
         }
         let mut number = 0;
-        while old.is_some_and(|old| old.body.is_none())
+        while old.is_some_and(|old| old.has_pieces)
             && let Some(piece) = self.bodies.remove((mailbox, seq.at, seq.origin, number))?
         {
             self.stored_bytes = self.stored_bytes.saturating_sub(piece.value().len() as u64);
             number += 1;
         }
         let Latest::Set { entry, body: Some(body) } = change else { return Ok(()) };
-        if body.len() <= SMALL_BODY_BYTES {
-            return self.add(mailbox, Packed { seq, entry, body: Some(body) });
-        }
-        for (number, piece) in (0..).zip(pieces(body)) {
+        let mut tail = body;
+        for (number, piece) in (0..).zip(std::iter::from_fn(|| take_piece(&mut tail))) {
             self.bodies.insert((mailbox, seq.at, seq.origin, number), piece)?;
+            self.stored_bytes += piece.len() as u64;
         }
-        self.stored_bytes += body.len() as u64;
-        self.add(mailbox, Packed { seq, entry, body: None })
+        self.add(mailbox, Packed { seq, entry, has_pieces: tail.len() < body.len(), tail })
     }
 
     fn add(&mut self, mailbox: &str, row: Packed<'_>) -> Result<(), redb::Error> {
@@ -124,7 +123,8 @@ impl<'t> Writer<'t> {
             if mailbox != current {
                 self.end_block(&std::mem::replace(&mut current, mailbox.to_owned()))?;
             }
-            self.add(mailbox, Packed { seq: Seq { at, origin }, entry: entry.value(), body: None })?;
+            let seq = Seq { at, origin };
+            self.add(mailbox, Packed { seq, entry: entry.value(), has_pieces: true, tail: &[] })?;
         }
         self.end_block(&current)?;
         for found in self.bodies.iter()? {
@@ -135,11 +135,12 @@ impl<'t> Writer<'t> {
     }
 }
 
-/// Cuts a body into pieces that fill their pages. As a whole, a body of 16 KiB would take 32 KiB.
-fn pieces(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let page = 1 << (body.len() + PAGE_OVERHEAD).ilog2();
-        let length = if page < PAGE_BYTES { body.len() } else { page - PAGE_OVERHEAD };
-        body.split_off(..length).filter(|piece| !piece.is_empty())
-    })
+/// Takes a piece that fills its page, unless the body is small enough for a block. As a whole, a body of 16 KiB would
+/// take 32 KiB. A small tail would take a page of its own between two large pieces.
+fn take_piece<'a>(body: &mut &'a [u8]) -> Option<&'a [u8]> {
+    if body.len() <= SMALL_BODY_BYTES {
+        return None;
+    }
+    let page = 1 << (body.len() + PAGE_OVERHEAD).ilog2();
+    body.split_off(..if page < PAGE_BYTES { body.len() } else { page - PAGE_OVERHEAD })
 }

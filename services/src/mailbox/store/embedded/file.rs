@@ -24,7 +24,7 @@ pub(super) const PAGE_BYTES: usize = 4096;
 /// Where the journal is. The pages of redb come after it.
 pub(super) const JOURNAL: Range<u64> = PAGE_BYTES as u64..4 << 20;
 /// The version of the file. Every later version of qmesh reads it.
-pub(super) const FORMAT: u32 = 2;
+pub(super) const FORMAT: u32 = 3;
 /// The first bytes of the head. The format follows.
 const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
 

@@ -2,23 +2,33 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use crate::mailbox::{Change, RowKey, Seq, sorted::Sorted};
+use bytes::Bytes;
+
+use crate::mailbox::{Change, RowKey, Seq, sorted::Sorted, store::SMALL_BODY_BYTES};
 
 /// How much memory is kept from one commit to the next.
 const KEPT_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(super) struct Recent {
-    /// Copies of all entries and bodies: the bytes of a change may be a small part of a large buffer.
+    /// Copies of entries and bodies: the bytes of a change may be a small part of a large buffer.
     bytes: Vec<u8>,
+    /// The large bodies of a batch that goes to the tables at once.
+    shared: Vec<Bytes>,
     /// `None` is a deleted row.
     mailboxes: BTreeMap<Arc<str>, Sorted<Seq, Option<Places>>>,
 }
 
-/// Where the parts of a row are in the bytes.
+/// Where the parts of a row are.
 struct Places {
     entry: Range<usize>,
-    body: Option<Range<usize>>,
+    body: Option<BodyPlace>,
+}
+
+#[derive(Clone)]
+enum BodyPlace {
+    Copied(Range<usize>),
+    Shared(usize),
 }
 
 /// The last change of a row.
@@ -37,7 +47,8 @@ impl Recent {
         self.mailboxes.is_empty()
     }
 
-    pub(super) fn note(&mut self, changes: &[(RowKey, Change)]) {
+    /// Takes a batch. Unless it is kept beyond the present write, its large bodies are not copied.
+    pub(super) fn note(&mut self, changes: &[(RowKey, Change)], is_kept: bool) {
         let mut keep = |part: &[u8]| {
             self.bytes.extend_from_slice(part);
             self.bytes.len() - part.len()..self.bytes.len()
@@ -49,10 +60,17 @@ impl Recent {
                     rows.insert(*seq, None);
                     continue;
                 };
-                let body = body.as_deref().map(&mut keep).or_else(|| match rows.get(*seq)? {
-                    Some(known) => known.body.clone(),
-                    None => Some(0..0),
-                });
+                let body = match body {
+                    Some(body) if !is_kept && body.len() > SMALL_BODY_BYTES => {
+                        self.shared.push(body.clone());
+                        Some(BodyPlace::Shared(self.shared.len() - 1))
+                    }
+                    Some(body) => Some(BodyPlace::Copied(keep(body))),
+                    None => rows.get(*seq).and_then(|known| match known {
+                        Some(known) => known.body.clone(),
+                        None => Some(BodyPlace::Copied(0..0)),
+                    }),
+                };
                 rows.insert(*seq, Some(Places { entry: keep(entry), body }));
             }
         }
@@ -71,6 +89,7 @@ impl Recent {
 
     pub(super) fn clear(&mut self) {
         self.mailboxes.clear();
+        self.shared = Vec::new();
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
     }
@@ -78,7 +97,10 @@ impl Recent {
     fn latest(&self, places: Option<&Places>) -> Latest<'_> {
         places.map_or(Latest::Deleted, |Places { entry, body }| Latest::Set {
             entry: &self.bytes[entry.clone()],
-            body: body.clone().map(|body| &self.bytes[body]),
+            body: body.clone().map(|body| match body {
+                BodyPlace::Copied(range) => &self.bytes[range],
+                BodyPlace::Shared(number) => &self.shared[number],
+            }),
         })
     }
 }

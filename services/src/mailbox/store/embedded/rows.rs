@@ -46,7 +46,7 @@ impl Rows {
         };
         let mut rows =
             Self { tables, journal: Journal::new(disk, 0), recent: Recent::default(), file, is_idle: false };
-        rows.recent.note(&changes);
+        rows.recent.note(&changes, false);
         // Also without changes: whole records may lie behind a torn one.
         rows.begin_epoch()?;
         Ok(Ok(rows))
@@ -58,7 +58,7 @@ impl Rows {
     ) -> Result<Applied, redb::Error> {
         let was_idle = std::mem::replace(&mut self.is_idle, changes.is_empty() && reads.is_empty());
         let is_in_journal = changes.is_empty() || self.journal.append(&changes)?;
-        self.recent.note(&changes);
+        self.recent.note(&changes, is_in_journal);
         if !is_in_journal {
             self.begin_epoch()?;
         } else if is_synced {

@@ -111,13 +111,15 @@ impl Reader {
         let found = self.blocks.range(blocks_from(mailbox, *seq))?.next().transpose()?;
         let block = found.as_ref().map_or(&[][..], |(_, block)| block.value());
         let Some(row) = rows(block)?.into_iter().find(|row| row.seq == *seq) else { return Ok(None) };
-        let mut body = row.body.unwrap_or_default().to_vec();
-        if row.body.is_none() {
+        let mut body = Vec::new();
+        if row.has_pieces {
             let piece = |number| (&**mailbox, seq.at, seq.origin, number);
             for piece in self.bodies.range(piece(0)..=piece(u8::MAX))? {
                 body.extend_from_slice(piece?.1.value());
             }
         }
+        body.reserve_exact(row.tail.len());
+        body.extend_from_slice(row.tail);
         Ok(Some(Row { seq: *seq, entry: Bytes::copy_from_slice(row.entry), body: body.into() }))
     }
 
