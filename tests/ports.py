@@ -5,7 +5,8 @@ import random
 import socket
 from collections.abc import Iterator
 
-FIRST = 10_000
+# Browsers refuse some ports up to 10,080.
+FIRST = 11_000
 
 
 def candidates() -> Iterator[int]:
