@@ -234,9 +234,11 @@ impl Office {
         // Pages are half empty at worst.
         let needed = self.limits.disk_reserve.saturating_add(2 * (self.unstored_bytes + bytes));
         match self.free_bytes.filter(|free| *free < needed) {
-            Some(free) => {
-                Err(MailboxError::Full(format!("the disk of {} has only {} MiB free", self.name, free >> 20)))
-            }
+            Some(free) => Err(MailboxError::Full(format!(
+                "the disk of {} has only {} MiB free for new messages",
+                self.name,
+                free >> 20
+            ))),
             None => Ok(()),
         }
     }

@@ -340,7 +340,7 @@ impl Mailbox for Keeper {
         let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
         let check = |office: &Office| {
             rights.check_receive(mailbox, office.settings(mailbox))?;
-            // A store may write a small message again when its entry changes.
+            // A store may write a small message, or the end of a large one, again when its entry changes.
             let all = office.mailboxes.get(mailbox).filter(|_| id.is_none());
             all.map_or(Ok(()), |postbox| office.check_disk(postbox.small_dead_bytes()))
         };

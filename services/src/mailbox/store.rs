@@ -101,7 +101,8 @@ pub struct Applied {
     pub rows: Vec<Option<Row>>,
     /// The mailboxes that another instance has taken. Their changes were not made.
     pub lost: Vec<Arc<str>>,
-    /// How many bytes of the disk are free, if the store knows.
+    /// How many bytes of the disk are free for new rows, if the store knows. The room that it needs to change its rows
+    /// does not count.
     pub free_bytes: Option<u64>,
 }
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use qmesh::{Outcome, prelude::*};
-use qmesh_services::mailbox::{MailboxError, Mailboxes, Message};
+use qmesh_services::mailbox::{MailboxError, Mailboxes, Message, Receive};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -217,6 +217,36 @@ async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
     while let Err(error) = mail.send(Message::to("bob", vec![1; 100_000])).await {
         assert!(Instant::now() < end, "{error}");
         sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// A change of an entry writes its block again, with small bodies and the tails of large ones.
+#[tokio::test]
+#[ignore = "mounts a file system, which needs root"]
+async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
+    for bytes in [900, 4700] {
+        let host = Host::new();
+        let _disk = SmallDisk::mount(&host);
+        let _post = host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "8"]].concat()).await;
+        let node = bob(&host).await;
+        let (mail, mut stored) = (Mailboxes::new(&node), 0);
+        let error = loop {
+            let send = |mail: Mailboxes| async move { mail.send(Message::to("bob", vec![1; bytes])).await };
+            let sent = JoinSet::from_iter((0..64).map(|_| send(mail.clone()))).join_all().await;
+            stored += sent.iter().flatten().count() as u64;
+            if let Some(error) = sent.into_iter().find_map(Result::err) {
+                break error;
+            }
+        };
+        assert!(matches!(error, MailboxError::Full(_)) && stored > 5000, "{error} after {stored} messages");
+        let mut left = stored;
+        while left > 0 {
+            let batch = mail.fetch(Receive::of("bob").prefetch(256), Duration::ZERO).await.unwrap();
+            left -= batch.len() as u64;
+            let rejected = JoinSet::from_iter(batch.into_iter().map(|one| one.reject("no"))).join_all().await;
+            rejected.into_iter().for_each(Result::unwrap);
+        }
+        assert_eq!(mail.purge("bob.dead").await.unwrap(), stored);
     }
 }
 

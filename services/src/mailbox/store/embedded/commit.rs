@@ -21,15 +21,29 @@ pub(super) struct Writer<'t> {
     bodies: Table<'t, PieceKey, &'static [u8]>,
     /// The bytes of all blocks and bodies.
     pub(super) stored_bytes: u64,
+    /// The bytes of the blocks alone.
+    pub(super) block_bytes: u64,
     /// The rows of the next block, and the last of them.
     open: Vec<u8>,
     last: Seq,
 }
 
 impl<'t> Writer<'t> {
-    pub(super) fn new(transaction: &'t WriteTransaction, stored_bytes: u64) -> Result<Self, redb::Error> {
+    /// Counts the bytes of the blocks if they are not given: a file before format 3 does not have that number.
+    pub(super) fn new(
+        transaction: &'t WriteTransaction,
+        stored_bytes: u64,
+        block_bytes: Option<u64>,
+    ) -> Result<Self, redb::Error> {
         let (blocks, bodies) = (transaction.open_table(BLOCKS)?, transaction.open_table(BODIES)?);
-        Ok(Self { blocks, bodies, stored_bytes, open: Vec::new(), last: Seq::default() })
+        let block_bytes = match block_bytes {
+            Some(bytes) => bytes,
+            None => blocks
+                .iter()?
+                .map(|found| found.map(|(_, block)| block.value().len() as u64))
+                .sum::<Result<_, _>>()?,
+        };
+        Ok(Self { blocks, bodies, stored_bytes, block_bytes, open: Vec::new(), last: Seq::default() })
     }
 
     /// Makes the changes of one mailbox, which come in order.
@@ -63,6 +77,7 @@ impl<'t> Writer<'t> {
         let Some((at, origin, block)) = found else { return Ok(Vec::new()) };
         self.blocks.remove((mailbox, at, origin))?;
         self.stored_bytes = self.stored_bytes.saturating_sub(block.len() as u64);
+        self.block_bytes = self.block_bytes.saturating_sub(block.len() as u64);
         Ok(block)
     }
 
@@ -106,6 +121,7 @@ impl<'t> Writer<'t> {
         if !self.open.is_empty() {
             self.blocks.insert((mailbox, self.last.at, self.last.origin), &self.open[..])?;
             self.stored_bytes += self.open.len() as u64;
+            self.block_bytes += self.open.len() as u64;
             self.open.clear();
         }
         Ok(())

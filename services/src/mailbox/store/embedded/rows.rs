@@ -68,6 +68,7 @@ impl Rows {
             self.tidy()?;
         }
         let free_bytes = self.file.as_ref().map(free_bytes).transpose()?.flatten();
+        let free_bytes = free_bytes.map(|free| free.saturating_sub(self.tables.rewrite_bytes()));
         Ok(Applied { rows: self.read(&reads)?, lost: Vec::new(), free_bytes })
     }
 

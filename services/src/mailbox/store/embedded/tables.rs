@@ -35,6 +35,8 @@ pub(super) struct Tables {
     /// The bytes of all blocks and bodies: now, and the most since the file was compacted.
     stored_bytes: u64,
     most_bytes: u64,
+    /// The bytes of the blocks alone. The first commit counts them if the file does not have that number.
+    block_bytes: Option<u64>,
 }
 
 /// The tables as of one commit.
@@ -53,8 +55,15 @@ impl Tables {
         // redb grows its file by doubling it.
         let most_bytes = pages.len().map_err(std::io::Error::other)? / 2;
         let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages)?;
-        let tables = Self { database, stored_bytes: 0, most_bytes };
-        Ok(Self { stored_bytes: tables.meta("bytes")?.unwrap_or(0), ..tables })
+        let tables = Self { database, stored_bytes: 0, most_bytes, block_bytes: None };
+        let (stored_bytes, block_bytes) = (tables.meta("bytes")?.unwrap_or(0), tables.meta("block_bytes")?);
+        Ok(Self { stored_bytes, block_bytes, ..tables })
+    }
+
+    /// How much of the disk a commit needs that changes all blocks. redb writes the new pages before it frees the old
+    /// ones, and pages are half empty at worst.
+    pub(super) fn rewrite_bytes(&self) -> u64 {
+        self.block_bytes.unwrap_or(0).saturating_mul(2)
     }
 
     /// The epoch of the journal. A new file has none.
@@ -72,17 +81,18 @@ impl Tables {
     /// Stores and syncs changes, together with the next epoch of the journal.
     pub(super) fn commit(&mut self, changes: &Recent, epoch: u64) -> Result<(), redb::Error> {
         let transaction = self.database.begin_write()?;
-        let mut writer = Writer::new(&transaction, self.stored_bytes)?;
+        let mut writer = Writer::new(&transaction, self.stored_bytes, self.block_bytes)?;
         // Format 1 did not count its bytes.
         if self.stored_bytes == 0 {
             writer.upgrade(&transaction)?;
         }
         changes.iter().try_for_each(|(mailbox, rows)| writer.change(mailbox, rows))?;
-        self.stored_bytes = writer.stored_bytes;
+        (self.stored_bytes, self.block_bytes) = (writer.stored_bytes, Some(writer.block_bytes));
         self.most_bytes = self.most_bytes.max(self.stored_bytes);
         let mut meta = transaction.open_table(META)?;
         meta.insert("epoch", epoch)?;
         meta.insert("bytes", self.stored_bytes)?;
+        meta.insert("block_bytes", writer.block_bytes)?;
         drop((writer, meta));
         Ok(transaction.commit()?)
     }
