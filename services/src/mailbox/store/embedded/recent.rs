@@ -13,8 +13,6 @@ const KEPT_BYTES: usize = 8 << 20;
 pub(super) struct Recent {
     /// Copies of entries and bodies: the bytes of a change may be a small part of a large buffer.
     bytes: Vec<u8>,
-    /// The large bodies of a batch that goes to the tables at once.
-    shared: Vec<Bytes>,
     /// `None` is a deleted row.
     mailboxes: BTreeMap<Arc<str>, Sorted<Seq, Option<Places>>>,
 }
@@ -28,7 +26,8 @@ struct Places {
 #[derive(Clone)]
 enum BodyPlace {
     Copied(Range<usize>),
-    Shared(usize),
+    /// A large body of a batch that goes to the tables at once.
+    Shared(Bytes),
 }
 
 /// The last change of a row.
@@ -47,7 +46,7 @@ impl Recent {
         self.mailboxes.is_empty()
     }
 
-    /// Takes a batch. Unless it is kept beyond the present write, its large bodies are not copied.
+    /// Takes a batch. Large bodies are copied only if the batch is kept beyond the present write.
     pub(super) fn note(&mut self, changes: &[(RowKey, Change)], is_kept: bool) {
         let mut keep = |part: &[u8]| {
             self.bytes.extend_from_slice(part);
@@ -62,8 +61,7 @@ impl Recent {
                 };
                 let body = match body {
                     Some(body) if !is_kept && body.len() > SMALL_BODY_BYTES => {
-                        self.shared.push(body.clone());
-                        Some(BodyPlace::Shared(self.shared.len() - 1))
+                        Some(BodyPlace::Shared(body.clone()))
                     }
                     Some(body) => Some(BodyPlace::Copied(keep(body))),
                     None => rows.get(*seq).and_then(|known| match known {
@@ -89,17 +87,16 @@ impl Recent {
 
     pub(super) fn clear(&mut self) {
         self.mailboxes.clear();
-        self.shared = Vec::new();
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
     }
 
-    fn latest(&self, places: Option<&Places>) -> Latest<'_> {
+    fn latest<'a>(&'a self, places: Option<&'a Places>) -> Latest<'a> {
         places.map_or(Latest::Deleted, |Places { entry, body }| Latest::Set {
             entry: &self.bytes[entry.clone()],
-            body: body.clone().map(|body| match body {
-                BodyPlace::Copied(range) => &self.bytes[range],
-                BodyPlace::Shared(number) => &self.shared[number],
+            body: body.as_ref().map(|body| match body {
+                BodyPlace::Copied(range) => &self.bytes[range.clone()],
+                BodyPlace::Shared(body) => body,
             }),
         })
     }
