@@ -242,6 +242,7 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
         let mut left = stored;
         while left > 0 {
             let batch = mail.fetch(Receive::of("bob").prefetch(256), Duration::ZERO).await.unwrap();
+            assert!(!batch.is_empty(), "{left} messages are missing");
             left -= batch.len() as u64;
             let rejected = JoinSet::from_iter(batch.into_iter().map(|one| one.reject("no"))).join_all().await;
             rejected.into_iter().for_each(Result::unwrap);
