@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use self::embedded::{services_block, services_journal};
 pub use self::{embedded::Embedded, postgres::Postgres};
 
-/// A store keeps at most so many bytes of a body beside its entry, because a change of the entry writes them again.
+/// How many bytes of a body a store may keep beside the entry. Each change of the entry writes these bytes again.
 pub(super) const SMALL_BODY_BYTES: usize = 1 << 10;
 
 /// The storage of one instance. One task uses it at a time. After an error the service restarts, and calls
