@@ -381,33 +381,3 @@ macro_rules! __without_node {
 macro_rules! __without_node {
     ($($item:tt)*) => {};
 }
-
-/// The programs in the README and on the pages for users compile.
-#[cfg(doctest)]
-mod documents {
-    #[cfg(feature = "run")]
-    #[doc = include_str!("../../README.md")]
-    struct Readme;
-    #[cfg(feature = "run")]
-    #[doc = include_str!("../../docs/settings.md")]
-    struct Settings;
-    #[cfg(all(feature = "run", feature = "testing"))]
-    #[doc = include_str!("../../docs/getting-started.md")]
-    struct GettingStarted;
-    #[doc = include_str!("../../docs/services.md")]
-    struct Services;
-    #[doc = include_str!("../../docs/calls.md")]
-    struct Calls;
-    #[doc = include_str!("../../docs/entities.md")]
-    struct Entities;
-    #[doc = include_str!("../../docs/remote.md")]
-    struct Remote;
-    #[doc = include_str!("../../docs/security.md")]
-    struct Security;
-    #[cfg(all(unix, feature = "stdio"))]
-    #[doc = include_str!("../../docs/paths.md")]
-    struct Paths;
-    #[cfg(all(feature = "console", feature = "telemetry"))]
-    #[doc = include_str!("../../docs/observability.md")]
-    struct Observability;
-}

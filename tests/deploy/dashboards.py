@@ -5,7 +5,7 @@
 
 QMESH is the binary. It needs `prometheus` and `promtool`. A load calls two services; one of the nodes forbids its calls, and a
 command line asks for what fails, so that panels of failures have something to show, too: from the first error of a service on.
-Every metric of docs/metrics.md has to be in a panel.
+Every metric of docs/reference/metrics.md has to be in a panel.
 """
 
 import json
@@ -81,9 +81,9 @@ def queries(board: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 def documented() -> list[str]:
     """The metrics of the document, as Prometheus spells them, without what follows for a unit or a kind."""
-    with open(os.path.join(ROOT, "docs/metrics.md")) as file:
+    with open(os.path.join(ROOT, "docs/reference/metrics.md")) as file:
         names = re.findall(r"^\| `((?:rpc|qmesh)\.[\w.]+)` \| (?:counter|gauge|histogram)", file.read(), re.MULTILINE)
-    check(len(names) > 20, f"docs/metrics.md has {len(names)} metrics")
+    check(len(names) > 20, f"docs/reference/metrics.md has {len(names)} metrics")
     return [name.replace(".", "_") for name in names]
 
 

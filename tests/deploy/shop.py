@@ -5,7 +5,7 @@ requests may fail, and nothing that was answered may be lost.
     shop.py QMESH [ROUNDS]
 
 QMESH is the binary. The shop runs as its start script runs it, with an empty folder for its data, and in a network namespace of its
-own, where the ports are free; that needs root, util-linux and iproute2. Before the customers come, the commands of docs/shop.md have
+own, where the ports are free; that needs root, util-linux and iproute2. Before the customers come, the commands of docs/start/shop.md have
 to print what the page shows, and the files on the page have to be those of the shop.
 """
 
@@ -30,7 +30,7 @@ from typing import Any, NoReturn
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SHOP = os.path.join(ROOT, "examples/shop")
-PAGE = os.path.join(ROOT, "docs/shop.md")
+PAGE = os.path.join(ROOT, "docs/start/shop.md")
 INSIDE = "--inside"
 GATEWAYS = ["http://127.0.0.1:8080", "http://127.0.0.1:8081"]
 PARTS = ["stock", "orders", "gateway"]
@@ -75,7 +75,7 @@ def shown_commands(page: str) -> Iterator[tuple[str, str]]:
 def compare(what: str, shown: str, real: str) -> None:
     # What a program prints need not end its line.
     if shown.rstrip() != real.rstrip():
-        lines = difflib.unified_diff(shown.splitlines(), real.splitlines(), "docs/shop.md", what, lineterm="")
+        lines = difflib.unified_diff(shown.splitlines(), real.splitlines(), "docs/start/shop.md", what, lineterm="")
         fail("\n".join(["the page shows something else:", *lines]))
 
 

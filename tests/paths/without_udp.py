@@ -19,7 +19,7 @@ from typing import Any
 INSIDE = "--inside"
 PATIENCE = 30
 FOLDER = Path("/run/mesh")
-PAGE = Path(__file__).resolve().parents[2] / "docs/paths.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/operate/networks.md"
 # Each host has a network with the web server alone, which forwards no packets.
 HOSTS = {"cellar": "10.0.1", "attic": "10.0.2"}
 

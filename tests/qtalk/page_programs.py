@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The programs of examples/qtalk: docs/qtalk-programs.md shows what their files say, and they do what the page says.
+"""The programs of examples/qtalk: docs/interop/qtalk-programs.md shows what their files say, and they do what the page says.
 
     page_programs.py BUILT
 
@@ -28,7 +28,7 @@ from spelling import SELECTOR, Spelling
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples/qtalk"
-PAGE = (ROOT / "docs/qtalk-programs.md").read_text()
+PAGE = (ROOT / "docs/interop/qtalk-programs.md").read_text()
 SHOWN = {"go/echo/main.go", "go/publish/main.go", "javascript/echo.mjs", "javascript/index.html", "javascript/page.mjs", "python/echo.py"}
 # The browser talks to loopback alone.
 BROWSER = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
@@ -40,7 +40,7 @@ def the_page_shows_the_files() -> None:
     shown = dict(re.findall(r"\]\(\.\./examples/qtalk/([^)]+)\):\n\n```\w+\n(.*?)```", PAGE, re.DOTALL))
     agree(set(shown), SHOWN)
     for name, text in shown.items():
-        assert text == (EXAMPLES / name).read_text(), f"docs/qtalk-programs.md does not show {name} as it is"
+        assert text == (EXAMPLES / name).read_text(), f"docs/interop/qtalk-programs.md does not show {name} as it is"
 
 
 async def build_go(folder: str) -> None:

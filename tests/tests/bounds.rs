@@ -1,4 +1,4 @@
-//! The tables of bounds in docs/limits.md say what the code says, and leave nothing out.
+//! The tables of bounds in docs/reference/limits.md say what the code says, and leave nothing out.
 //!
 //! A row names in its last column what sets the bound: a field of a configuration, or a constant and its file. Its default is
 //! compared with the value that the code has; and every field and every constant `…_MAX` has to be in a row.
@@ -35,7 +35,7 @@ fn read(path: &Path) -> String {
 }
 
 fn rows() -> Vec<Row> {
-    let text = read(&root().join("docs/limits.md"));
+    let text = read(&root().join("docs/reference/limits.md"));
     let lines = text.lines().filter(|line| line.starts_with("| "));
     let row = |line: &str| {
         let cells: Vec<_> = line.trim_matches('|').split('|').map(str::trim).collect();
@@ -371,7 +371,7 @@ fn no_bound_is_left_out() {
             }
         }
     }
-    assert!(missing.is_empty(), "not in docs/limits.md:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "not in docs/reference/limits.md:\n{}", missing.join("\n"));
 }
 
 #[test]

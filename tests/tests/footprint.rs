@@ -105,7 +105,7 @@ async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()>
 /// A member that opens as many channels as it may, begins calls of the largest size on each, ends none, and reads nothing.
 #[tokio::test]
 async fn a_member_costs_no_more_than_its_share() -> Result<()> {
-    // Of `QuicConfig::local`, and what docs/limits.md grants each channel.
+    // Of `QuicConfig::local`, and what docs/reference/limits.md grants each channel.
     const CHANNELS: u64 = 4096;
     const SESSION_WINDOW: u64 = 16 * MIB;
     const SEND_WINDOW: u64 = 8 * MIB;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 use qmesh_trial::golden;
 
 /// The pages that explain the golden vectors.
-const PAGES: [&str; 2] = ["protocol.md", "protocol-gossip.md"];
+const PAGES: [&str; 2] = ["protocol/nodes.md", "protocol/gossip.md"];
 
 /// The examples of the pages: blocks of hexadecimal digits, in which `#` begins an explanation.
 fn examples() -> BTreeMap<String, Vec<u8>> {
@@ -36,7 +36,7 @@ fn every_golden_vector_is_an_example_of_the_document() {
         assert_eq!(
             golden::hex(example),
             golden::hex(bytes),
-            "{name}: the page's (left) and docs/vectors.txt's"
+            "{name}: the page's (left) and docs/protocol/vectors.txt's"
         );
     }
     for name in examples.keys() {

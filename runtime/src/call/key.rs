@@ -7,7 +7,7 @@
 //! weights: Schindelhauer and Schomaker, "Weighted Distributed Hash Tables", 2005.)
 //!
 //! All nodes must compute the same owner, so this uses whole numbers alone, and golden vectors hold
-//! the result. `docs/protocol.md` describes it.
+//! the result. `docs/protocol/nodes.md` describes it.
 
 use std::{any::Any, cmp::Ordering, fmt, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Extension types for values that plain MessagePack cannot represent. `docs/protocol.md` describes
+//! Extension types for values that plain MessagePack cannot represent. `docs/protocol/nodes.md` describes
 //! them.
 
 /// Nested `Some`s without a value. The two bytes are their number: `Some(None)` is one,

@@ -88,16 +88,3 @@ pub use run::{run, run_with};
 pub mod __cli {
     pub use crate::args::{CallerArgs, GatewayArgs, parse_address};
 }
-
-/// The programs on the page for users compile.
-#[cfg(all(doctest, feature = "run"))]
-#[doc = include_str!("../../../docs/gateway.md")]
-struct Page;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/qtalk.md")]
-struct QtalkPage;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/qtalk-services.md")]
-struct QtalkServicesPage;

@@ -53,14 +53,14 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, StoreError>, expected: &st
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn both_recipes_for_the_role_in_postgres_work() {
     let server = Server::start();
-    let blocks = include_str!("../../../docs/postgres.md").split("```sql\n").skip(1);
+    let blocks = include_str!("../../../docs/operate/postgres.md").split("```sql\n").skip(1);
     let recipes = Vec::from_iter(blocks.map(|block| block.split_once("```").unwrap().0));
     let [owner, grants] = recipes[..] else { panic!("{recipes:?}") };
     owner.lines().for_each(|statement| server.sql(statement));
     let url = format!("{} user=mail", server.url());
     write(&mut open(&format!("{url} dbname=mail")).await, 1).await;
 
-    assert_fails(try_open(&url).await, "docs/postgres.md");
+    assert_fails(try_open(&url).await, "docs/operate/postgres.md");
     server.sql(grants);
     let mut store = open(&url).await;
     write(&mut store, 1).await;

@@ -37,7 +37,7 @@ const CHROMIUM_FLAGS = [
 function nginxAt(port, gateway) {
   const subject = ["-subj", "/CN=127.0.0.1", "-keyout", "web.key", "-out", "web.pem"];
   execFileSync("openssl", ["req", "-x509", "-newkey", "rsa:2048", "-nodes", ...subject], { cwd: scratch, stdio: "pipe" });
-  const [, server] = readFileSync(join(repository, "docs/browser.md"), "utf8").match(/^```nginx\n(.*?)^```$/ms) ?? [];
+  const [, server] = readFileSync(join(repository, "docs/interop/browser.md"), "utf8").match(/^```nginx\n(.*?)^```$/ms) ?? [];
   const here = server.replace("listen 443", `listen 127.0.0.1:${port}`).replaceAll("127.0.0.1:8080", gateway);
   writeFileSync(join(scratch, "nginx.conf"), `daemon off; master_process off; pid nginx.pid; events {} http { access_log off; ${here} }`);
   return () => new Program("nginx", "-p", scratch, "-c", "nginx.conf", "-e", "stderr");

@@ -55,7 +55,7 @@ async function stage(t, options = {}) {
 }
 
 test("frames are written and read as the manual says", () => {
-  const page = readFileSync(new URL("../../../docs/protocol-browser.md", import.meta.url), "utf8");
+  const page = readFileSync(new URL("../../../docs/protocol/browser.md", import.meta.url), "utf8");
   const rows = [...page.matchAll(/^\| (\w+)[ \w]* \| `(\d.*)` \| `(.+)` \|$/gm)];
   assert.equal(rows.length, 14);
   for (const [, name, written, bytes] of rows) {

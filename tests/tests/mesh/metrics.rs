@@ -1,4 +1,4 @@
-//! What a node measures and counts, and whether `docs/metrics.md` says so.
+//! What a node measures and counts, and whether `docs/reference/metrics.md` says so.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
@@ -228,9 +228,9 @@ async fn calls_are_measured_on_both_sides_and_the_books_are_even() {
     assert!(!last.contains_key("qmesh.sessions"), "it tells nothing else");
 }
 
-/// The table of `docs/metrics.md`: by name, the kind, the unit, the labels, and whether it may be absent.
+/// The table of `docs/reference/metrics.md`: by name, the kind, the unit, the labels, and whether it may be absent.
 fn documented() -> BTreeMap<String, (String, String, Vec<String>, bool)> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let text = fs::read_to_string(path).unwrap();
     let (_, table) = text.split_once("| metric |").unwrap();
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
@@ -262,7 +262,7 @@ async fn the_page_of_metrics_is_what_a_node_exports() {
     let documented = documented();
     for (name, exported) in &all {
         let (kind, unit, labels, _) =
-            documented.get(name).unwrap_or_else(|| panic!("docs/metrics.md has no {name}"));
+            documented.get(name).unwrap_or_else(|| panic!("docs/reference/metrics.md has no {name}"));
         assert_eq!((exported.kind, &exported.unit), (kind.as_str(), unit), "{name}");
         let mut seen: Vec<_> = exported.points.keys().flatten().map(|(key, _)| key.clone()).collect();
         seen.sort();

@@ -163,7 +163,7 @@ async fn secrets_are_not_shown() {
 
 #[tokio::test]
 async fn the_page_describes_every_setting() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/settings.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
     let page = fs::read_to_string(page).unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| `--"));
     let described: BTreeMap<_, _> = rows

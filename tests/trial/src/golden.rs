@@ -1,13 +1,13 @@
 //! The golden vectors: the bytes that the protocol defines, independent of the code.
 //!
-//! `docs/vectors.txt` has a section for each crate, with lines `name = hex`. Indented lines
-//! continue the line above. `docs/protocol.md` and `docs/protocol-gossip.md` explain each vector.
+//! `docs/protocol/vectors.txt` has a section for each crate, with lines `name = hex`. Indented lines
+//! continue the line above. `docs/protocol/nodes.md` and `docs/protocol/gossip.md` explain each vector.
 
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 
-const TEXT: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/vectors.txt"));
+const TEXT: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/protocol/vectors.txt"));
 
 /// The certificate of the node `lobby` in the mesh `vectors`. Its key signs the vectors. It is used
 /// only in tests.
@@ -25,8 +25,8 @@ pub const TIME: u64 = 1_800_000_000;
 /// Explains what to do about a difference.
 const ADVICE: &str = "\
 These bytes are what other versions and other implementations of the protocol send and expect. If you did not mean to
-change them, the code is wrong: leave docs/vectors.txt alone. If you did, then say so: a field that old nodes skip needs
-a new vector and its line in docs/protocol.md or docs/protocol-gossip.md; what an old node would misread raises PROTOCOL
+change them, the code is wrong: leave docs/protocol/vectors.txt alone. If you did, then say so: a field that old nodes skip needs
+a new vector and its line in docs/protocol/nodes.md or docs/protocol/gossip.md; what an old node would misread raises PROTOCOL
 in runtime/src/wire/messages.rs, changes the vector here and its example on those pages, and stands under `Changed` in
 CHANGELOG.md.";
 
@@ -37,7 +37,7 @@ CHANGELOG.md.";
 #[must_use]
 pub fn section(section: &str) -> BTreeMap<String, Vec<u8>> {
     let mut all = sections(TEXT);
-    all.remove(section).unwrap_or_else(|| panic!("docs/vectors.txt has no section [{section}]"))
+    all.remove(section).unwrap_or_else(|| panic!("docs/protocol/vectors.txt has no section [{section}]"))
 }
 
 /// All vectors of all sections, by name.
@@ -59,7 +59,7 @@ pub fn all() -> BTreeMap<String, Vec<u8>> {
 /// If there is no such vector.
 #[must_use]
 pub fn vector(section_name: &str, name: &str) -> Vec<u8> {
-    section(section_name).remove(name).unwrap_or_else(|| panic!("docs/vectors.txt has no vector {name}"))
+    section(section_name).remove(name).unwrap_or_else(|| panic!("docs/protocol/vectors.txt has no vector {name}"))
 }
 
 /// Compares the bytes that the code writes with all vectors of a section.

@@ -1,6 +1,6 @@
 //! Tools that the unit tests of several crates share.
 //!
-//! - [`golden`]: compares encoded messages with the golden vectors in `docs/vectors.txt`
+//! - [`golden`]: compares encoded messages with the golden vectors in `docs/protocol/vectors.txt`
 //! - [`fuzz`]: runs the fuzz targets of `fuzz/` as ordinary tests
 //! - [`seeded`]: tests properties of parsers with random inputs
 //! - `postgres`: runs a PostgreSQL server for one test

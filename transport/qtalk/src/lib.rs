@@ -1,7 +1,7 @@
 //! qtalk's qmux and qtalk's calls, byte for byte.
 //!
 //! A [`Session`] carries many [`Channel`]s on one byte stream. A [`Peer`] calls and serves functions on a session.
-//! `docs/qtalk-library.md` shows both.
+//! `docs/interop/qtalk-library.md` shows both.
 
 mod call;
 #[cfg(feature = "carriers")]
@@ -32,8 +32,3 @@ pub use self::{
     qmux::{ChannelError, SessionError},
     session::Session,
 };
-
-/// The programs on the page for users compile and run.
-#[cfg(all(doctest, feature = "carriers"))]
-#[doc = include_str!("../../../docs/qtalk-library.md")]
-struct Library;

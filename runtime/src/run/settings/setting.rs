@@ -13,7 +13,7 @@ pub struct Setting {
     pub is_live: bool,
 }
 
-/// All settings. `docs/settings.md` describes them.
+/// All settings. `docs/reference/settings.md` describes them.
 pub const SETTINGS: &[Setting] = &[
     Setting::fixed("name"),
     Setting::fixed("data_dir"),

@@ -1,4 +1,4 @@
-//! The frames between a client and the gateway, as docs/protocol-browser.md describes them.
+//! The frames between a client and the gateway, as docs/protocol/browser.md describes them.
 //!
 //! A frame is one binary message: its kind and its fields, as CBOR items one after the other. A value of a
 //! contract is always the last field, and stays encoded here: a wrong value fails its call, not the session.

@@ -158,7 +158,7 @@ fn check_names(pairs: &[Pair]) -> Result<(), String> {
             let is_word = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
             let may_be_secret = !is_word || previous == "password" || value.contains(&b'@');
             let shown = if may_be_secret { "a parameter" } else { name };
-            return Err(format!("{shown} is unknown; docs/postgres.md lists the parameters"));
+            return Err(format!("{shown} is unknown; docs/operate/postgres.md lists the parameters"));
         }
         previous = name;
     }

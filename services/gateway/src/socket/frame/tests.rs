@@ -14,7 +14,7 @@ fn bytes(hex: &str) -> Bytes {
 }
 
 fn vector(name: &str) -> Bytes {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/protocol-browser.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/protocol/browser.md");
     let page = std::fs::read_to_string(page).unwrap();
     let row = page.lines().find(|line| line.starts_with(&format!("| {name} | `"))).unwrap();
     bytes(row.rsplit('`').nth(1).unwrap())

@@ -152,7 +152,7 @@ fn writers_wait_for_a_full_output_and_take_turns() {
 
 #[test]
 fn the_page_of_limits_has_the_defaults() {
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/limits.md"));
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md"));
     let section = page.split("\n## ").find(|section| section.starts_with("qtalk's qmux")).unwrap();
     let config = Config::default();
     let (size, time) =
