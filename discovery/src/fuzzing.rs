@@ -44,7 +44,7 @@ pub(crate) fn now() -> UnixTime {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::fuzz::{Target, try_all};
+    use qmesh_test_support::fuzz::{Target, try_all};
 
     use super::*;
 

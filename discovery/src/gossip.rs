@@ -50,10 +50,10 @@ use self::{
 use crate::{
     Carrier, Config, Directory, GossipStats, GossipStopped, Rejection,
     config::DIGEST_ENTRY_BYTES,
-    doubts::Doubts,
     membership::{Event, Membership},
     now::Now,
     record::Sealed,
+    suspicions::Suspicions,
     tally::Tally,
 };
 
@@ -80,7 +80,7 @@ struct Shared {
     /// Our newest record. The driver of the same generation gives it to chitchat.
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
-    doubts: Mutex<Doubts>,
+    suspicions: Mutex<Suspicions>,
     /// When bytes of each peer last arrived, for as long as that keeps the peer alive.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     pace: Mutex<Pace>,
@@ -118,7 +118,7 @@ impl Gossip {
             filter: Mutex::new(Filter::new(credentials, config.nodes_max)),
             announcement: Mutex::default(),
             wake_driver: Notify::new(),
-            doubts: Mutex::default(),
+            suspicions: Mutex::default(),
             heard: Mutex::default(),
             pace: Mutex::new(Pace::new(config.interval, Instant::now())),
             news: Mutex::default(),
@@ -205,7 +205,7 @@ impl Membership for Gossip {
         if let Some(heartbeat) = own_heartbeat {
             tally.own_heartbeat_reported(heartbeat);
         }
-        self.shared.doubts.lock().heard(from);
+        self.shared.suspicions.lock().heard(from);
         if !records.is_empty() {
             self.shared.pace.lock().note_change(Instant::now());
             self.shared.news.lock().heard(from, records.iter().map(|record| record.id));
@@ -239,14 +239,14 @@ impl Membership for Gossip {
     }
 
     fn greet(&self, peer: NodeId) {
-        self.shared.doubts.lock().clear(peer);
+        self.shared.suspicions.lock().clear(peer);
         self.start_exchange(peer);
     }
 
     fn suspect(&self, peer: NodeId) {
         if self.shared.directory.snapshot().node(peer).is_some() {
             let (now, lasts) = (Instant::now(), self.shared.lateness_max());
-            self.shared.doubts.lock().suspect(peer, now, lasts);
+            self.shared.suspicions.lock().suspect(peer, now, lasts);
             self.shared.pace.lock().note_change(now);
             self.shared.recheck_alive.notify_one();
         }
@@ -259,7 +259,7 @@ impl Membership for Gossip {
     fn bury(&self, peer: NodeId) {
         if let Some(record) = self.shared.directory.snapshot().node(peer) {
             let lasts = self.shared.lateness_max();
-            self.shared.doubts.lock().bury(peer, record.generation, Instant::now(), lasts);
+            self.shared.suspicions.lock().bury(peer, record.generation, Instant::now(), lasts);
             self.shared.recheck_alive.notify_one();
         }
     }

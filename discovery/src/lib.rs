@@ -44,7 +44,6 @@
 mod carrier;
 mod config;
 mod directory;
-mod doubts;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -58,6 +57,7 @@ mod pulse;
 mod record;
 mod seeds;
 mod stats;
+mod suspicions;
 #[cfg_attr(not(feature = "chitchat"), expect(dead_code, reason = "only chitchat has these events"))]
 mod tally;
 

@@ -36,7 +36,7 @@ use crate::{
             peer_store::{PeerStore, Storage},
             redial, seeds,
         },
-        renewal, revocations, stranding,
+        renewal, revocations, runtime_guard,
     },
     random::Random,
     service::{
@@ -358,7 +358,7 @@ impl NodeBuilder {
         #[cfg(feature = "opentelemetry")]
         crate::node::observe(&inner);
         outlet.connect(&inner);
-        stranding::watch(&inner);
+        runtime_guard::watch(&inner);
         inner.read_stored_lists();
         // If anything fails from here on, dropping this handle ends the node.
         let node = Node::new(Arc::clone(&inner));

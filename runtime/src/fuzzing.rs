@@ -477,7 +477,7 @@ impl RawReader for Peer {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::fuzz::{Target, try_all};
+    use qmesh_test_support::fuzz::{Target, try_all};
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::{future::poll_fn, sync::Arc, time::Duration};
 use bytes::{Buf, Bytes};
 use prost::Message;
 use qmesh_discovery::Protocol as GossipProtocol;
+use qmesh_test_support::golden;
 use qmesh_transport::{Credentials, NodeId};
-use qmesh_trial::golden;
 use serde::Serialize;
 use tokio::time::Instant;
 

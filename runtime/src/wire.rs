@@ -4,10 +4,10 @@
 pub(crate) mod channel_end;
 pub(crate) mod control;
 pub(crate) mod credit;
+pub(crate) mod delegated_caller;
 pub(crate) mod failure_code;
 pub(crate) mod frame;
 pub(crate) mod framed;
-pub(crate) mod guest;
 pub(crate) mod head;
 pub(crate) mod items;
 pub(crate) mod key_messages;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use qmesh_trial::golden;
+use qmesh_test_support::golden;
 
 /// The pages that explain the golden vectors.
 const PAGES: [&str; 2] = ["protocol/nodes.md", "protocol/gossip.md"];

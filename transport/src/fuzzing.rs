@@ -7,13 +7,13 @@
 use crate::{Address, NodeId};
 
 pub use crate::{
-    door::fuzzing::{transport_first_bytes, transport_gopher_pipe},
     identity::fuzzing::{
         transport_certificates, transport_invitation, transport_join_answer, transport_join_request,
         transport_pem, transport_revocations, transport_spiffe,
     },
     memory::fuzzing::transport_memory_frame,
     mux::fuzzing::{transport_mux_hello, transport_mux_session},
+    sniff::fuzzing::{transport_first_bytes, transport_gopher_pipe},
     websocket::fuzzing::{transport_http_proxy, transport_proxy_answer, transport_websocket},
 };
 
@@ -33,7 +33,7 @@ pub fn transport_node_id(bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::fuzz::{Target, try_all};
+    use qmesh_test_support::fuzz::{Target, try_all};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
-use qmesh_trial::golden;
+use qmesh_test_support::golden;
 use rustls_pki_types::UnixTime;
 
 use crate::{

@@ -52,15 +52,15 @@
 //! # Map of the code, in reading order
 //!
 //! - `session`, `channel`, `listener`, `dialer`: the interface to the layers above. Start here.
-//! - `deserted`: whether the process behind an address of this host has ended.
-//! - `newcomer`: a host that asks for its certificate. It gets no session.
+//! - `process_exit`: whether the process behind an address of this host has ended.
+//! - `join`: a host that asks for its certificate. It gets no session.
 //! - `address`, `node_id`, `bind`: small types that the interface uses.
 //! - `crypto`: the library of cryptography, which the features `aws-lc` and `ring` choose.
 //! - `identity`: authorities, credentials, which certificates are trusted, and how a new host gets one.
 //! - `handshake`: how each side checks the other, and how a refused side learns the reason.
 //! - `hosts`: the IP addresses of a host, and which of them answers.
 //! - `tls`: TLS 1.3 with certificates from both sides, as all transports speak it.
-//! - `door`: what comes to a port for byte streams, and the protocols that programs add.
+//! - `sniff`: what comes to a port for byte streams, and the protocols that programs add.
 //! - `quic`: sessions over quinn. The only module that names it.
 //! - `outside`: ports with TLS or QUIC for programs that are no members, and need no certificate.
 //! - `stream`: sessions over TCP and Unix sockets, and through relays.
@@ -76,10 +76,10 @@
 mod session;
 
 mod channel;
-mod deserted;
 mod dialer;
+mod join;
 mod listener;
-mod newcomer;
+mod process_exit;
 
 mod address;
 mod bind;
@@ -92,11 +92,11 @@ mod handshake;
 mod hosts;
 mod tls;
 
-mod door;
 mod memory;
 mod mux;
 pub mod outside;
 mod quic;
+mod sniff;
 #[cfg(all(unix, feature = "stdio"))]
 mod stdio;
 mod stream;
@@ -125,9 +125,7 @@ pub use self::{
         Channel, ChannelId, ChannelReader, ChannelWriter, RawReader, RawWriter, ReadError, ResetCode,
         WriteError,
     },
-    deserted::is_deserted,
     dialer::{DialError, Dialer},
-    door::{Protocol, ProtocolError, Protocols, Visitor, VisitorStream, Visitors},
     identity::{
         AUTHORITY_LIFETIME, AdmitError, Authority, CERTIFICATE_LIFETIME, CLOCK_SKEW, CertificateRefused,
         Certified, Credentials, INTERMEDIATE_LIFETIME, INVITATION_LIFETIME, Identity, IdentityError,
@@ -135,11 +133,13 @@ pub use self::{
         PeerIdentity, PrivateKey, RETURN_LIFETIME, REVOCATIONS_BYTES_MAX, RevocationError, RevocationList,
         Revocations, RevokedOwner, Role, is_name,
     },
+    join::{CertificateRequest, Newcomer},
     listener::{Arrival, HandshakeError, Incoming, Listener},
     memory::{Link, MemoryConfig, MemoryEndpoint, MemoryNetwork},
-    newcomer::{CertificateRequest, Newcomer},
     node_id::{NodeId, ParseNodeIdError},
+    process_exit::is_deserted,
     quic::{CongestionControl, QuicConfig, QuicEndpoint},
     session::{CloseCode, Session, SessionClosed, SessionStats},
+    sniff::{Protocol, ProtocolError, Protocols, Visitor, VisitorStream, Visitors},
     stream::{RelayedChannel, StreamConfig, StreamEndpoint},
 };

@@ -15,7 +15,7 @@ mod web;
 
 /// The frames of GopherPipe (`TCP_LITE`).
 pub mod gopher_pipe {
-    pub use crate::door::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX};
+    pub use crate::sniff::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX};
 }
 
 #[cfg(feature = "websocket")]

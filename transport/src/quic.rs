@@ -28,9 +28,9 @@ mod crypto;
 mod dial;
 mod endpoint;
 mod heap;
-mod knock;
+mod join;
+mod join_client;
 mod listen;
-mod newcomer;
 pub(crate) mod outsider;
 #[cfg(target_os = "linux")]
 mod packets;
@@ -41,7 +41,7 @@ mod send_buffer;
 mod session;
 mod socket;
 
-pub(crate) use self::knock::{Answered, ask_for_certificate};
+pub(crate) use self::join_client::{Answered, ask_for_certificate};
 pub use self::{config::QuicConfig, congestion::CongestionControl, endpoint::QuicEndpoint};
 
 /// The byte by which an acceptor confirms a dialer.

@@ -21,7 +21,7 @@ use self::{child::ChildStream, pipes::Pipes};
 use crate::{
     Address, BindError, Credentials, DialError, Dialer, IdentityError, Incoming, Listener, NodeId, Session,
     StreamConfig,
-    door::ByteStream,
+    sniff::ByteStream,
     stream::{Ends, Sessions},
     tls::Tls,
 };

@@ -13,7 +13,7 @@
 //!
 //! A hello says what its sender allows (`mux`). After it, each side sends frames of the multiplexer.
 //! One task serves a session. A host that has no certificate yet speaks the same TLS with another
-//! protocol: see `newcomer`. Who comes for something else than a session never gets here: see `door`.
+//! protocol: see `join`. Who comes for something else than a session never gets here: see `sniff`.
 
 mod config;
 mod connect;
@@ -21,9 +21,9 @@ mod dial;
 mod driver;
 mod endpoint;
 mod greeting;
+mod join;
 mod listen;
 mod liveness;
-mod newcomer;
 mod reason;
 mod relayed;
 mod scratch;
@@ -40,4 +40,4 @@ mod wire;
 #[cfg(all(unix, feature = "stdio"))]
 pub(crate) use self::sessions::Sessions;
 pub use self::{config::StreamConfig, endpoint::StreamEndpoint, relayed::RelayedChannel};
-pub(crate) use self::{newcomer::ask_for_certificate, sessions::Ends};
+pub(crate) use self::{join::ask_for_certificate, sessions::Ends};

@@ -2,11 +2,11 @@
 //! the web. Sessions over QUIC and over byte streams share it.
 //!
 //! - `admission`: how a host that has no certificate yet proves its key
-//! - `judge`: how that host knows a node of the mesh by its invitation
+//! - `join_verifier`: how that host knows a node of the mesh by its invitation
 //! - `visitor`: the peers of programs' own protocols, who need no certificate
 
 mod admission;
-mod judge;
+mod join_verifier;
 mod visitor;
 
 use std::sync::{Arc, OnceLock};
@@ -32,7 +32,7 @@ use webpki::anchor_from_trusted_cert;
 use self::visitor::VisitorVerifier;
 pub(crate) use self::{
     admission::{Admission, Proven},
-    judge::{JoinSetup, joining},
+    join_verifier::{JoinSetup, joining},
 };
 use crate::{
     Credentials, NodeId, PeerIdentity,

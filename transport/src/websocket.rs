@@ -43,7 +43,7 @@ pub use self::{
 };
 use crate::{
     Address, ConfigError,
-    door::{ByteStream, WEBSOCKET_PROTOCOL},
+    sniff::{ByteStream, WEBSOCKET_PROTOCOL},
     stream::Ends,
 };
 

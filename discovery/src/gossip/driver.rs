@@ -239,13 +239,16 @@ impl Driver {
             }
         }
         let young_until = self.young_until;
-        let doubts = self.shared.doubts.lock();
-        let silence = |id: &NodeId| if doubts.is_suspected(*id, now) { silence_min } else { trusted_silence };
+        let suspicions = self.shared.suspicions.lock();
+        let silence =
+            |id: &NodeId| if suspicions.is_suspected(*id, now) { silence_min } else { trusted_silence };
         let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(young_until));
         // chitchat reacts slowly to the silence of a node whose first signs of life had long gaps
         // between them. If the session with the node has died too, a short silence is enough.
         alive.retain(|id| {
-            let Some(dies_at) = dies_at(id).filter(|_| doubts.is_suspected(*id, now)) else { return true };
+            let Some(dies_at) = dies_at(id).filter(|_| suspicions.is_suspected(*id, now)) else {
+                return true;
+            };
             let next_check = if dies_at > now { dies_at } else { now + self.shared.config.interval };
             self.check_at = self.check_at.min(next_check);
             dies_at > now
@@ -269,10 +272,11 @@ impl Driver {
         });
         let filter = self.shared.filter.lock();
         let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
-        alive.retain(|id| generation(id).is_none_or(|generation| !doubts.is_buried(*id, generation, now)));
+        alive
+            .retain(|id| generation(id).is_none_or(|generation| !suspicions.is_buried(*id, generation, now)));
         // At the pace of rest, a living suspect is often unheard for as long as counts as its death.
-        let has_suspect = alive.iter().any(|id| doubts.is_suspected(*id, now));
-        drop((doubts, filter));
+        let has_suspect = alive.iter().any(|id| suspicions.is_suspected(*id, now));
+        drop((suspicions, filter));
         if has_suspect || self.alive != alive {
             self.shared.pace.lock().note_change(now);
         }

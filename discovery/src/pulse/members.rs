@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::wire::{Age, BUCKETS_MAX, Bucket, Entry, SentRecord, Unit};
-use crate::{NodeRecord, NodeState, doubts::Doubts, neighbours, record::Sealed};
+use crate::{NodeRecord, NodeState, neighbours, record::Sealed, suspicions::Suspicions};
 
 /// Roughly how many nodes a bucket holds. If two peers disagree about the nodes of a bucket,
 /// neither learns anything from its ages.
@@ -25,7 +25,7 @@ pub(super) struct Members {
     known: BTreeMap<NodeId, Member>,
     /// How many of them are alive.
     living: usize,
-    doubts: Doubts,
+    suspicions: Suspicions,
     /// Whether a node was heard after a long silence, so that others may be about to report it
     /// dead.
     is_urgent: bool,
@@ -72,7 +72,14 @@ pub(super) struct AliveCheck {
 
 impl Members {
     pub(super) fn new(own: NodeId, limits: Limits) -> Self {
-        Self { own, limits, known: BTreeMap::new(), living: 0, doubts: Doubts::default(), is_urgent: false }
+        Self {
+            own,
+            limits,
+            known: BTreeMap::new(),
+            living: 0,
+            suspicions: Suspicions::default(),
+            is_urgent: false,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -158,19 +165,19 @@ impl Members {
 
     pub(super) fn suspect(&mut self, id: NodeId, now: Instant) {
         if self.known.contains_key(&id) {
-            self.doubts.suspect(id, now, self.limits.lateness);
+            self.suspicions.suspect(id, now, self.limits.lateness);
         }
     }
 
     /// Counts a node as dead until it is trusted again.
     pub(super) fn bury(&mut self, id: NodeId, now: Instant) {
         if let Some(member) = self.known.get(&id) {
-            self.doubts.bury(id, member.record.generation, now, self.limits.lateness);
+            self.suspicions.bury(id, member.record.generation, now, self.limits.lateness);
         }
     }
 
     pub(super) fn trust(&mut self, id: NodeId) {
-        self.doubts.clear(id);
+        self.suspicions.clear(id);
     }
 
     /// Records signs of life for all living nodes. `age` gets the bucket of a node and its position
@@ -194,17 +201,17 @@ impl Members {
     /// Determines which nodes are alive at `judged`, and forgets those that have been dead for long
     /// at `now`.
     pub(super) fn check_alive(&mut self, now: Instant, judged: Instant) -> AliveCheck {
-        let (own, limits, doubts) = (self.own, self.limits, &self.doubts);
+        let (own, limits, suspicions) = (self.own, self.limits, &self.suspicions);
         let (mut has_changed, mut next_death) = (false, None);
         self.living = 0;
         for (id, member) in &mut self.known {
             let silence =
-                if doubts.is_suspected(*id, now) { limits.silence_of_suspect } else { limits.silence };
+                if suspicions.is_suspected(*id, now) { limits.silence_of_suspect } else { limits.silence };
             let dies_at = member.spoke_at.filter(|_| *id != own).map(|at| at + silence);
             let is_here = *id == own || dies_at.is_some_and(|at| at > judged);
             let is_alive = is_here
                 && member.record.state != NodeState::Gone
-                && !doubts.is_buried(*id, member.record.generation, now);
+                && !suspicions.is_buried(*id, member.record.generation, now);
             has_changed |= is_alive != member.is_alive;
             member.is_alive = is_alive;
             if is_alive {

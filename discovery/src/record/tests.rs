@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use data_encoding::BASE64_NOPAD;
 use proptest::{collection::vec, prelude::*};
 use prost::Message;
+use qmesh_test_support::golden;
 use qmesh_transport::{Authority, Credentials, Identity};
-use qmesh_trial::golden;
 use rustls_pki_types::UnixTime;
 
 use super::{sealed::RecordError, wire, *};

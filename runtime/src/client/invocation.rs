@@ -118,7 +118,7 @@ impl<C: Contract> Invocation<C> {
     ) -> Result<Result<T, E>, Failure> {
         let recorded = self.recorded.take();
         let (failed_calls, service) =
-            (&self.client.node().troubles().failed_calls, self.client.service_name());
+            (&self.client.node().diagnostics().failed_calls, self.client.service_name());
         match &answer {
             Ok(Err(error)) if !self.is_below_layers => {
                 failed_calls.record_error(service, C::error_code(error))

@@ -107,7 +107,7 @@ async fn target_end(node: Arc<NodeInner>, target: Target, watched: Watched) -> E
         }
     });
     match heard.await {
-        Ok(TargetLife::Lives(record)) => {
+        Ok(TargetLife::Activations(record)) => {
             node.control().monitor(Arc::clone(&node), Watched { instance: Some(record), ..watched }).await
         }
         Ok(TargetLife::Over(EndReason::Silent)) => Ended::presumed(watched.shown(), EndReason::Silent),

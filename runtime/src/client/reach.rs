@@ -148,7 +148,7 @@ impl CallAttempts {
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
             if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();
-                self.node.troubles().unserved.record(&self.route.spec.service, caller.as_deref());
+                self.node.diagnostics().unserved.record(&self.route.spec.service, caller.as_deref());
             }
             if self.terms.fails_fast() && !is_offered {
                 return Err(self.deadline_failure());

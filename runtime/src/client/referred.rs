@@ -25,7 +25,7 @@ impl Referred<'_> {
     /// The record of the target's node, while its life goes on.
     pub(super) fn record(self, node: &NodeInner, snapshot: &Snapshot) -> Option<Arc<NodeRecord>> {
         match self.target.life(node, snapshot) {
-            TargetLife::Lives(record) => Some(record),
+            TargetLife::Activations(record) => Some(record),
             TargetLife::Unheard | TargetLife::Over(_) => None,
         }
     }
@@ -38,7 +38,7 @@ impl Referred<'_> {
         }
         let snapshot = node.snapshot();
         let record = match self.target.life(node, &snapshot) {
-            TargetLife::Lives(record) => record,
+            TargetLife::Activations(record) => record,
             TargetLife::Unheard => return self.end_of_unheard(node),
             TargetLife::Over(why) => return Some(stale(&why)),
         };

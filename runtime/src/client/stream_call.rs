@@ -19,7 +19,7 @@ use crate::{
     __private::{Answers, StreamForms, StreamResult, Upload},
     call::idle::Idle,
     client::{
-        CallOptions, Choice, Client, Patience,
+        CallOptions, Choice, Client, ReplyTimeout,
         answer::{self, unreadable, unreadable_error},
         attempts::{CallAttempts, DedicatedChannel, ReachedEndpoint, StreamEndpoint},
         invocation::Invocation,
@@ -134,9 +134,10 @@ where
                 request.upload = request.upload.watched(idle);
             }
             let idle_clock = idle.as_ref().map(Idle::clock).cloned();
-            let patience = Patience::new(&mut request.upload, attempts.deadline(), timeout, idle_clock);
-            let patience = patience.within(attempts.terms.handler_deadline());
-            let answer = call_any_endpoint(&client, attempts, request, patience).await?;
+            let reply_timeout =
+                ReplyTimeout::new(&mut request.upload, attempts.deadline(), timeout, idle_clock);
+            let reply_timeout = reply_timeout.within(attempts.terms.handler_deadline());
+            let answer = call_any_endpoint(&client, attempts, request, reply_timeout).await?;
             Ok(answer.map(|value| match idle {
                 Some(idle) => {
                     idle.clock().moved();
@@ -154,7 +155,7 @@ async fn call_any_endpoint<C, A, U, R>(
     client: &Client<C>,
     mut attempts: CallAttempts,
     request: StreamRequest<C, A, U, R>,
-    patience: Patience,
+    reply_timeout: ReplyTimeout,
 ) -> StreamResult<R>
 where
     C: Contract,
@@ -177,10 +178,12 @@ where
     };
     let answer = match endpoint {
         StreamEndpoint::Local(local) if local.is_raw() => {
-            Box::pin(call_raw(local, &mut attempts, request, patience)).await
+            Box::pin(call_raw(local, &mut attempts, request, reply_timeout)).await
         }
-        StreamEndpoint::Local(local) => call_local(&downcast(local)?, &mut attempts, request, patience).await,
-        StreamEndpoint::Remote(channel) => call_remote(channel, &mut attempts, request, patience).await,
+        StreamEndpoint::Local(local) => {
+            call_local(&downcast(local)?, &mut attempts, request, reply_timeout).await
+        }
+        StreamEndpoint::Remote(channel) => call_remote(channel, &mut attempts, request, reply_timeout).await,
     };
     answer.inspect_err(|failure| attempts.terms.record_attempt_end(None, Err(failure)))
 }
@@ -189,20 +192,20 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
     local: &Arc<LocalEndpoint<C>>,
     attempts: &mut CallAttempts,
     StreamRequest { arguments, upload, make, .. }: StreamRequest<C, A, U, R>,
-    patience: Patience,
+    reply_timeout: ReplyTimeout,
 ) -> StreamResult<R> {
     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
     let (to, answer) = oneshot::channel();
     let withdrawal = local.own_withdrawal(attempts.terms.method);
     let call = make(arguments, upload.cut_by(&withdrawal), StreamReply::local(to));
     let conditions = Conditions {
-        deadline: patience.handler_deadline(),
+        deadline: reply_timeout.handler_deadline(),
         cancel: Some(Arc::default()),
         head: attempts.terms.begin_attempt(Choice::local(&attempts.node)),
     };
     let envelope = Envelope::new(call, attempts.terms.method, conditions);
     let answer = withdrawal.cut_answer(local.run_own(envelope, answer, Instant::now())?);
-    let (answer, retries_spent) = match patience.wait_for(answer).await {
+    let (answer, retries_spent) = match reply_timeout.wait_for(answer).await {
         Ok(Settled { result, retries_spent }) => (result, Some(retries_spent)),
         Err(unanswered) => (Err(unanswered), None),
     };
@@ -215,7 +218,7 @@ async fn call_raw<C, A, U, R>(
     local: Arc<dyn Endpoint>,
     attempts: &mut CallAttempts,
     request: StreamRequest<C, A, U, R>,
-    patience: Patience,
+    reply_timeout: ReplyTimeout,
 ) -> StreamResult<R>
 where
     C: Contract,
@@ -228,7 +231,7 @@ where
     let method = negotiate::find(&attempts.route.spec.methods[attempts.terms.method], &*local)?.number;
     let arguments = codec.encode_arguments(&arguments)?;
     let conditions = Conditions {
-        deadline: patience.handler_deadline(),
+        deadline: reply_timeout.handler_deadline(),
         cancel: Some(Arc::default()),
         head: attempts.terms.begin_attempt(Choice::local(&attempts.node)),
     };
@@ -238,7 +241,7 @@ where
     let (incoming, streams_to_come) = R::expect(value_form, codec);
     let (to, answer) = oneshot::channel();
     task::spawn_in(attempts.node.tasks(), run_here(service, outgoing, incoming.map(|items| items.0), to));
-    let answer = patience.wait_for(answer).await?.unwrap_or_else(|_| AttemptResult::channel_ended());
+    let answer = reply_timeout.wait_for(answer).await?.unwrap_or_else(|_| AttemptResult::channel_ended());
     let reply =
         attempts.terms.end_attempt(answer, |reply| answer::typed::<C, _>(error_form, codec, reply))?;
     decode::<R>(streams_to_come, (value_form, error_form), codec, &reply)
@@ -262,7 +265,7 @@ async fn call_remote<C, A, U, R>(
     channel: DedicatedChannel,
     attempts: &mut CallAttempts,
     request: StreamRequest<C, A, U, R>,
-    patience: Patience,
+    reply_timeout: ReplyTimeout,
 ) -> StreamResult<R>
 where
     C: Contract,
@@ -282,7 +285,7 @@ where
     let incoming = incoming.map(|items| items.0);
     let (to, answer) = oneshot::channel();
     let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
-    let begin = outgoing_stream_call::begin(&opened, &head, patience.handler_deadline(), &arguments);
+    let begin = outgoing_stream_call::begin(&opened, &head, reply_timeout.handler_deadline(), &arguments);
     let node = Arc::clone(&attempts.node);
     let place = streams.place().clone();
     let work = async move {
@@ -291,7 +294,7 @@ where
         Ok(())
     };
     remote.start_stream(&place, Box::pin(work)).await?;
-    let answered = patience.wait_for(answer).await?;
+    let answered = reply_timeout.wait_for(answer).await?;
     let answer = answered.unwrap_or_else(|_| AttemptResult::channel_ended());
     let reply = attempts.terms.end_attempt(answer, |reply| answer::typed::<C, _>(error_form, codec, reply));
     let answer =

@@ -28,17 +28,17 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let mut knows: Vec<_> = snapshot.nodes().map(|record| record.name.clone()).collect();
         knows.sort_unstable();
-        let mut unserved = self.troubles().unserved.list();
+        let mut unserved = self.diagnostics().unserved.list();
         unserved.retain(|service, _| snapshot.endpoints(service).is_empty());
         // Handshakes that waited during a pause fail after a later one from the same address has succeeded.
-        let mut refused = self.troubles().refused_peers.list();
+        let mut refused = self.diagnostics().refused_peers.list();
         let connected: Vec<_> =
             self.links().iter().map(|link| link.session().remote_address().to_string()).collect();
         refused.retain(|peer| peer.peer.is_some() || !connected.contains(&peer.address));
         let rejected = self.gopher_map().stats().rejected.into_iter();
         let lists = self.revocations().lists().into_iter();
         let gone = self.dead_nodes().into_iter().map(|dead| dead.node).collect();
-        let departures = self.troubles().dead_nodes.lock().departures();
+        let departures = self.diagnostics().dead_nodes.lock().departures();
         let draining = snapshot.nodes().filter(|record| record.state == NodeState::Draining);
         let alone = self.alone();
         About {
@@ -62,7 +62,7 @@ impl NodeInner {
             sessions: traffic::sessions(self),
             unreachable: self.unreachable_infos(),
             ejections: self.routes().ejections(&snapshot),
-            failing: self.troubles().failed_calls.list(),
+            failing: self.diagnostics().failed_calls.list(),
             queues: traffic::services(self),
             given_up: self.given_up(),
             rejected: rejected.map(|(reason, count)| (gossip::label(reason), count)).collect(),

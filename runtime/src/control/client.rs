@@ -301,7 +301,7 @@ impl ControlClient {
     }
 
     /// As [`NodeRef::describe`](crate::NodeRef::describe), through this node. Waits for an endpoint
-    /// for up to `patience`.
+    /// for up to `reply_timeout`.
     ///
     /// # Errors
     /// The outer error if the node gave no answer. The inner one if it got no description.
@@ -387,7 +387,7 @@ impl ControlClient {
     ///
     /// `after_of` has the `next` value of each node's last answer, and the node returns up to 1000
     /// later calls. Without a value, the node returns all calls that it still has. If there is no
-    /// call yet, a node waits up to `patience` for one, at most a second.
+    /// call yet, a node waits up to `reply_timeout` for one, at most a second.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].

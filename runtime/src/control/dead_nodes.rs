@@ -36,7 +36,7 @@ async fn ask_peers(node: Weak<NodeInner>, mut changes: Following) {
         let answer = ask_on(&link, &Query::Dead, Instant::now() + ANSWER_TIME).await;
         match (answer.map(|json| serde_json::from_slice(&json)), node.upgrade()) {
             (Ok(Ok(Answer::Dead(list))), Some(node)) => {
-                list.into_iter().for_each(|dead| node.troubles().dead_nodes.lock().add(dead));
+                list.into_iter().for_each(|dead| node.diagnostics().dead_nodes.lock().add(dead));
             }
             // An older version does not know the question.
             (answer, _) => tracing::debug!(target: "qmesh::runtime", ?answer, "a peer names no dead nodes"),

@@ -19,7 +19,7 @@ use crate::{
 const DESCRIBERS_MAX: usize = 8;
 
 /// The description of this node's endpoint, or else of the endpoint that started last. Nodes that
-/// start or drain are asked last. Waits for up to `patience` for an endpoint.
+/// start or drain are asked last. Waits for up to `reply_timeout` for an endpoint.
 ///
 /// # Errors
 /// No node serves the service, or none gave its description.

@@ -10,10 +10,10 @@ use crate::{
     control::query::{LifeQuestion, RunState},
     events,
     node::{NodeInner, ROOT},
-    service::{LifeState, Lives},
+    service::{Activations, LifeState},
 };
 
-/// What became of the run. While the run goes on, the answer waits for up to `patience`.
+/// What became of the run. While the run goes on, the answer waits for up to `reply_timeout`.
 pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, patience: Duration) -> RunState {
     let deadline = Instant::now() + patience;
     if let Some(key) = &asked.key
@@ -33,10 +33,10 @@ pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, patience
     }
 }
 
-async fn of_entity(lives: &Lives, key: &str, run: Option<u64>, deadline: Instant) -> RunState {
+async fn of_entity(lives: &Activations, key: &str, run: Option<u64>, deadline: Instant) -> RunState {
     loop {
         match lives.state(key, run) {
-            LifeState::Lives { number, end } => {
+            LifeState::Activations { number, end } => {
                 if run.is_none() || timeout_at(deadline, end.cancelled()).await.is_err() {
                     return RunState::Runs { run: number };
                 }

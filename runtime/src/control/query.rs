@@ -10,7 +10,7 @@ use crate::{
     codec::Json,
     description::Description,
     events::Happened,
-    node::troubles::dead_nodes::DeadNode,
+    node::diagnostics::dead_nodes::DeadNode,
     report::{
         About, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuestion, TraceFilter, TraceInfo, Traffic,
     },

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The revision of the service. While it is the one that was seen, the answer waits for up to
-/// `patience`.
+/// `reply_timeout`.
 pub(super) async fn answer(node: &NodeInner, asked: &RevisionQuestion, patience: Duration) -> Answer {
     let Some(endpoint) = node.service(&asked.service).filter(|_| asked.incarnation == node.incarnation())
     else {

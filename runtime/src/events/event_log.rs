@@ -119,7 +119,7 @@ impl EventLog {
         EventPage { events, missed, is_last: kept.has_ended }
     }
 
-    /// As [`after`](Self::after). If there is no event yet, waits for one until `patience` has
+    /// As [`after`](Self::after). If there is no event yet, waits for one until `reply_timeout` has
     /// passed or the node ends.
     pub(crate) async fn after_patiently(&self, seq: u64, max: usize, patience: Duration) -> EventPage {
         let mut changed = self.follow();

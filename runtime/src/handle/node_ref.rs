@@ -54,7 +54,7 @@ impl NodeRef {
     /// Notes that a call found no instance of this service, so that `qmesh doctor` reports it. Clients do this by
     /// themselves. It is for a proxy that gives up before it makes a call.
     pub fn note_unserved(&self, service: &str) {
-        self.inner().troubles().unserved.record(service, None);
+        self.inner().diagnostics().unserved.record(service, None);
     }
 
     /// The node's id.

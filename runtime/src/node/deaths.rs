@@ -6,7 +6,7 @@ use qmesh_discovery::{Change, NodeRecord, NodeState};
 
 use crate::{
     events,
-    node::{NodeInner, troubles::dead_nodes::DeadNode},
+    node::{NodeInner, diagnostics::dead_nodes::DeadNode},
     report::{Departure, NodeInfo},
     time::duration::millis,
 };
@@ -17,7 +17,7 @@ const DETECTION_MIN: Duration = Duration::from_secs(3);
 impl NodeInner {
     /// Notes what a change of the directory means for the dead nodes.
     pub(super) fn track_deaths(&self, change: &Change) {
-        let dead = &self.troubles().dead_nodes;
+        let dead = &self.diagnostics().dead_nodes;
         match change {
             // A node that drains is meant to end, even if its last record is lost.
             Change::Died(record) if record.state != NodeState::Draining => self.record_death(record),
@@ -49,12 +49,12 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let members = snapshot.nodes().filter(|member| !is_new(member));
         let issued = self.issuers.list(|_any| true).contains(&record.id);
-        self.troubles().dead_nodes.lock().record(node, issued, members.map(|member| member.name.as_str()));
+        self.diagnostics().dead_nodes.lock().record(node, issued, members.map(|member| member.name.as_str()));
     }
 
     /// The nodes that died, and were neither replaced nor forgotten.
     pub(crate) fn dead_nodes(&self) -> Vec<DeadNode> {
-        let mut dead = self.troubles().dead_nodes.lock();
+        let mut dead = self.diagnostics().dead_nodes.lock();
         for record in self.snapshot().nodes() {
             dead.note_alive(record, self.id(), || self.knows_issuer());
         }
@@ -63,7 +63,7 @@ impl NodeInner {
 
     /// Forgets a dead node. Returns whether this node remembered one of this name.
     pub(crate) fn forget_dead(&self, name: &str) -> bool {
-        let mut was_known = self.troubles().dead_nodes.lock().forget(name);
+        let mut was_known = self.diagnostics().dead_nodes.lock().forget(name);
         self.parts.peer_store.change(|known| was_known |= known.note_retired(name));
         was_known
     }

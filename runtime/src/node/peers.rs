@@ -6,7 +6,6 @@ pub(crate) mod admissions;
 pub(crate) mod alone;
 mod arrivals;
 pub(crate) mod attempts;
-pub(crate) mod cheaper;
 pub(crate) mod connection;
 pub(crate) mod control_channel;
 pub(crate) mod dial;
@@ -15,17 +14,18 @@ pub(crate) mod gossip;
 pub(crate) mod guest;
 pub(crate) mod handshakes;
 pub(crate) mod hello;
+mod idle;
 pub(crate) mod known;
 pub(crate) mod listener;
 pub(crate) mod nat;
 mod observed;
+pub(crate) mod path_upgrade;
 pub(crate) mod paths;
 pub(crate) mod peer;
 pub(crate) mod peer_store;
 mod punch;
 pub(crate) mod redial;
 pub(crate) mod relay;
-mod rest;
 pub(crate) mod seeds;
 
 use std::{

@@ -51,7 +51,7 @@ const GOODBYE: Duration = Duration::from_millis(500);
 const LAST_JOBS: Duration = Duration::from_secs(2);
 
 /// How long streams that were cut may take to say so to their callers.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// How often a draining node checks whether it is idle. Notifications instead would cost time in
 /// every call that the node ever serves.
@@ -174,7 +174,7 @@ impl NodeInner {
             sleep(IDLE_CHECK).await;
         }
         self.drain().cut();
-        let streams_end = Instant::now() + LAST_WORDS;
+        let streams_end = Instant::now() + CLOSE_GRACE;
         while self.drain().serves_streams() && Instant::now() < streams_end {
             sleep(IDLE_CHECK).await;
         }

@@ -20,6 +20,7 @@ use crate::{
     node::{
         callbacks::Callbacks,
         data_dir::{DataDir, DataDirError},
+        diagnostics::Diagnostics,
         epochs::Epochs,
         issuers::known::KnownIssuers,
         peers::{
@@ -30,7 +31,6 @@ use crate::{
         services::Services,
         shutdown::ShutdownProgress,
         sockets::Sockets,
-        troubles::Troubles,
     },
     random::Random,
     report::Ejection,
@@ -122,7 +122,7 @@ pub(crate) struct NodeInner {
     silent_seeds: SilentSeeds,
     /// Since when the node misses all its peers.
     pub(super) alone_since: Mutex<Option<Instant>>,
-    troubles: Troubles,
+    diagnostics: Diagnostics,
     since: Instant,
     /// The renewed certificate, once there is one.
     pub(super) renewed: Mutex<Option<Credentials>>,
@@ -163,7 +163,7 @@ impl NodeInner {
             relay_usage: Arc::default(),
             silent_seeds: SilentSeeds::default(),
             alone_since: Mutex::default(),
-            troubles: Troubles::default(),
+            diagnostics: Diagnostics::default(),
             since: Instant::now(),
             renewed: Mutex::default(),
             lists_replaced: Arc::default(),
@@ -275,8 +275,8 @@ impl NodeInner {
         &self.silent_seeds
     }
 
-    pub(crate) const fn troubles(&self) -> &Troubles {
-        &self.troubles
+    pub(crate) const fn diagnostics(&self) -> &Diagnostics {
+        &self.diagnostics
     }
 
     pub(crate) const fn drain(&self) -> &Arc<Drain> {

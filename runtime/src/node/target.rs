@@ -26,7 +26,7 @@ pub(crate) struct Target {
 #[derive(Debug)]
 pub(crate) enum TargetLife {
     /// The life goes on. This is its record.
-    Lives(Arc<NodeRecord>),
+    Activations(Arc<NodeRecord>),
     /// Gossip has not told of this life yet.
     Unheard,
     /// The life is over, or ends.
@@ -75,7 +75,7 @@ impl Target {
             Some(record) if record.state == NodeState::Draining && !is_own => {
                 TargetLife::Over(EndReason::Left)
             }
-            Some(record) => TargetLife::Lives(Arc::clone(record)),
+            Some(record) => TargetLife::Activations(Arc::clone(record)),
             None => match node.directory().last_departure(self.node) {
                 Some(last) if last.incarnation > self.incarnation => TargetLife::Over(EndReason::Replaced),
                 Some(last) if last.incarnation == self.incarnation => {

@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn no_text_makes_it_fail_and_no_password_is_left() {
         let text = "([a-z]{1,3}://|[a-z:/@=&;, ]{0,4}|é|password=){0,6}";
-        qmesh_trial::seeded::run(&text, |text| {
+        qmesh_test_support::seeded::run(&text, |text| {
             let shown = hide_within(&format!("a://me:HUSH@b,{text} c://me:HUSH@b"));
             assert!(!shown.contains("HUSH"), "{text:?}: {shown}");
         });

@@ -115,7 +115,7 @@ impl<W: io::Write> io::Write for Wrapped<W> {
 mod tests {
     use std::io::Write as _;
 
-    use qmesh_trial::seeded;
+    use qmesh_test_support::seeded;
 
     use super::*;
 

@@ -23,8 +23,8 @@ use crate::{
     description::Description,
     layer::{LayeredAnswer, Layers},
     service::{
-        CallScope, Conditions, Contract, Envelope, LayeredSend, Lives, LocalStreams, RawReply, Responder,
-        Revision, Settled, StreamsByName, Withdrawal,
+        Activations, CallScope, Conditions, Contract, Envelope, LayeredSend, LocalStreams, RawReply,
+        Responder, Revision, Settled, StreamsByName, Withdrawal,
         actor::ServiceMessage,
         context::{BlockingCall, ServiceCore},
         inbox::Inbox,
@@ -71,7 +71,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights;
     /// Asks the policies again about all open channels, and about the calls of this node.
     fn reauthorize(&self);
-    /// Makes one call without a channel, for this node or for `guest`, a command line. A one-way
+    /// Makes one call without a channel, for this node or for `delegated_caller`, a command line. A one-way
     /// send is answered when it is queued.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<LocalStreams, Failure>>;
     /// The entities; none if the service has one state for all calls.
-    fn entities(&self) -> Option<&Arc<Lives>>;
+    fn entities(&self) -> Option<&Arc<Activations>>;
     /// Lets a key go to another instance, after the last call for it. Resolves to whether this
     /// instance holds no foreign key at all.
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool>;
@@ -127,7 +127,7 @@ pub(crate) struct LocalEndpoint<C: Contract> {
     /// The `tower` layers in front of the queue.
     layers: Option<Arc<Layers>>,
     /// The entities, if the service has some.
-    entities: Option<Arc<Lives>>,
+    entities: Option<Arc<Activations>>,
     codecs: Vec<Codec>,
 }
 
@@ -162,7 +162,7 @@ impl<C: Contract> LocalEndpoint<C> {
     }
 
     /// Adds the list of entities, which their keeper writes.
-    pub(crate) fn with_entities(self, lives: Arc<Lives>) -> Self {
+    pub(crate) fn with_entities(self, lives: Arc<Activations>) -> Self {
         Self { entities: Some(lives), ..self }
     }
 
@@ -421,7 +421,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         Box::pin(incoming_calls::run(self, channel))
     }
 
-    fn entities(&self) -> Option<&Arc<Lives>> {
+    fn entities(&self) -> Option<&Arc<Activations>> {
         self.entities.as_ref()
     }
 

@@ -17,17 +17,17 @@
 //! ```
 //!
 //! An entity whose last job fails lives on, and runs the job again later (`endings.rs`). One that may have lived
-//! elsewhere meanwhile ends its life, and claims its key again (`keeper/reloads.rs`).
+//! elsewhere meanwhile ends its life, and claims its key again (`manager/reloads.rs`).
 
 mod absences;
+mod activation;
+mod activations;
 mod cycles;
 mod endings;
 mod entity;
 mod gate;
 mod history;
-mod keeper;
-mod life;
-mod lives;
+mod manager;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -35,11 +35,11 @@ use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::sync::{Notify, oneshot};
 
-use self::{gate::Gate, keeper::Keeper};
 pub(crate) use self::{
-    keeper::CALLS_MAX,
-    lives::{LifeState, Lives, Unsaved},
+    activations::{Activations, LifeState, Unsaved},
+    manager::CALLS_MAX,
 };
+use self::{gate::Gate, manager::EntityManager};
 use crate::{
     call::Failure,
     service::{
@@ -73,7 +73,7 @@ pub(crate) struct Making<S> {
 }
 
 /// What a service gives the keeper of its entities.
-pub(crate) struct KeeperParts<C: Contract, S> {
+pub(crate) struct ManagerParts<C: Contract, S> {
     pub(crate) core: Arc<ServiceCore>,
     /// The queue of the service.
     pub(crate) inbox: Arc<Inbox<C>>,
@@ -81,7 +81,7 @@ pub(crate) struct KeeperParts<C: Contract, S> {
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<Hook>,
     /// The entities as others see them.
-    pub(crate) lives: Arc<Lives>,
+    pub(crate) lives: Arc<Activations>,
 }
 
 /// What happens to an entity.
@@ -121,7 +121,7 @@ impl<S> Making<S> {
 }
 
 /// Warms the service up, and keeps its entities until the node ends.
-pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<KeeperParts<C, S>>) -> Work {
+pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>>) -> Work {
     Box::pin(async move {
         let core = Arc::clone(&parts.core);
         core.host.set_ready(&core, false)?;
@@ -135,7 +135,7 @@ pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<KeeperParts<C, S>>
         let recipient: Arc<dyn Recipient> = Arc::<Desk>::clone(&desk);
         parts.inbox.attach(Mailbox::Recipient(Arc::downgrade(&recipient)));
         core.host.set_ready(&core, true)?;
-        Keeper::new(parts, desk).run().await;
+        EntityManager::new(parts, desk).run().await;
         Ok(())
     })
 }

@@ -23,7 +23,7 @@ use crate::{
         actor::{ServiceActor, ServiceArguments},
         authorize::{Decision, Policies, Policy, Rules},
         context::ServiceCore,
-        entities::{self, EntitySettings, KeeperParts, Lives, Making},
+        entities::{self, Activations, EntitySettings, KeeperParts, Making},
         host::Host,
         inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
@@ -631,7 +631,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
         let EntityLimits { idle_timeout, entities_max } = self.entities;
         let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
-        let (making, lives) = (Arc::new(Making { factory, lifecycle }), Arc::<Lives>::default());
+        let (making, lives) = (Arc::new(Making { factory, lifecycle }), Arc::<Activations>::default());
         let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&lives)));
         let parts = Arc::new(KeeperParts { core, inbox, making, settings, warm_up, lives });
         let spawn = looper(place, move || entities::keep(Arc::clone(&parts)));

@@ -24,7 +24,7 @@ use tokio_util::{context::TokioContext, sync::CancellationToken, task::AbortOnDr
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How long a shard may go on after its node was dropped, so that its sessions can close in order.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 /// How often the shard checks whether its sessions are closed.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -186,7 +186,7 @@ async fn until_over(leave: &CancellationToken, end: &CancellationToken) {
                 sleep(LOOK).await;
             }
         };
-        let _late = timeout(LAST_WORDS, silent).await;
+        let _late = timeout(CLOSE_GRACE, silent).await;
     };
     tokio::select! {
         biased;

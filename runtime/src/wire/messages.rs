@@ -196,7 +196,7 @@ pub(crate) struct Open {
     pub(crate) patience_ms: u64,
     /// The command line for which the caller calls.
     #[prost(message, optional, tag = "5")]
-    pub(crate) guest: Option<Guest>,
+    pub(crate) guest: Option<DelegatedCaller>,
     /// Whether the service may send further [`Opened`] frames when the caller's rights change. Only
     /// their field `forbidden` counts.
     #[prost(bool, tag = "6")]
@@ -371,7 +371,7 @@ pub(crate) struct Yielded {
 
 /// A command line, as the node that it is connected to identifies it.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Guest {
+pub(crate) struct DelegatedCaller {
     /// The 16 bytes of its id.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) id: Vec<u8>,

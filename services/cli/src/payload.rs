@@ -78,7 +78,7 @@ mod tests {
         for typed in ["url=a=b:c", " url : a=b:c"] {
             assert_eq!(parse_header(typed), Ok(Header { name: "url".to_owned(), value: "a=b:c".to_owned() }));
         }
-        qmesh_trial::seeded::run(&"[ a=:ü]{0,8}", |typed| {
+        qmesh_test_support::seeded::run(&"[ a=:ü]{0,8}", |typed| {
             assert!(parse_header(&typed).is_err() || typed.contains(['=', ':']));
         });
     }

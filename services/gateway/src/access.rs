@@ -30,12 +30,12 @@ pub(crate) struct Access {
 
 /// What a request shows of its caller. It has no `Debug`, since it has a token.
 #[derive(Clone)]
-pub(crate) struct Visit {
+pub(crate) struct RequestAuth {
     pub(crate) peer: Arc<Peer>,
     pub(crate) authorization: Option<HeaderValue>,
 }
 
-impl Visit {
+impl RequestAuth {
     /// The bearer token. Other schemes are meant for a proxy.
     fn bearer(&self) -> Option<&str> {
         let (scheme, token) = self.authorization.as_ref()?.as_bytes().split_at_checked("bearer".len())?;
@@ -58,12 +58,12 @@ impl Shared {
     ///
     /// # Errors
     /// The caller has no name.
-    pub(crate) fn name(&self, visit: &Visit, token: Option<&str>) -> Result<Named, Status> {
-        let (certificate, token) = (visit.peer.certificate.as_ref(), token.or_else(|| visit.bearer()));
+    pub(crate) fn name(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
+        let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
         let named = self.callers.name(certificate, token).and_then(|named| {
             // The name has all rights then.
             let is_kept =
-                self.access.trusts_loopback && is_anonymous(&named.caller) && !visit.peer.is_on_loopback;
+                self.access.trusts_loopback && is_anonymous(&named.caller) && !auth.peer.is_on_loopback;
             if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
         });
         let named = named.map_err(|why| {

@@ -35,7 +35,7 @@ use tokio::{
 
 use self::frames::{FrameError, Frames};
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     certificate::Certificate,
     connection::{CERTIFIED_AGE_MAX, Peer},
     quota::Quota,
@@ -152,7 +152,7 @@ fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Statu
     // The envelope has no place for the token that the usual text asks for.
     let explain =
         |status| if has_certificate { status } else { Status::refusal(Code::Unauthenticated, NO_NAME) };
-    shared.name(&Visit { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
+    shared.name(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
 }
 
 // === impl Connection ===

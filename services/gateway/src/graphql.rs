@@ -36,7 +36,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 
 use self::{cache::Cache, watches::Watches};
-use crate::{access::Visit, body::Body, shared::Shared, websocket};
+use crate::{access::RequestAuth, body::Body, shared::Shared, websocket};
 
 pub(crate) const PATH: &str = "/graphql";
 
@@ -56,11 +56,11 @@ impl GraphQl {
         Self(Arc::new(Engine { shared: Arc::clone(shared), cache, watches: Watches::default() }))
     }
 
-    pub(crate) async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         if websocket::is_upgrade(&request) {
-            socket::open(&self.0, visit, request)
+            socket::open(&self.0, auth, request)
         } else {
-            web::serve(&self.0, &visit, request).await
+            web::serve(&self.0, &auth, request).await
         }
     }
 }

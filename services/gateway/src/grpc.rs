@@ -31,7 +31,7 @@ use self::{
     routes::Route,
 };
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     asked::Asked,
     body::{Body, discard},
     shared::Shared,
@@ -68,12 +68,12 @@ impl Grpc {
     }
 
     /// Answers one request. Dropping the future, or the body of the response, cancels the call.
-    pub(crate) async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let is_text = web_text::unwrap_headers(&mut head.headers);
         let is_get = head.method == Method::GET;
         let read = async {
-            let admitted = match self.admit(&visit, &mut head.uri).await {
+            let admitted = match self.admit(&auth, &mut head.uri).await {
                 Ok(admitted) => admitted,
                 Err(refusal) => {
                     Box::pin(discard(body)).await;
@@ -110,17 +110,17 @@ impl Grpc {
 
     /// Names the caller, finds the method, and checks the rules. Where services share the name in `uri`, the
     /// name becomes that in the mesh, by which `connectrpc` finds the same method.
-    async fn admit(&self, visit: &Visit, uri: &mut Uri) -> Result<Admitted, Status> {
+    async fn admit(&self, auth: &RequestAuth, uri: &mut Uri) -> Result<Admitted, Status> {
         let Dispatch { shared, routes } = self.protocols.dispatcher();
         let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
         let route = routes.find(path);
         // The probes of Kubernetes and of load balancers have no token. They learn of no service.
-        if matches!(route, Some(Route::HealthCheck)) && visit.authorization.is_none() {
-            let has_name = shared.callers.name(visit.peer.certificate.as_ref(), None).is_ok();
-            let named = has_name.then(|| shared.name(visit, None).ok()).flatten();
+        if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
+            let has_name = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
+            let named = has_name.then(|| shared.name(auth, None).ok()).flatten();
             return Ok(Admitted { route: Route::HealthCheck, named });
         }
-        let named = shared.name(visit, None)?;
+        let named = shared.name(auth, None)?;
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
         let asked = Asked { shared, caller: &named.caller, service, method };
         let (route, exact) = match route {

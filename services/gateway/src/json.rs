@@ -17,7 +17,7 @@ use qmesh_schema::{Contract, Form, Method};
 
 use self::download::Framing;
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     asked::Asked,
     body::{self, Body},
     built_in,
@@ -44,11 +44,11 @@ impl Json {
         Self { shared: Arc::clone(shared) }
     }
 
-    pub(crate) async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let mut unread = Some(body);
         let mut response =
-            self.answer(&visit, &head, &mut unread).await.unwrap_or_else(|status| status.problem());
+            self.answer(&auth, &head, &mut unread).await.unwrap_or_else(|status| status.problem());
         if let Some(body) = unread {
             Box::pin(body::discard(body)).await;
         }
@@ -61,11 +61,11 @@ impl Json {
     /// Takes the body if the request is worth reading.
     async fn answer(
         &self,
-        visit: &Visit,
+        auth: &RequestAuth,
         head: &Parts,
         body: &mut Option<Incoming>,
     ) -> Result<Response<Body>, Status> {
-        let named = self.shared.name(visit, None)?;
+        let named = self.shared.name(auth, None)?;
         if head.uri.path() == OPENAPI_PATH {
             let reads = head.method == http::Method::GET || head.method == http::Method::HEAD;
             return Ok(if reads { self.openapi(&named.caller) } else { wrong_http_method("GET, HEAD") });

@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use qmesh::Code;
 
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     body::{self, Body},
     connection::Peer,
     graphql::{self, GraphQl},
@@ -58,11 +58,13 @@ impl Router {
                 return status.problem();
             }
         };
-        let visit =
-            Visit { peer: Arc::clone(peer), authorization: request.headers().get(AUTHORIZATION).cloned() };
+        let auth = RequestAuth {
+            peer: Arc::clone(peer),
+            authorization: request.headers().get(AUTHORIZATION).cloned(),
+        };
         let mut response = match origin.as_ref().and_then(|_| origins::preflight(&request)) {
             Some(response) => response,
-            None => self.serve(visit, request).await,
+            None => self.serve(auth, request).await,
         };
         if let Some(origin) = origin {
             origins::share_with(origin, response.headers_mut());
@@ -71,17 +73,17 @@ impl Router {
     }
 
     /// Each way in is boxed, so that a request does not carry the state of all of them.
-    async fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+    async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         if request.uri().path() == graphql::PATH {
-            return Box::pin(self.graphql.serve(visit, request)).await;
+            return Box::pin(self.graphql.serve(auth, request)).await;
         }
         if request.uri().path() == socket::PATH {
-            return self.socket.serve(visit, request);
+            return self.socket.serve(auth, request);
         }
         if Grpc::takes(&request) {
-            return Box::pin(self.grpc.serve(visit, request)).await;
+            return Box::pin(self.grpc.serve(auth, request)).await;
         }
-        Box::pin(self.json.serve(visit, request)).await
+        Box::pin(self.json.serve(auth, request)).await
     }
 
     /// Returns the origin that CORS has to name.

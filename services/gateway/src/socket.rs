@@ -28,7 +28,7 @@ use self::{
     link::{Farewell, Link},
 };
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     body::Body,
     quota::Quota,
     shared::Shared,
@@ -67,23 +67,23 @@ impl Socket {
         Self { shared: Arc::clone(shared), sessions: Arc::default() }
     }
 
-    pub(crate) fn serve(&self, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         if websocket::is_upgrade(&request) && !websocket::offers(&request, SUBPROTOCOL) {
             let text = format!("this path takes a WebSocket with the subprotocol {SUBPROTOCOL}");
             return Status::refusal(Code::InvalidArgument, text).problem();
         }
         let (this, bytes_max) = (self.clone(), self.shared.limits.message_bytes_max);
         websocket::upgrade(&self.shared, request, SUBPROTOCOL, bytes_max, move |socket| {
-            this.connect(visit, socket)
+            this.connect(auth, socket)
         })
     }
 
     /// Serves one connection: lends it to a session, and closes it afterwards.
-    async fn connect(self, visit: Visit, mut socket: WebSocket) {
+    async fn connect(self, auth: RequestAuth, mut socket: WebSocket) {
         let greeted = tokio::select! {
             biased;
             () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway stops")),
-            greeted = self.greet(&visit, &mut socket) => greeted,
+            greeted = self.greet(&auth, &mut socket) => greeted,
         };
         let (mut socket, refusal, Farewell { code, reason }) = match greeted {
             Ok((hello, named)) => {
@@ -110,7 +110,7 @@ impl Socket {
     }
 
     /// Reads the first frame, and names the caller.
-    async fn greet(&self, visit: &Visit, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
+    async fn greet(&self, auth: &RequestAuth, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
         let first = async {
             loop {
                 match socket.next().await {
@@ -135,7 +135,7 @@ impl Socket {
             Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello has come in time")),
         };
         let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
-        let named = self.shared.name(visit, hello.token.take().as_deref())?;
+        let named = self.shared.name(auth, hello.token.take().as_deref())?;
         socket.limit_reading(None);
         Ok((hello, named))
     }

@@ -96,7 +96,7 @@ fn use_fully(contract: &Contract) {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::fuzz::{Target, try_all};
+    use qmesh_test_support::fuzz::{Target, try_all};
 
     use super::*;
 

@@ -68,7 +68,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// all mailboxes.
 pub struct Backups<T = FromNode> {
     transport: T,
-    patience: Duration,
+    retry_deadline: Duration,
     on_progress: Box<dyn FnMut(Progress) + Send + Sync>,
 }
 
@@ -92,13 +92,13 @@ impl Backups {
 impl<T> Backups<T> {
     #[doc(hidden)]
     pub fn over(transport: T) -> Self {
-        Self { transport, patience: PATIENCE, on_progress: Box::new(|_| ()) }
+        Self { transport, retry_deadline: PATIENCE, on_progress: Box::new(|_| ()) }
     }
 
     /// Sets how long to wait for an instance that is away, or for a hand-over that stands still (default 30 s).
     #[must_use]
-    pub fn patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn retry_deadline(self, retry_deadline: Duration) -> Self {
+        Self { retry_deadline, ..self }
     }
 
     /// Calls a function after each page of messages.
@@ -112,6 +112,6 @@ impl<T> Backups<T> {
 
 impl<T> fmt::Debug for Backups<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Backups").field("patience", &self.patience).finish_non_exhaustive()
+        f.debug_struct("Backups").field("patience", &self.retry_deadline).finish_non_exhaustive()
     }
 }

@@ -57,6 +57,6 @@ mod tests {
         for wrong in ["", ".dead", "a.dead.dead", "a b", "/a", "ü", &"a".repeat(129)] {
             assert!(Name::parse(wrong).is_err(), "{wrong}");
         }
-        qmesh_trial::seeded::run(&"\\PC{0,140}", |text| drop(Name::parse(&text)));
+        qmesh_test_support::seeded::run(&"\\PC{0,140}", |text| drop(Name::parse(&text)));
     }
 }

@@ -48,7 +48,9 @@ fn a_wrong_line_of_tokens_is_named_without_its_token() {
         assert!(error.starts_with("line ") && !error.contains(TOKEN), "{error}");
     }
     assert!(Callers::new().tokens("# none\n").is_err());
-    qmesh_trial::seeded::run(&"[ a-c#\n\r\t/]{0,60}|\\PC{0,40}", |text| drop(Callers::new().tokens(&text)));
+    qmesh_test_support::seeded::run(&"[ a-c#\n\r\t/]{0,60}|\\PC{0,40}", |text| {
+        drop(Callers::new().tokens(&text))
+    });
 }
 
 #[test]

@@ -239,7 +239,7 @@ async fn bodies_a_little_above_a_power_of_two_waste_no_pages() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn postgres_passes_the_suite() {
-    let server = qmesh_trial::postgres::Server::start();
+    let server = qmesh_test_support::postgres::Server::start();
     suite(|| Postgres::at(&server.url()).unwrap()).await;
 }
 

@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn the_tree_finds_the_filters_that_match_and_forgets_removed_ones() {
         let names = (vec("([ab*]\\.){0,2}[ab*>]", 0..12), "([ab]\\.){0,3}[ab]");
-        qmesh_trial::seeded::run(&names, |(filters, topic)| {
+        qmesh_test_support::seeded::run(&names, |(filters, topic)| {
             let mut tree = FilterTree::default();
             filters.iter().enumerate().for_each(|(number, filter)| tree.insert(filter, number));
             let mut found = Vec::new();

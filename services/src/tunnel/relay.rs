@@ -26,7 +26,7 @@ const HALF_OPEN_MAX: Duration = Duration::from_secs(60 * 60);
 const LOOKS: u32 = 60;
 /// How long what was sent before a reset may take to pass. A server may answer and close while its client
 /// still sends.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Which end of the tunnel a connection is at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                 },
                 Err(Broken::Here) => {
                     is_reset.store(true, Relaxed);
-                    let _either_way = timeout(LAST_WORDS, reading).await;
+                    let _either_way = timeout(CLOSE_GRACE, reading).await;
                     Err(Broken::Here)
                 }
                 broken => broken,
@@ -82,7 +82,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                     () = stands_still(account) => Err(Broken::HalfOpen),
                 },
                 broken @ Err(Broken::There(_)) => {
-                    let _either_way = timeout(LAST_WORDS, writing).await;
+                    let _either_way = timeout(CLOSE_GRACE, writing).await;
                     broken
                 }
                 broken => broken,

@@ -437,7 +437,7 @@ async fn a_backup_goes_from_a_file_to_postgres_and_back() {
     bob.import(&old_backup(300, 5)).await.unwrap();
     let (backup, before) = (bob.export().await.unwrap(), contents(&bob).await);
 
-    let (scene, database) = (Scene::new(), qmesh_trial::postgres::Server::start());
+    let (scene, database) = (Scene::new(), qmesh_test_support::postgres::Server::start());
     let post = async |name| {
         let service = MailboxService::new(Postgres::at(&database.url()).unwrap()).owners("node/bob", "*");
         scene.builder(name).serve(service.server()).start().await.unwrap()

@@ -214,7 +214,7 @@ async fn a_node_that_was_forgotten_brings_its_messages_back() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn with_postgres_any_node_serves_any_mailbox_also_after_crashes() {
-    let (scene, database) = (Scene::new(), qmesh_trial::postgres::Server::start());
+    let (scene, database) = (Scene::new(), qmesh_test_support::postgres::Server::start());
     let post = async |name| {
         let service = MailboxService::new(Postgres::at(&database.url()).unwrap()).owners("node/bob", "*");
         scene.builder(name).serve(service.server()).start().await.unwrap()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use qmesh_services::store::{Applied, Batch, Change, Postgres, RowKey, Seq, Store as _, StoreError};
-use qmesh_trial::postgres::{Pooler, Server};
+use qmesh_test_support::postgres::{Pooler, Server};
 
 async fn try_open(url: &str) -> Result<Postgres, StoreError> {
     let mut store = Postgres::at(url)?;

@@ -4,7 +4,7 @@ use qmesh::{Node, ServiceClient as _};
 use qmesh_services::mailbox::{
     MailboxClient, MailboxError, MailboxService, Message, Postgres, Settings, backup::Backups,
 };
-use qmesh_trial::postgres::Server;
+use qmesh_test_support::postgres::Server;
 use tokio::time::sleep;
 
 use crate::scene::{Scene, secs, texts};

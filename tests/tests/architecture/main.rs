@@ -118,10 +118,17 @@ fn packages_depend_in_one_direction() {
         ),
         (
             "qmesh-tests",
-            &["qmesh", "qmesh-services", "qmesh-transport", "qmesh-discovery", "qmesh-build", "qmesh-trial"],
+            &[
+                "qmesh",
+                "qmesh-services",
+                "qmesh-transport",
+                "qmesh-discovery",
+                "qmesh-build",
+                "qmesh-test-support",
+            ],
         ),
         ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
-        ("qmesh-trial", &[]),
+        ("qmesh-test-support", &[]),
         ("qmesh-rustc-command", &[]),
     ]);
     let packages = packages();

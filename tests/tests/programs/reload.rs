@@ -101,7 +101,7 @@ async fn the_service_manager_hears_of_each_step() {
     let path = host.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let hear = || qmesh_trial::service_manager::hear(&manager).unwrap();
+    let hear = || qmesh_test_support::service_manager::hear(&manager).unwrap();
     let worker = host.start(WORKER, &[], &[("NOTIFY_SOCKET", path.to_str().unwrap())]).await;
     assert_eq!(hear(), "READY=1\n");
     worker.signal("HUP").await;

@@ -9,7 +9,7 @@ pub use crate::{
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::fuzz::{Target, try_all};
+    use qmesh_test_support::fuzz::{Target, try_all};
 
     use super::*;
 

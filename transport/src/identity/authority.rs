@@ -13,10 +13,10 @@ use super::{
     AUTHORITY_LIFETIME, CLOCK_SKEW, IdentityError, IssueOptions, Issued, PrivateKey, Role,
     certificate::template,
     credentials::Validity,
-    descent::IssuingHost,
     error::check_name,
     fields::CertificateFields,
     files,
+    lineage::IssuingHost,
     name::{self, SpiffeId},
     peer::DN_QUALIFIER,
     pem,
@@ -220,9 +220,9 @@ impl Authority {
         }
         let validity = Validity { not_before, not_after };
         let mut params = template(&options.name, &spiffe.to_string(), validity)?;
-        name_list(&mut params, self.number_after(options.descent.issued_under))?;
+        name_list(&mut params, self.number_after(options.lineage.issued_under))?;
         let issuer = self.0.intermediate.as_ref().and_then(|intermediate| intermediate.host.as_ref());
-        options.descent.write(&mut params, issuer);
+        options.lineage.write(&mut params, issuer);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // SPIFFE requires both purposes in every certificate. The role prevents that a client is

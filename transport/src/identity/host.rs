@@ -11,8 +11,8 @@ use std::{
 
 use super::{
     Authority, Credentials, IdentityError, Invitation, IssueOptions, PrivateKey, Role,
-    authority::AuthorityFiles, check_owner, descent::Descent, error::check_name, files,
-    invitation::fingerprint, pem,
+    authority::AuthorityFiles, check_owner, error::check_name, files, invitation::fingerprint,
+    lineage::IssuerLineage, pem,
 };
 use crate::Address;
 
@@ -291,7 +291,7 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
             return Ok(kept);
         }
         // This authority answers for the nodes of its own host, whoever has issued the old certificate.
-        options.descent = Descent::since(kept.peer_identity().issued_under());
+        options.lineage = IssuerLineage::since(kept.peer_identity().issued_under());
     }
     let issued = authority.issue_with(&options)?;
     files::write(&certificate_path, issued.certificate_pem())?;

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     CERTIFICATE_LIFETIME, CLOCK_SKEW, Credentials, IdentityError, PeerIdentity, PrivateKey, Role,
-    authority::CERTIFICATE_FILE, descent::Descent, files,
+    authority::CERTIFICATE_FILE, files, lineage::IssuerLineage,
 };
 
 /// The content of a certificate to issue.
@@ -25,7 +25,7 @@ pub struct IssueOptions {
     /// The key of the owner. With an existing key, the owner keeps its id. Default: a new key.
     pub key: Option<PrivateKey>,
     /// What the certificate falls with that this one replaces.
-    pub(super) descent: Descent,
+    pub(super) lineage: IssuerLineage,
 }
 
 /// A new certificate, with its key and the certificate of the authority.
@@ -45,7 +45,14 @@ impl IssueOptions {
     pub fn new(name: &str, role: Role) -> Self {
         let now = SystemTime::now();
         let (not_before, not_after) = (now - CLOCK_SKEW, now + CERTIFICATE_LIFETIME);
-        Self { name: name.to_owned(), role, not_before, not_after, key: None, descent: Descent::default() }
+        Self {
+            name: name.to_owned(),
+            role,
+            not_before,
+            not_after,
+            key: None,
+            lineage: IssuerLineage::default(),
+        }
     }
 
     /// Options for a certificate that replaces an older one: for the same owner, with the default
@@ -55,7 +62,7 @@ impl IssueOptions {
     /// # Errors
     /// [`IdentityError::Origin`] if that cannot be.
     pub fn renewal_of(peer: &PeerIdentity) -> Result<Self, IdentityError> {
-        Ok(Self { descent: Descent::of_renewed(peer)?, ..Self::new(peer.name(), peer.role()) })
+        Ok(Self { lineage: IssuerLineage::of_renewed(peer)?, ..Self::new(peer.name(), peer.role()) })
     }
 }
 

@@ -7,8 +7,8 @@ use webpki::EndEntityCert;
 
 use super::{
     CertificateRefused, Role,
-    descent::{Descent, IssuingHost},
     fields::CertificateFields,
+    lineage::{IssuerLineage, IssuingHost},
     name::SpiffeId,
 };
 use crate::{NodeId, crypto::signatures};
@@ -27,7 +27,7 @@ struct Inner {
     spiffe: SpiffeId,
     certificate: CertificateDer<'static>,
     issued_under: u64,
-    descent: Descent,
+    lineage: IssuerLineage,
     proof: Proof,
 }
 
@@ -115,7 +115,7 @@ impl PeerIdentity {
 
     /// The hosts whose authorities are in the chain of the certificate, or of one that it has replaced.
     pub(super) fn issuing_hosts(&self) -> impl Iterator<Item = &IssuingHost> {
-        self.0.proof.issuers.iter().chain(self.0.descent.hosts())
+        self.0.proof.issuers.iter().chain(self.0.lineage.hosts())
     }
 
     /// The number of the authority's newest [`RevocationList`](super::RevocationList) when it
@@ -156,7 +156,7 @@ impl PeerIdentity {
             spiffe: spiffe.ok_or(CertificateRefused::Anonymous)?,
             certificate: certificate.clone().into_owned(),
             issued_under: issued_under(fields),
-            descent: Descent::named_by(fields),
+            lineage: IssuerLineage::named_by(fields),
             proof: Proof::default(),
         })))
     }

@@ -28,7 +28,7 @@ use rustls_pki_types::CertificateDer;
 
 use self::lists::Lists;
 pub(super) use self::stored::{path, read_all, set_aside};
-use super::{PeerIdentity, Role, descent::IssuingHost, name, peer::is_signed_by, trust::authority_id};
+use super::{PeerIdentity, Role, lineage::IssuingHost, name, peer::is_signed_by, trust::authority_id};
 use crate::NodeId;
 
 /// The most owners whose certificates one authority can revoke.

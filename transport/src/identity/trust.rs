@@ -5,8 +5,8 @@ use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
 use super::{
-    CertificateRefused, IdentityError, PeerIdentity, RevocationError, RevocationList, descent::IssuingHost,
-    fields::CertificateFields, peer::Proof,
+    CertificateRefused, IdentityError, PeerIdentity, RevocationError, RevocationList,
+    fields::CertificateFields, lineage::IssuingHost, peer::Proof,
 };
 use crate::NodeId;
 

@@ -1,7 +1,7 @@
 //! The golden vectors of this format.
 
 use bytes::BytesMut;
-use qmesh_trial::golden;
+use qmesh_test_support::golden;
 
 use super::{
     Allowed, Hello,

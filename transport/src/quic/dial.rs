@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use quinn::{ClientConfig, Connecting, Connection, ConnectionError, ReadExactError};
 use tokio::time::timeout;
 
-use super::{CONFIRMED, bound::BoundSocket, crypto, knock, reason, session::QuicSession, socket};
+use super::{CONFIRMED, bound::BoundSocket, crypto, join_client, reason, session::QuicSession, socket};
 use crate::{
     Address, DialError, Dialer, NodeId, PeerIdentity, Session,
     hosts::{first_to_answer, resolve},
@@ -73,7 +73,7 @@ impl QuicDialer {
         for socket in self.resolve(address).await? {
             match self.connect(address, socket, JOIN_PROTOCOL, None).await {
                 Ok(VerifiedConnection { connection, .. }) => {
-                    return knock::ask_on(&connection, address, &[]).await;
+                    return join_client::ask_on(&connection, address, &[]).await;
                 }
                 Err(error) => failure = error,
             }

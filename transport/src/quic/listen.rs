@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     CONFIRMED,
     bound::{BoundSocket, address},
-    crypto, newcomer, reason,
+    crypto, join, reason,
     session::QuicSession,
 };
 use crate::{
@@ -65,8 +65,8 @@ async fn handshake(
         Ok(Err(error)) => return Err(reason::handshake_error(&error, &verdict, remote)),
         Err(_elapsed) => return Err(HandshakeError::TimedOut { remote }),
     };
-    if let Some(proven) = admission.as_ref().and_then(|admission| newcomer::proven(admission, &connection)) {
-        let receiving = newcomer::receive(connection.clone(), proven, remote.clone());
+    if let Some(proven) = admission.as_ref().and_then(|admission| join::proven(admission, &connection)) {
+        let receiving = join::receive(connection.clone(), proven, remote.clone());
         let received = timeout(own.config.handshake_timeout, receiving).await;
         return received.unwrap_or(Err(HandshakeError::TimedOut { remote })).map(Arrival::Newcomer);
     }

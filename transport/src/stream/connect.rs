@@ -10,8 +10,8 @@ use super::{StreamConfig, sessions::Ends, tcp};
 use crate::websocket::Web;
 use crate::{
     Address, DialError,
-    door::ByteStream,
     hosts::{first_to_answer, resolve},
+    sniff::ByteStream,
 };
 
 /// A stream to somebody who has not proven anything yet.

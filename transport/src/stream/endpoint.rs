@@ -5,8 +5,8 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use super::{
     StreamConfig,
     dial::StreamDialer,
+    join,
     listen::{Listening, StreamListener},
-    newcomer,
     sessions::Sessions,
     visit,
 };
@@ -14,7 +14,7 @@ use super::{
 use crate::websocket::Web;
 use crate::{
     Address, BindError, ConfigError, Credentials, DialError, Dialer, IdentityError, Listener, NodeId,
-    Protocols, Visitor, door::Reception, identity::JoinAnswer, tls::Tls,
+    Protocols, Visitor, identity::JoinAnswer, sniff::Dispatcher, tls::Tls,
 };
 
 /// A socket for byte streams that serves both directions: peers dial its listener, and its dialer
@@ -26,7 +26,7 @@ use crate::{
 pub struct StreamEndpoint {
     sessions: Arc<Sessions>,
     listening: Arc<Listening>,
-    reception: Arc<Reception>,
+    dispatcher: Arc<Dispatcher>,
 }
 
 // === impl StreamEndpoint ===
@@ -51,9 +51,9 @@ impl StreamEndpoint {
     ) -> Result<Self, BindError> {
         config.validate()?;
         let tls = Arc::new(Tls::new(credentials));
-        let reception = reception(&tls, &config)?;
-        let listening = Listening::bind(address, config.incoming_max, Arc::clone(&reception))?;
-        Ok(Self::with(listening, reception, tls, config))
+        let dispatcher = dispatcher(&tls, &config)?;
+        let listening = Listening::bind(address, config.incoming_max, Arc::clone(&dispatcher))?;
+        Ok(Self::with(listening, dispatcher, tls, config))
     }
 
     /// Makes an endpoint that only dials.
@@ -63,13 +63,13 @@ impl StreamEndpoint {
     pub fn client(credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         config.validate()?;
         let tls = Arc::new(Tls::new(credentials));
-        let reception = reception(&tls, &config)?;
-        Ok(Self::with(Listening::nowhere(Arc::clone(&reception)), reception, tls, config))
+        let dispatcher = dispatcher(&tls, &config)?;
+        Ok(Self::with(Listening::nowhere(Arc::clone(&dispatcher)), dispatcher, tls, config))
     }
 
-    fn with(listening: Listening, reception: Arc<Reception>, tls: Arc<Tls>, config: StreamConfig) -> Self {
+    fn with(listening: Listening, dispatcher: Arc<Dispatcher>, tls: Arc<Tls>, config: StreamConfig) -> Self {
         let sessions = Arc::new(Sessions::new(tls, config));
-        Self { sessions, listening: Arc::new(listening), reception }
+        Self { sessions, listening: Arc::new(listening), dispatcher }
     }
 
     /// Accepts peers. The listener of an endpoint made by [`client`](Self::client) never returns
@@ -100,13 +100,13 @@ impl StreamEndpoint {
 
     /// Speaks the protocols of programs, too, that are in `protocols` now or later (default none).
     pub fn speak(&self, protocols: &Protocols) {
-        *self.reception.protocols.write() = protocols.clone();
+        *self.dispatcher.protocols.write() = protocols.clone();
     }
 
     /// Says where the console of this node is to those who come here with a browser (default
     /// nowhere).
     pub fn show_console(&self, url: Option<String>) {
-        *self.reception.console.write() = url;
+        *self.dispatcher.console.write() = url;
     }
 
     /// Connects to a program at the node at `address`, which speaks `protocol` there (ALPN): see
@@ -137,7 +137,7 @@ impl StreamEndpoint {
     /// Cancel safe.
     pub async fn ask_for_renewal(&self, address: &Address) -> Result<Result<String, String>, DialError> {
         let Sessions { tls, config, .. } = &*self.sessions;
-        Ok(match newcomer::ask_again(address, tls, config).await? {
+        Ok(match join::ask_again(address, tls, config).await? {
             JoinAnswer::Certificate(certificate) => Ok(certificate),
             JoinAnswer::Refused(why) | JoinAnswer::NotNow(why) => Err(why),
         })
@@ -175,8 +175,8 @@ impl StreamEndpoint {
     not(feature = "websocket"),
     expect(clippy::unnecessary_wraps, unused_variables, reason = "only WebSocket has settings")
 )]
-fn reception(tls: &Arc<Tls>, config: &StreamConfig) -> Result<Arc<Reception>, ConfigError> {
-    Ok(Arc::new(Reception::new(
+fn dispatcher(tls: &Arc<Tls>, config: &StreamConfig) -> Result<Arc<Dispatcher>, ConfigError> {
+    Ok(Arc::new(Dispatcher::new(
         Arc::clone(tls),
         #[cfg(feature = "websocket")]
         Web::new(&config.web)?,

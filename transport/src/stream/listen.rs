@@ -17,7 +17,7 @@ use super::unix_stream::QuietStream;
 use super::{connect::Connected, sessions::Sessions, tcp};
 use crate::{
     Address, BindError, HandshakeError, Incoming, Listener,
-    door::{Caller, Door, Reception},
+    sniff::{Acceptor, Caller, Dispatcher},
 };
 
 /// How long to wait after the system could not accept a connection, mostly because this process has
@@ -30,7 +30,7 @@ pub(super) struct Listening {
     /// `None` after it was closed, and for an endpoint that only dials.
     socket: Mutex<Option<Arc<Socket>>>,
     /// Who has connected, and has not shown yet what it wants.
-    door: AsyncMutex<Door>,
+    acceptor: AsyncMutex<Acceptor>,
     pub(super) local: Address,
     closed: CancellationToken,
 }
@@ -64,7 +64,7 @@ impl Listening {
     pub(super) fn bind(
         address: &Address,
         waiting_max: usize,
-        reception: Arc<Reception>,
+        dispatcher: Arc<Dispatcher>,
     ) -> Result<Self, BindError> {
         let failed = |source: io::Error| BindError::Socket { address: address.clone(), source };
         if tokio::runtime::Handle::try_current().is_err() {
@@ -76,13 +76,13 @@ impl Listening {
                     address.listening_socket().ok_or_else(|| BindError::HostName(address.clone()))?;
                 let listener = tcp::listen(wanted, waiting_max).map_err(failed)?;
                 let bound = tcp::address(listener.local_addr().map_err(failed)?);
-                let local = reception.local_address(address, &bound)?;
-                Ok(Self::new(Some(Socket::Tcp(listener)), local, reception))
+                let local = dispatcher.local_address(address, &bound)?;
+                Ok(Self::new(Some(Socket::Tcp(listener)), local, dispatcher))
             }
             #[cfg(unix)]
             Address::Unix(path) => match unix::listen(path.as_ref(), waiting_max) {
                 Ok(unix::ListeningSocket { listener, file }) => {
-                    Ok(Self::new(Some(Socket::Unix { listener, _file: file }), address.clone(), reception))
+                    Ok(Self::new(Some(Socket::Unix { listener, _file: file }), address.clone(), dispatcher))
                 }
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     Err(BindError::Taken(address.clone()))
@@ -94,14 +94,14 @@ impl Listening {
     }
 
     /// Nobody comes here.
-    pub(super) fn nowhere(reception: Arc<Reception>) -> Self {
-        Self::new(None, Address::tcp(([0; 8], 0).into()), reception)
+    pub(super) fn nowhere(dispatcher: Arc<Dispatcher>) -> Self {
+        Self::new(None, Address::tcp(([0; 8], 0).into()), dispatcher)
     }
 
-    fn new(socket: Option<Socket>, local: Address, reception: Arc<Reception>) -> Self {
+    fn new(socket: Option<Socket>, local: Address, dispatcher: Arc<Dispatcher>) -> Self {
         Self {
             socket: Mutex::new(socket.map(Arc::new)),
-            door: AsyncMutex::new(Door::new(reception)),
+            acceptor: AsyncMutex::new(Acceptor::new(dispatcher)),
             local,
             closed: CancellationToken::new(),
         }
@@ -111,8 +111,8 @@ impl Listening {
         self.closed.cancel();
         // Whoever waits for a peer drops the socket, too, and ends the connections at the door.
         *self.socket.lock() = None;
-        if let Ok(mut door) = self.door.try_lock() {
-            door.close();
+        if let Ok(mut acceptor) = self.acceptor.try_lock() {
+            acceptor.close();
         }
     }
 
@@ -123,21 +123,23 @@ impl Listening {
             self.closed.cancelled().await;
             return None;
         };
-        let mut door = self.door.lock().await;
+        let mut acceptor = self.acceptor.lock().await;
         loop {
             let accepted = tokio::select! {
                 biased;
                 () = self.closed.cancelled() => {
-                    door.close();
+                    acceptor.close();
                     return None;
                 }
-                Caller { stream, ends } = door.next() => {
+                Caller { stream, ends } = acceptor.next() => {
                     return Some(Accepted { remote: ends.remote.clone(), connected: Ok(Connected { stream, ends }) });
                 }
                 accepted = socket.accept(&self.local) => accepted,
             };
             match accepted {
-                Ok(Accepted { connected: Ok(Connected { stream, ends }), .. }) => door.enter(stream, ends),
+                Ok(Accepted { connected: Ok(Connected { stream, ends }), .. }) => {
+                    acceptor.enter(stream, ends)
+                }
                 Ok(refused) => return Some(refused),
                 Err(error) if is_of_one_peer(&error) => {}
                 Err(error) => {

@@ -18,17 +18,18 @@ use super::{
     StreamConfig,
     driver::Driver,
     greeting::{self, Greeted, shake_hands},
+    join,
     liveness::Liveness,
-    newcomer, reason,
+    reason,
     side::{StreamSide, WeakSide},
     wire::Wire,
 };
 use crate::{
     Address, Arrival, CloseCode, Credentials, DialError, HandshakeError, IdentityError, NodeId, PeerIdentity,
     Session,
-    door::ByteStream,
+    join::CertificateRequest,
     mux::{Allowed, Batch, Mux, MuxSession, Side as _, SideRole},
-    newcomer::CertificateRequest,
+    sniff::ByteStream,
     tls::{Admission, HandshakeSetup, PROTOCOL, Tls},
 };
 
@@ -138,9 +139,7 @@ impl Sessions {
             let mut received = shake_hands(&mut wire).await?;
             let newcomer = admission.as_ref().and_then(|admission| admission.newcomer(wire.protocol()));
             match newcomer {
-                Some(proven) => {
-                    newcomer::receive(&mut wire, &mut received, proven).await.map(Greeting::Newcomer)
-                }
+                Some(proven) => join::receive(&mut wire, &mut received, proven).await.map(Greeting::Newcomer),
                 None => {
                     let greeted = greeting::answer(&mut wire, received, self.allowed(), ends.process).await;
                     greeted.map(Greeting::Member)
@@ -157,7 +156,7 @@ impl Sessions {
                 }
             },
             Ok(Ok(Greeting::Newcomer(request))) => {
-                Ok(Arrival::Newcomer(newcomer::arrived(wire, request, ends.remote)))
+                Ok(Arrival::Newcomer(join::arrived(wire, request, ends.remote)))
             }
             Ok(Err(error)) => {
                 self.part(wire);

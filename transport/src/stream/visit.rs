@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Address, DialError, NodeId,
-    door::{Visitor, VisitorStream},
+    sniff::{Visitor, VisitorStream},
     tls::HandshakeSetup,
 };
 

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::scratch::with_buffer;
-use crate::{door::ByteStream, mux::Batch};
+use crate::{mux::Batch, sniff::ByteStream};
 
 /// How long the last words may take to arrive, and the peer to end the stream as well.
 const PARTING_TIME: Duration = Duration::from_secs(1);

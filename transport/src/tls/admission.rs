@@ -37,7 +37,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use super::{JOIN_PROTOCOL, PROTOCOL, chain};
 use crate::{
     CertificateRefused, Credentials, JoinRequest, handshake::Refusal, identity::public_key,
-    newcomer::CertificateRequest,
+    join::CertificateRequest,
 };
 
 /// One handshake, as far as the peer may be a new host.

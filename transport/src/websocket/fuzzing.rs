@@ -15,7 +15,7 @@ use super::{
     HttpProxy, PING_EVERY,
     messages::{self, MessageBytes},
 };
-use crate::door::ByteStream;
+use crate::sniff::ByteStream;
 
 /// The address of a proxy, as text.
 pub fn transport_http_proxy(bytes: &[u8]) {

@@ -17,7 +17,7 @@ use tokio_tungstenite::{
     tungstenite::{self, Message, error::ProtocolError, protocol::WebSocketConfig},
 };
 
-use crate::door::ByteStream;
+use crate::sniff::ByteStream;
 
 /// The most bytes that are sent in one message.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;

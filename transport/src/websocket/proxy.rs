@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{
     Address,
-    door::{ByteStream, Rewound},
+    sniff::{ByteStream, Rewound},
 };
 
 /// The longest answer of a proxy, without what its server sends.

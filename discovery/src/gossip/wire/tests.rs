@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use proptest::prelude::*;
+use qmesh_test_support::golden;
 use qmesh_transport::NodeId;
-use qmesh_trial::golden;
 
 use super::*;
 

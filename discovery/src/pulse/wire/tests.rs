@@ -1,6 +1,6 @@
 //! Compares the encoding with the golden vectors, and checks ages that are passed on many times.
 
-use qmesh_trial::golden;
+use qmesh_test_support::golden;
 
 use super::*;
 

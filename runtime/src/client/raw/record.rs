@@ -80,8 +80,8 @@ impl<'a> CallRecord<'a> {
         let name = names(self.route);
         let kind = answer.as_ref().map(|answer| answer::untyped(self.route.spec.codec, reply(answer)));
         match kind {
-            Ok(kind) => self.node.troubles().failed_calls.record_error(name.service, kind.server_fault()),
-            Err(failure) => self.node.troubles().failed_calls.record(name.service, failure),
+            Ok(kind) => self.node.diagnostics().failed_calls.record_error(name.service, kind.server_fault()),
+            Err(failure) => self.node.diagnostics().failed_calls.record(name.service, failure),
         }
         if let Err(failure) = &answer
             && !self.recorded.as_ref().is_some_and(Recorded::has_span)

@@ -9,7 +9,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     call::{Failure, Reason, idle::IdleClock, stream::Receiver},
     client::{
-        Patience,
+        ReplyTimeout,
         open::{self, OpenChannel},
         outgoing_calls::AttemptResult,
         outgoing_stream_call::{self, StreamCaller},
@@ -60,7 +60,7 @@ pub(crate) struct NamedStreamCall<T> {
 
 /// The answer for which the caller waits.
 pub(crate) struct ComingAnswer<T> {
-    patience: Patience,
+    reply_timeout: ReplyTimeout,
     reply: oneshot::Receiver<AttemptResult>,
     /// The stream that the service sends, if it sends one.
     items: Option<Receiver<T>>,
@@ -88,7 +88,8 @@ impl<T: Send + 'static> NamedStreams<T> {
         let OpenChannel { opened, frames, writer, pace } = open;
         let limit = open::check_size(&opened, head, arguments.len())?;
         let Ends { outgoing, incoming, to, answer } = self.ends(limit);
-        let begin = outgoing_stream_call::begin(&opened, head, answer.patience.handler_deadline(), arguments);
+        let begin =
+            outgoing_stream_call::begin(&opened, head, answer.reply_timeout.handler_deadline(), arguments);
         let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
         Ok(NamedStreamCall { running: Box::pin(caller.run(begin)), answer })
     }
@@ -104,7 +105,7 @@ impl<T: Send + 'static> NamedStreams<T> {
         request: StreamsByName<'_>,
     ) -> Result<NamedStreamCall<T>, Failure> {
         let Ends { outgoing, incoming, to, answer } = self.ends(request.item_bytes_max);
-        let deadline = answer.patience.handler_deadline();
+        let deadline = answer.reply_timeout.handler_deadline();
         let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
         let service = endpoint.call_with_streams(request, conditions).await?;
         let running = run_here(service, outgoing, incoming, to);
@@ -113,19 +114,19 @@ impl<T: Send + 'static> NamedStreams<T> {
 
     fn ends(self, item_bytes_max: usize) -> Ends<T> {
         let Self { codec, form, upload, has_items, deadline, handler_deadline, timeout, idle } = self;
-        let (patience, outgoing) = match upload {
+        let (reply_timeout, outgoing) = match upload {
             Some(mut upload) => {
-                let patience = Patience::new(&mut upload, deadline, timeout, idle);
-                (patience, Some(form.outgoing(upload, codec, item_bytes_max)))
+                let reply_timeout = ReplyTimeout::new(&mut upload, deadline, timeout, idle);
+                (reply_timeout, Some(form.outgoing(upload, codec, item_bytes_max)))
             }
-            None => (Patience::new(&mut (), deadline, timeout, None), None),
+            None => (ReplyTimeout::new(&mut (), deadline, timeout, None), None),
         };
         let (incoming, items) = match has_items.then(|| form.incoming(codec, Reason::BadReply)) {
             Some((incoming, items)) => (Some(incoming), Some(items)),
             None => (None, None),
         };
         let (to, reply) = oneshot::channel();
-        let answer = ComingAnswer { patience: patience.within(handler_deadline), reply, items };
+        let answer = ComingAnswer { reply_timeout: reply_timeout.within(handler_deadline), reply, items };
         Ends { outgoing, incoming, to, answer }
     }
 }
@@ -180,8 +181,8 @@ impl<T> ComingAnswer<T> {
         self,
         end: impl FnOnce(AttemptResult) -> Result<RawReply, Failure>,
     ) -> Result<Answered<T>, Failure> {
-        let Self { patience, reply, items } = self;
-        let reply = patience.wait_for(reply).await?;
+        let Self { reply_timeout, reply, items } = self;
+        let reply = reply_timeout.wait_for(reply).await?;
         let reply = end(reply.unwrap_or_else(|_| AttemptResult::channel_ended()))?;
         Ok(Answered { items: items.filter(|_| status::is_value(reply.status)), reply })
     }

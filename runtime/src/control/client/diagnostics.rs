@@ -72,7 +72,7 @@ impl ControlClient {
 
     /// The events that the node saw after the event with that number, the oldest first, at most
     /// `max`. 0 returns all events that the node keeps. If there is none yet, the answer waits for
-    /// up to `patience`, at most 30 s.
+    /// up to `reply_timeout`, at most 30 s.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].

@@ -20,8 +20,8 @@ use crate::{
     node::{
         NodeInner, Peer,
         peers::{
-            PeerEvent, accept, cheaper, control_channel, dial::DialProblem, gossip, hello::GreetedSession,
-            observed, peer::DialFailure, punch, rest,
+            PeerEvent, accept, control_channel, dial::DialProblem, gossip, hello::GreetedSession, idle,
+            observed, path_upgrade, peer::DialFailure, punch,
         },
     },
     task,
@@ -101,7 +101,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
             }
             ConnectionEnd::ClosedForAnother(why) => peer.clear_session(&why),
             ConnectionEnd::Lost(why) => {
-                cheaper::note_lost(&node, &peer, &why);
+                path_upgrade::note_lost(&node, &peer, &why);
                 peer.clear_session(&why);
                 suspect(&node, peer.id());
                 node.report_end(peer.id());
@@ -234,7 +234,7 @@ async fn dial(node: &Arc<NodeInner>, peer: &Peer) -> Result<GreetedSession, Dial
     let mut addresses = peer.paths.lock().order(&record.addresses, Instant::now());
     addresses.extend(node.relays_to(peer.id()));
     let mut dialled = punch::dial(node, peer, addresses).await;
-    cheaper::note_missed(node, peer, &dialled);
+    path_upgrade::note_missed(node, peer, &dialled);
     let of_relays = dialled.missed.extract_if(.., |missed| matches!(missed.address, Address::Relay(_)));
     let of_relay = of_relays.filter_map(|missed| missed.error).last();
     dialled
@@ -250,7 +250,7 @@ async fn hold_session(
     adopted: &mut mpsc::Receiver<Box<GreetedSession>>,
 ) -> ConnectionEnd {
     let GreetedSession { link, name, mut frames, mut writer } = session;
-    let rests = rest::agreed(node, peer, &link);
+    let rests = idle::agreed(node, peer, &link);
     let tell = |event: MeshEvent| node.events().tell_at(&node.events().sessions, || event);
     let path = link.path_name().to_owned();
     tell(MeshEvent::SessionUp { peer: name.clone(), path, dialled: link.is_dialled() });
@@ -265,7 +265,7 @@ async fn hold_session(
         closed = link.session().closed() => ConnectionEnd::Lost(closed.to_string()),
         newer = wait_for_replacement(node, &link, adopted) => ConnectionEnd::Replaced(newer),
         () = rests => ConnectionEnd::AtRest,
-        newer = cheaper::find(node, peer, &link) => ConnectionEnd::Replaced(newer),
+        newer = path_upgrade::find(node, peer, &link) => ConnectionEnd::Replaced(newer),
         why = accept::run(node, peer, &link) => ConnectionEnd::Lost(why),
         why = control => ConnectionEnd::Lost(why),
         never = observed::report(node, &link) => match never {},

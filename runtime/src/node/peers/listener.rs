@@ -60,7 +60,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     match greeted {
         Ok(greeted) if peer.role() == Role::Client => node.serve_command_line(greeted).await,
         Ok(greeted) => {
-            node.troubles().refused_peers.forget(&from);
+            node.diagnostics().refused_peers.forget(&from);
             node.adopt_session(greeted).await;
         }
         Err(error) => report_refused(
@@ -99,7 +99,7 @@ fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>
     };
     // The same node is often a seed. Then its refusal was reported when this node dialled it.
     let is_reported = node.silent_seeds().has_refused(&address);
-    if node.troubles().refused_peers.record(&from, refused).is_news(is_reported) {
+    if node.diagnostics().refused_peers.record(&from, refused).is_news(is_reported) {
         let event = || MeshEvent::PeerRefused { address, why };
         node.events().tell_at(&node.events().refused_peers, event);
     }

@@ -17,13 +17,13 @@ use crate::{
     events::{self, MeshEvent},
     node::{
         NodeInner,
+        diagnostics::Novelty,
         peers::{
             attempts,
             dial::DialProblem,
+            idle::FULL_MESH_MAX,
             peer::{DialFailure, DialFailureKind},
-            rest::FULL_MESH_MAX,
         },
-        troubles::Novelty,
     },
 };
 
@@ -202,7 +202,7 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
     let is_configured = matches!(source, SeedSource::Addresses(_) | SeedSource::Dns { .. });
     let is_refused = why.miss == DialFailureKind::Refused;
     // Two nodes that refuse each other also dial each other. One event reports it.
-    let is_reported = is_refused && node.troubles().refused_peers.has_refused(seed);
+    let is_reported = is_refused && node.diagnostics().refused_peers.has_refused(seed);
     let is_news = (is_configured || is_refused)
         && node.silent_seeds().record(seed, Problem { why: why.clone(), is_configured }).is_news(is_reported);
     if is_news {

@@ -104,10 +104,10 @@ mod tests {
 
     #[test]
     fn any_text_is_a_time_or_refused_and_each_time_is_read_as_it_is_written() {
-        qmesh_trial::seeded::run(&"[0-9 ,.a-zA-Z:-]{0,12}", |text| {
+        qmesh_test_support::seeded::run(&"[0-9 ,.a-zA-Z:-]{0,12}", |text| {
             let _refused = (parse_seconds(&text), parse_milliseconds(&text));
         });
-        qmesh_trial::seeded::run(&(0_u64..10_000_000), |ms| {
+        qmesh_test_support::seeded::run(&(0_u64..10_000_000), |ms| {
             assert_eq!(parse_seconds(&format!("{ms}ms")), Ok(Duration::from_millis(ms)));
             assert_eq!(parse_milliseconds(&ms.to_string()).map(|time| time.as_millis()), Ok(ms.into()));
         });

@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_text_is_the_same_however_it_was_saved() {
-        qmesh_trial::seeded::run(&any::<String>(), |text| {
+        qmesh_test_support::seeded::run(&any::<String>(), |text| {
             // What begins with a mark loses it, and a zero is in no text.
             let text = text.replace(['\u{feff}', '\0'], "");
             let marked = format!("\u{feff}{text}");
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn any_bytes_are_a_text_or_refused_by_name() {
-        qmesh_trial::seeded::run(&any::<Vec<u8>>(), |bytes| {
+        qmesh_test_support::seeded::run(&any::<Vec<u8>>(), |bytes| {
             if let Err(error) = read(&bytes[..]) {
                 assert!(error.to_string().starts_with("the text is "), "{error}");
             }

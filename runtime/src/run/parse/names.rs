@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn any_text_comes_to_a_legal_name_or_none() {
-        qmesh_trial::seeded::run(&any::<String>(), |typed| {
+        qmesh_test_support::seeded::run(&any::<String>(), |typed| {
             if let Ok(name) = to_node_name(&typed) {
                 assert_eq!(to_node_name(&name), Ok(name.clone()), "{typed:?}");
                 assert!((1..=NODE_CHARS_MAX).contains(&name.len()));

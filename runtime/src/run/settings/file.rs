@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn any_text_is_settings_or_refused_with_a_line() {
         let text = "([a-z]{1,4} ?= ?[\"0-9a-z\\[\\],. ]{0,6}\n|\\[[a-z.]{0,4}\\]\n|[^a]){0,6}";
-        qmesh_trial::seeded::run(&text, |text| {
+        qmesh_test_support::seeded::run(&text, |text| {
             if let Err(error) = SettingsFile::parse(Path::new("x"), &text) {
                 assert!(error.to_string().starts_with("x, line "), "{text:?}: {error}");
             }

@@ -14,9 +14,9 @@ use crate::{
     service::{
         Inbox, Serve,
         entities::{
-            Desk, Event, KeeperParts,
+            Desk, Event, ManagerParts,
             absences::Staleness,
-            life::{Life, LifeTerms},
+            activation::{Activation, LifeTerms},
         },
         entity_waits::CalledEntity,
         keys::HeldKey,
@@ -60,7 +60,7 @@ pub(super) struct Entity<C: Serve<S>, S> {
     refused_runs: u32,
     /// None once a life has started, until the next one begins.
     starts: Option<Box<Starts>>,
-    life: Option<Arc<Life<C, S>>>,
+    life: Option<Arc<Activation<C, S>>>,
     usage: Arc<Usage>,
     failures: RestartHistory,
     unsaved: Option<Unsaved>,
@@ -86,7 +86,7 @@ pub(super) enum Phase {
     /// Other instances have to let its key go.
     Claims,
     /// It runs calls.
-    Lives,
+    Activations,
     /// It runs the last calls and its last job.
     Ends,
     /// It has failed, and pauses before its next life.
@@ -163,14 +163,19 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Takes the right to the key, and begins a life.
-    pub(super) fn claimed(&mut self, held: HeldKey, parts: &KeeperParts<C, S>, events: &mpsc::Sender<Event>) {
+    pub(super) fn claimed(
+        &mut self,
+        held: HeldKey,
+        parts: &ManagerParts<C, S>,
+        events: &mpsc::Sender<Event>,
+    ) {
         // An entity that claims its key again has the right already.
         let _is_first = self.usage.held.set(held);
         self.begin_life(parts, events);
     }
 
-    pub(super) fn begin_life(&mut self, parts: &KeeperParts<C, S>, events: &mpsc::Sender<Event>) {
-        (self.phase, self.unsaved) = (Phase::Lives, None);
+    pub(super) fn begin_life(&mut self, parts: &ManagerParts<C, S>, events: &mpsc::Sender<Event>) {
+        (self.phase, self.unsaved) = (Phase::Activations, None);
         let since = Instant::now();
         let first = || Box::new(Starts { since, limit: FIRST_START_MAX, failed: 0, why: String::new() });
         let starts = self.starts.get_or_insert_with(first);
@@ -178,7 +183,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         let epoch = parts.core.host.next_epoch(parts.lives.history().last_of(&self.key));
         parts.lives.begin(&self.key, Activity { epoch, usage: Arc::downgrade(&self.usage) });
         let terms = LifeTerms { epoch, start_limit: starts.limit };
-        self.life = Some(Life::begin(&self.key, &self.inbox, parts, (&self.usage.desk, events), terms));
+        self.life = Some(Activation::begin(&self.key, &self.inbox, parts, (&self.usage.desk, events), terms));
     }
 
     pub(super) fn started(&mut self) {
@@ -187,7 +192,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 
     /// Whether it runs calls.
     pub(super) fn is_ready(&self) -> bool {
-        self.phase == Phase::Lives && self.starts.is_none()
+        self.phase == Phase::Activations && self.starts.is_none()
     }
 
     /// Whether a new call may have to wait.
@@ -210,7 +215,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 
     /// Drops its life, which has ended. Returns whether the next one follows even without calls.
     pub(super) fn take_life(&mut self) -> bool {
-        self.life.take().is_some_and(|life| life.reloads()) && self.phase == Phase::Lives
+        self.life.take().is_some_and(|life| life.reloads()) && self.phase == Phase::Activations
     }
 
     /// Why its last start has failed, if it has.

@@ -103,7 +103,7 @@ pub(in crate::wire) fn stopped_reading() -> Failure {
     Failure::unknown(Reason::Cancelled, "the other side stopped reading the stream")
 }
 
-/// Ends a stream early: writes the `rest` of its last frames, and the reason, unless those frames end the
+/// Ends a stream early: writes the `idle` of its last frames, and the reason, unless those frames end the
 /// stream. Resets the channel if the peer does not read them in time.
 async fn send_cut(writer: &mut ChannelWriter, mut rest: ItemFrames, why: &Failure) -> Result<(), WriteError> {
     let unthrottled = Throttle { pace: None, credit: None };

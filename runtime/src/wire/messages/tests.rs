@@ -71,8 +71,8 @@ fn open() -> impl Strategy<Value = Open> {
     )
 }
 
-fn guest() -> impl Strategy<Value = Guest> {
-    (text(), vec(any::<u8>(), 0..20)).prop_map(|(name, id)| Guest { name, id })
+fn guest() -> impl Strategy<Value = DelegatedCaller> {
+    (text(), vec(any::<u8>(), 0..20)).prop_map(|(name, id)| DelegatedCaller { name, id })
 }
 
 fn opened() -> impl Strategy<Value = Opened> {

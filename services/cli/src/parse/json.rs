@@ -231,7 +231,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use qmesh_trial::seeded;
+    use qmesh_test_support::seeded;
 
     fn values(text: &[u8]) -> Vec<Result<String, String>> {
         Values::new(text).map(|value| value.map_err(|error| error.to_string())).collect()

@@ -53,7 +53,7 @@ fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::seeded;
+    use qmesh_test_support::seeded;
 
     use super::*;
 

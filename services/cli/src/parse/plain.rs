@@ -25,7 +25,7 @@ pub(crate) fn parse(typed: &str) -> Result<Address, String> {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::seeded;
+    use qmesh_test_support::seeded;
 
     use super::*;
 

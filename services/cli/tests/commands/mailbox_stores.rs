@@ -96,7 +96,7 @@ async fn a_node_whose_file_is_deleted_gives_no_more_receipts_and_can_still_expor
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn doctor_reports_that_postgres_is_away() {
-    let (host, database) = (Host::new(), qmesh_trial::postgres::Server::start());
+    let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let _post = serve(&host, "post", &["--postgres", &database.url()]).await;
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     database.crash();

@@ -90,7 +90,7 @@ async fn a_file_of_another_kind_is_refused_and_stays_as_it_is() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
-    let (host, database) = (Host::new(), qmesh_trial::postgres::Server::start());
+    let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let _other = post(&host, &["--postgres", &database.url()]).await;
     let file = host.talk(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
     let (code, _) =
@@ -105,7 +105,7 @@ async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn variables_name_a_postgres_that_an_authority_of_the_system_vouches_for() {
     let database =
-        qmesh_trial::postgres::Server::start_with_tls("hostssl all all 127.0.0.1/32 scram-sha-256");
+        qmesh_test_support::postgres::Server::start_with_tls("hostssl all all 127.0.0.1/32 scram-sha-256");
     let (host, port) = (Host::new(), database.port().to_string());
     let [root, other] = ["root.crt", "other.crt"].map(|name| database.file(name).display().to_string());
     let variables = |authorities| {

@@ -3,7 +3,7 @@
 use std::{os::unix::net::UnixDatagram, time::Duration};
 
 use qmesh::{Identity, Node, RestartPolicy};
-use qmesh_trial::service_manager;
+use qmesh_test_support::service_manager;
 use tokio::time::Instant;
 
 use crate::host::Host;

@@ -5,7 +5,7 @@ use qmesh_services::outside::Callers;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::{access::Visit, certificate::Source, gateway::Gateway, shared::Shared};
+use crate::{access::RequestAuth, certificate::Source, gateway::Gateway, shared::Shared};
 
 async fn trusting_loopback() -> (Node, Arc<Shared>) {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
@@ -50,6 +50,6 @@ async fn the_trusted_name_is_for_loopback_alone() {
     let (_node, shared) = trusting_loopback().await;
     for is_on_loopback in [true, false] {
         let peer = Arc::new(Peer { is_on_loopback, certificate: None, is_plaintext: false });
-        assert_eq!(shared.name(&Visit { peer, authorization: None }, None).is_ok(), is_on_loopback);
+        assert_eq!(shared.name(&RequestAuth { peer, authorization: None }, None).is_ok(), is_on_loopback);
     }
 }

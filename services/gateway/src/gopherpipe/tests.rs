@@ -8,7 +8,7 @@ use proptest::{collection, option, prelude::*};
 use qmesh::{Authority, Identity, MemoryNetwork, Node};
 use qmesh_schema::{Form, Part, types::Type};
 use qmesh_services::outside::Callers;
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -20,7 +20,7 @@ use super::{
     protocol::{self, Close, Event, Machine, PROTOCOL, Step},
 };
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     body::Body,
     call::OutsideCall,
     websocket::{self, Message, WebSocket},
@@ -51,7 +51,7 @@ type Received = Option<io::Result<Message>>;
 /// Running operations, with their ids on their events.
 type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
 
-pub(super) fn open(engine: &Arc<Engine>, visit: Visit, request: Request<Incoming>) -> Response<Body> {
+pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
     let labels = match OutsideCall::from_headers(request.headers()) {
         // The operations of a socket are no part of the trace that opened it.
         Ok(labels) => OutsideCall { traceparent: None, tracestate: None, ..labels },
@@ -61,7 +61,7 @@ pub(super) fn open(engine: &Arc<Engine>, visit: Visit, request: Request<Incoming
     let run = move |socket| async move {
         let mut socket = Socket { socket, machine: Machine::default(), engine: own };
         let end =
-            if speaks_protocol { socket.serve(&visit, labels).await } else { Close::WrongProtocol.into() };
+            if speaks_protocol { socket.serve(&auth, labels).await } else { Close::WrongProtocol.into() };
         let _late = timeout(CLOSING_MAX, socket.close(end)).await;
     };
     websocket::upgrade(&engine.shared, request, PROTOCOL, engine.shared.limits.message_bytes_max, run)
@@ -70,9 +70,9 @@ pub(super) fn open(engine: &Arc<Engine>, visit: Visit, request: Request<Incoming
 // === impl Socket ===
 
 impl Socket {
-    async fn serve(&mut self, visit: &Visit, labels: OutsideCall) -> End {
+    async fn serve(&mut self, auth: &RequestAuth, labels: OutsideCall) -> End {
         let shared = Arc::clone(&self.engine.shared);
-        let named = match timeout(INITIALISATION_MAX, self.admit(visit)).await {
+        let named = match timeout(INITIALISATION_MAX, self.admit(auth)).await {
             Ok(Ok(named)) => named,
             Ok(Err(end)) => return end,
             Err(_late) => return Close::InitialisedLate.into(),
@@ -85,12 +85,12 @@ impl Socket {
         }
     }
 
-    async fn admit(&mut self, visit: &Visit) -> Result<Named, End> {
+    async fn admit(&mut self, auth: &RequestAuth) -> Result<Named, End> {
         loop {
             let message = self.socket.next().await;
             match self.receive(message)? {
                 Step::Admit { token } => {
-                    let named = self.engine.shared.name(visit, token.as_deref()).or(Err(Close::Forbidden))?;
+                    let named = self.engine.shared.name(auth, token.as_deref()).or(Err(Close::Forbidden))?;
                     self.send(Message::Text(protocol::acknowledgement())).await?;
                     self.socket.limit_reading(None);
                     return Ok(named);

@@ -15,7 +15,7 @@ use super::{
     parameters::Parameters,
 };
 use crate::{
-    access::Visit,
+    access::RequestAuth,
     body::{self, Body},
     call::OutsideCall,
     status::Status,
@@ -39,12 +39,12 @@ enum Failed {
     Gateway(Status),
 }
 
-pub(super) async fn serve(engine: &Engine, visit: &Visit, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let mut unread = Some(body);
     let accepted = head.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut response = match Media::accepted(accepted) {
-        Some(media) => match answer(engine, visit, &head, &mut unread).await {
+        Some(media) => match answer(engine, auth, &head, &mut unread).await {
             Ok(json) => body::typed(StatusCode::OK, media.name(), body::full(json)),
             Err(failed) => failed.response(media),
         },
@@ -64,12 +64,12 @@ pub(super) async fn serve(engine: &Engine, visit: &Visit, request: Request<Incom
 
 async fn answer(
     engine: &Engine,
-    visit: &Visit,
+    auth: &RequestAuth,
     head: &Parts,
     unread: &mut Option<Incoming>,
 ) -> Result<Vec<u8>, Failed> {
     let shared = &engine.shared;
-    let named = shared.name(visit, None)?;
+    let named = shared.name(auth, None)?;
     let parameters = match head.method {
         Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
         Method::POST => {

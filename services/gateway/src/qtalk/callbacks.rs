@@ -92,7 +92,7 @@ impl Callbacks {
         }
         // The arguments are read twice, since their tree is too large to wait with.
         let mut functions = BTreeSet::new();
-        visit(found, &arguments, &mut |function, _| {
+        auth(found, &arguments, &mut |function, _| {
             if functions.len() <= SESSION_CALLBACKS_MAX {
                 functions.insert(function);
             }
@@ -118,7 +118,7 @@ impl Callbacks {
             started.insert(function, callback);
         }
         running.append(&mut started);
-        let referring = visit(found, &arguments, &mut |function, place| {
+        let referring = auth(found, &arguments, &mut |function, place| {
             *place = running[&function].callback.remote().to_string().into();
         })?;
         Ok(referring.to_string().into())
@@ -147,7 +147,7 @@ impl Callbacks {
 }
 
 /// Reads the arguments, and gives `each` every function that stands where the method takes a reference.
-fn visit(
+fn auth(
     found: &Found,
     arguments: &[u8],
     each: &mut dyn FnMut(Function, &mut Value),

@@ -13,7 +13,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Listening, exchange, offers::Offers};
 use crate::{
-    access::{CHECK_EVERY, Visit},
+    access::{CHECK_EVERY, RequestAuth},
     connection,
     status::Status,
 };
@@ -76,9 +76,9 @@ fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
         certificate: visitor.certificate.clone(),
         is_plaintext: false,
     };
-    let visit = Visit { peer: Arc::new(peer), authorization: None };
+    let auth = RequestAuth { peer: Arc::new(peer), authorization: None };
     let takes_tokens = matches!(listening.settings.address, Address::Ws(..) | Address::Wss(..));
-    let named = listening.shared.name(&visit, visitor.token.as_deref());
+    let named = listening.shared.name(&auth, visitor.token.as_deref());
     named.map_err(|status| match visitor.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")

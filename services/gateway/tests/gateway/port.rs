@@ -210,7 +210,8 @@ async fn a_dropped_port_ends_its_connections_and_their_calls() {
 
 #[test]
 fn the_page_of_limits_has_each_field_with_its_default() {
-    let (page, fields) = (include_str!("../../../../docs/reference/limits.md"), format!("{:#?}", Limits::default()));
+    let (page, fields) =
+        (include_str!("../../../../docs/reference/limits.md"), format!("{:#?}", Limits::default()));
     for (name, value) in fields.lines().filter_map(|line| line.trim().trim_end_matches(',').split_once(": "))
     {
         let row = page.lines().find(|row| row.contains(&format!("gateway: `Limits::{name}`")));

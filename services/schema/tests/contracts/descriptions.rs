@@ -3,7 +3,7 @@
 use proptest::{collection::vec, prelude::*, sample::select};
 use qmesh::description::{Description, MethodDescription, ParameterDescription, TypeDescription};
 use qmesh_schema::{Contract, ContractError, Lock, types::Type};
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 use serde_json::{Value, json};
 
 use crate::{protobuf::assert_text_agrees, zoo};

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use qmesh_schema::{Contract, Form, Lock, Part, json_schema, openapi, openapi_of};
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 use serde_json::{Value, json};
 
 use crate::{descriptions::taking, zoo};

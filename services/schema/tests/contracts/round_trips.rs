@@ -8,7 +8,7 @@ use proptest::{
     prelude::*,
 };
 use qmesh_schema::{Contract, Form, Part};
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 

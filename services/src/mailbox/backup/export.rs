@@ -13,7 +13,7 @@ use crate::mailbox::{
         BackupError, Backups, Contents, Progress,
         format::Writer,
         protocol::{Cursor, PAGE_RECORDS_MAX, Page, View, Wanted, join},
-        survey::{Patience, Survey, call},
+        survey::{RetryDeadline, Survey, call},
         transport::Transport,
     },
 };
@@ -35,17 +35,17 @@ impl<T: Transport> Backups<T> {
     /// # Cancel safety
     /// As after an error.
     pub async fn export(&mut self, mut output: impl AsyncWrite + Unpin) -> Result<Contents, BackupError> {
-        let patience = &mut Patience::default();
-        let mut survey = self.survey(patience).await?;
+        let retry_deadline = &mut RetryDeadline::default();
+        let mut survey = self.survey(retry_deadline).await?;
         let mut writer = Writer::new(rand::random(), survey.unix_ms);
         let mut remaining = loop {
             match self.list(&survey.view).await {
                 Ok(names) => break Remaining { mailboxes: names.into_iter().collect(), cursor: None },
-                Err(error) => survey = self.resume(error, &survey, patience).await?,
+                Err(error) => survey = self.resume(error, &survey, retry_deadline).await?,
             }
         };
         let expected = Some(survey.messages);
-        patience.renew();
+        retry_deadline.renew();
         remaining.group(&survey.view);
         while let Some((node, wanted)) = remaining.next(&survey.view) {
             match call(node, self.read(node, wanted, &survey.view)).await {
@@ -55,10 +55,10 @@ impl<T: Transport> Backups<T> {
                     remaining.advance(page);
                     output.write_all(&writer.take()).await?;
                     (self.on_progress)(Progress { done: writer.contents().all_messages(), expected });
-                    patience.renew();
+                    retry_deadline.renew();
                 }
                 Err(error) => {
-                    survey = self.resume(error, &survey, patience).await?;
+                    survey = self.resume(error, &survey, retry_deadline).await?;
                     remaining.group(&survey.view);
                 }
             }
@@ -74,9 +74,9 @@ impl<T: Transport> Backups<T> {
         &mut self,
         error: BackupError,
         earlier: &Survey,
-        patience: &mut Patience,
+        retry_deadline: &mut RetryDeadline,
     ) -> Result<Survey, BackupError> {
-        let survey = self.recover(error, patience).await?;
+        let survey = self.recover(error, retry_deadline).await?;
         let lost = survey.view.lost_since(&earlier.view).cloned();
         lost.map_or(Ok(survey), |node| Err(BackupError::Lost(node)))
     }

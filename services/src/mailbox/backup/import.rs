@@ -10,7 +10,7 @@ use crate::mailbox::backup::{
     format::Reader,
     protocol::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX, Written, split},
     record::Record,
-    survey::{Patience, Survey, call},
+    survey::{RetryDeadline, Survey, call},
     transport::Transport,
 };
 
@@ -37,7 +37,7 @@ struct Run {
     /// Instances remember how far the run of this name has come.
     name: String,
     survey: Survey,
-    patience: Patience,
+    retry_deadline: RetryDeadline,
     counts: Imported,
 }
 
@@ -71,9 +71,9 @@ impl<T: Transport> Backups<T> {
         run: u64,
         mut reader: Reader<impl AsyncRead + Unpin>,
     ) -> Result<Imported, BackupError> {
-        let survey = self.survey(&mut Patience::default()).await?;
-        let (patience, counts) = (Patience::default(), Imported::default());
-        let mut run = Run { name: format!("{run:016x}"), survey, patience, counts };
+        let survey = self.survey(&mut RetryDeadline::default()).await?;
+        let (retry_deadline, counts) = (RetryDeadline::default(), Imported::default());
+        let mut run = Run { name: format!("{run:016x}"), survey, retry_deadline, counts };
         loop {
             let mut page = Vec::new();
             let has_more = fill(&mut page, &mut reader).await;
@@ -95,7 +95,7 @@ impl<T: Transport> Backups<T> {
             let error = match call(node, self.transport.import(node, &run.name, split(&own))).await {
                 Ok(Written { done, counts, error }) => {
                     if done > 0 {
-                        run.patience.renew();
+                        run.retry_deadline.renew();
                     }
                     own.drain(..done.min(own.len()));
                     run.counts += counts;
@@ -106,7 +106,7 @@ impl<T: Transport> Backups<T> {
             own.extend(others);
             records = own;
             if let Some(error) = error {
-                run.survey = self.recover(error, &mut run.patience).await?;
+                run.survey = self.recover(error, &mut run.retry_deadline).await?;
             }
         }
         Ok(())

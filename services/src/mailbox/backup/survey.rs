@@ -34,7 +34,7 @@ pub(super) struct Survey {
 
 /// Decides when to give up.
 #[derive(Default)]
-pub(super) struct Patience {
+pub(super) struct RetryDeadline {
     /// Since when nothing has advanced.
     stalled_at: Option<Instant>,
     /// Since when the last attempts have found an instance without backups.
@@ -45,11 +45,11 @@ pub(super) struct Patience {
 
 impl<T: Transport> Backups<T> {
     /// Waits until all instances answer, agree, and have only their own mailboxes.
-    pub(super) async fn survey(&mut self, patience: &mut Patience) -> Result<Survey, BackupError> {
+    pub(super) async fn survey(&mut self, retry_deadline: &mut RetryDeadline) -> Result<Survey, BackupError> {
         loop {
-            match Box::pin(self.ask_all(patience)).await {
+            match Box::pin(self.ask_all(retry_deadline)).await {
                 Ok(survey) => return Ok(survey),
-                Err(error) => patience.wait(error, self.patience).await?,
+                Err(error) => retry_deadline.wait(error, self.retry_deadline).await?,
             }
         }
     }
@@ -58,13 +58,13 @@ impl<T: Transport> Backups<T> {
     pub(super) async fn recover(
         &mut self,
         error: BackupError,
-        patience: &mut Patience,
+        retry_deadline: &mut RetryDeadline,
     ) -> Result<Survey, BackupError> {
-        patience.wait(error, self.patience).await?;
-        self.survey(patience).await
+        retry_deadline.wait(error, self.retry_deadline).await?;
+        self.survey(retry_deadline).await
     }
 
-    async fn ask_all(&mut self, patience: &mut Patience) -> Result<Survey, BackupError> {
+    async fn ask_all(&mut self, retry_deadline: &mut RetryDeadline) -> Result<Survey, BackupError> {
         let instances = self.transport.instances().await.map_err(BackupError::Directory)?;
         if let Some((node, _)) = instances.iter().find(|(_, has_backups)| !**has_backups) {
             return Err(BackupError::Unsupported(node.clone()));
@@ -74,7 +74,7 @@ impl<T: Transport> Backups<T> {
             let status = call(node, self.transport.status(node, None)).await?;
             messages += status.messages;
             if status.stray_rows > 0 {
-                patience.see_strays(node, status.stray_rows);
+                retry_deadline.see_strays(node, status.stray_rows);
                 obstacle = Some(BackupError::HandOver(node.clone()));
             }
             match &first {
@@ -136,7 +136,7 @@ impl View {
     }
 }
 
-impl Patience {
+impl RetryDeadline {
     /// Notes that the export or import has advanced.
     pub(super) fn renew(&mut self) {
         *self = Self::default();

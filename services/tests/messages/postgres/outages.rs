@@ -7,7 +7,7 @@ use qmesh_services::{
     mailbox::{MailboxError, MailboxService, Message},
     store::{Postgres, Store as _},
 };
-use qmesh_trial::postgres::Server;
+use qmesh_test_support::postgres::Server;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{UnixListener, UnixStream},

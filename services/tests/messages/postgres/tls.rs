@@ -5,7 +5,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use qmesh_services::store::{Postgres, Store as _, StoreError};
-use qmesh_trial::postgres::Server;
+use qmesh_test_support::postgres::Server;
 
 use super::{assert_fails, open, try_open, write};
 

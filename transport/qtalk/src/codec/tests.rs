@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use qmesh_trial::{
+use qmesh_test_support::{
     golden::{bytes_of, hex},
     seeded,
 };

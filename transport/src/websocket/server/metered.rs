@@ -8,7 +8,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::door::ByteStream;
+use crate::sniff::ByteStream;
 
 pub(super) struct Metered {
     pub(super) stream: Box<dyn ByteStream>,

@@ -65,7 +65,7 @@ impl<'a> Parameter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use qmesh_trial::seeded;
+    use qmesh_test_support::seeded;
 
     #[test]
     fn parameters_are_told_apart() {

@@ -2,7 +2,7 @@
 
 use data_encoding::HEXLOWER;
 use proptest::prelude::*;
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 
 use super::{reader::Reader, *};
 

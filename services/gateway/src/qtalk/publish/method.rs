@@ -257,7 +257,7 @@ impl FromStr for PeerMethod {
 
 #[cfg(test)]
 mod tests {
-    use qmesh_trial::seeded;
+    use qmesh_test_support::seeded;
 
     use super::*;
 

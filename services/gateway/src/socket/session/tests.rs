@@ -1,7 +1,7 @@
 //! The session against a model of a client, over a network that is cut at random, and each rule by itself.
 
 use proptest::{collection::vec, prelude::*};
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 
 use super::*;
 use crate::cbor::Reader;

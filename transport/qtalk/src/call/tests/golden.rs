@@ -1,6 +1,6 @@
 //! The bytes that qtalk-go, qtalk-js and duplex were seen to send. We write those of Go, and read all of them.
 
-use qmesh_trial::golden::{bytes_of, hex};
+use qmesh_test_support::golden::{bytes_of, hex};
 
 use super::*;
 

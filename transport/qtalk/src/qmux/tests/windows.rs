@@ -3,7 +3,7 @@
 use std::task::Poll;
 
 use proptest::{collection::vec, prelude::*};
-use qmesh_trial::seeded;
+use qmesh_test_support::seeded;
 
 use super::{FIRST, OPEN_7, bytes_of, messages, ready};
 use crate::{

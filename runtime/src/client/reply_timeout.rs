@@ -1,0 +1,89 @@
+//! How long a call with streams waits for its answer.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until, timeout_at},
+};
+
+use crate::{
+    call::{Failure, idle::IdleClock},
+    config::deadline_after,
+    service::Upload,
+};
+
+/// How long the answer may take: until the deadline. If the caller sends a stream, the answer may
+/// take `timeout` from the end of that stream, but never longer than the call that the handler
+/// serves, if a handler makes this call.
+pub(crate) struct ReplyTimeout {
+    /// Notified at the end of the caller's stream, if the caller sends one.
+    upload_end: Option<Arc<Notify>>,
+    deadline: Instant,
+    timeout: Duration,
+    /// The deadline of the call that the handler serves, if a handler makes this call.
+    handler_deadline: Option<Instant>,
+    idle: Option<IdleClock>,
+}
+
+impl ReplyTimeout {
+    /// For a call that begins now. `timeout` counts from the end of its stream, if it sends one.
+    pub(crate) fn new(
+        upload: &mut impl Upload,
+        deadline: Instant,
+        timeout: Duration,
+        idle: Option<IdleClock>,
+    ) -> Self {
+        let upload_end = Arc::new(Notify::new());
+        let upload_end = upload.tell_end(&upload_end).then_some(upload_end);
+        Self { upload_end, deadline, timeout, handler_deadline: None, idle }
+    }
+
+    /// Adds the deadline of the call that the handler serves, if a handler makes this call.
+    pub(crate) fn within(self, handler_deadline: Option<Instant>) -> Self {
+        Self { handler_deadline, ..self }
+    }
+
+    /// The deadline of the handler that answers this call. If the caller sends a stream, the
+    /// handler has as long as the stream takes, or as the handler has that makes this call.
+    pub(crate) fn handler_deadline(&self) -> Option<Instant> {
+        if self.upload_end.is_none() { Some(self.deadline) } else { self.handler_deadline }
+    }
+
+    /// Waits for the answer.
+    ///
+    /// # Errors
+    /// The answer did not come in time, or the caller's stream was idle for too long.
+    pub(crate) async fn wait_for<T>(self, answer: impl Future<Output = T>) -> Result<T, Failure> {
+        tokio::pin!(answer);
+        let deadline = match self.upload_end {
+            None => self.deadline,
+            Some(upload_end) => tokio::select! {
+                biased;
+                answered = &mut answer => return Ok(answered),
+                () = upload_end.notified() => {
+                    let deadline = deadline_after(Instant::now(), self.timeout);
+                    self.handler_deadline.map_or(deadline, |latest| latest.min(deadline))
+                }
+                () = sleep_until_some(self.handler_deadline) => return Err(Failure::unanswered_in_time()),
+                failure = wait_until_idle(self.idle) => return Err(failure),
+            },
+        };
+        timeout_at(deadline, answer).await.map_err(|_elapsed| Failure::unanswered_in_time())
+    }
+}
+
+/// Waits until the deadline, if there is one, or for ever.
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits until the caller's stream, which begins now, was idle for too long.
+async fn wait_until_idle(idle: Option<IdleClock>) -> Failure {
+    let Some(idle) = idle else { return std::future::pending().await };
+    idle.moved();
+    idle.over().await
+}

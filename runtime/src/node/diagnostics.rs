@@ -1,0 +1,42 @@
+//! Problems that a node remembers for `qmesh doctor`: nodes that fell silent, peers that
+//! were refused, and services that were called but that nobody offers.
+
+pub(crate) mod dead_nodes;
+mod failed_calls;
+mod refused_peers;
+mod unserved;
+
+use parking_lot::Mutex;
+
+use self::{
+    dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers, unserved::UnservedCalls,
+};
+
+/// Whether a problem was known before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Novelty {
+    First,
+    /// The peer had a problem of the same kind, for another reason.
+    NewReason,
+    Known,
+}
+
+impl Novelty {
+    /// Whether to report the problem. If the other side of the same refusal was reported already,
+    /// only a new reason is worth another event.
+    pub(crate) fn is_news(self, is_reported_elsewhere: bool) -> bool {
+        match self {
+            Self::First => !is_reported_elsewhere,
+            Self::NewReason => true,
+            Self::Known => false,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Diagnostics {
+    pub(crate) dead_nodes: Mutex<DeadNodes>,
+    pub(crate) refused_peers: RefusedPeers,
+    pub(crate) unserved: UnservedCalls,
+    pub(crate) failed_calls: FailedCalls,
+}

@@ -1,0 +1,312 @@
+//! One entity: its state, which the factory makes for its key, and the calls that run on it.
+//!
+//! An entity that has nothing to do is a value in memory, without a task. Its first message starts
+//! a task, which handles messages until none is left.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, atomic::Ordering::Acquire},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use ractor::ActorProcessingErr;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout},
+};
+
+use crate::{
+    call::waiter::{EntityWork, LastJob, Waiter},
+    service::{
+        Inbox, Mailbox, Recipient, Serve, ServiceCore,
+        actor::{ServiceMessage, ServiceState, panicked},
+        entities::{Desk, Event, Making, ManagerParts, absences::Staleness, endings::LAST_JOB_MAX},
+    },
+    task,
+    time::duration::HumanDuration,
+};
+
+/// The pause before the next attempt to reload an entity whose last job has failed.
+const RELOAD_PAUSE: Duration = Duration::from_secs(1);
+
+/// One life of an entity: from its state's making to its last job, or to a panic.
+pub(super) struct Activation<C: Serve<S>, S> {
+    key: Arc<str>,
+    making: Arc<Making<S>>,
+    inbox: Arc<Inbox<C>>,
+    /// What the calls of this life share.
+    core: Arc<ServiceCore>,
+    /// The service that the entity belongs to. The tasks of its entities end with it.
+    service: Arc<ServiceCore>,
+    events: mpsc::Sender<Event>,
+    desk: Arc<Desk>,
+    /// How long the job at the start may take.
+    start_limit: Duration,
+    mail: Mutex<Mail<C, S>>,
+}
+
+/// What differs between the lives of an entity.
+#[derive(Clone, Copy)]
+pub(super) struct LifeTerms {
+    pub(super) epoch: u64,
+    pub(super) start_limit: Duration,
+}
+
+struct Mail<C: Serve<S>, S> {
+    messages: VecDeque<ServiceMessage>,
+    /// The state, while no task handles messages. None before the first one.
+    state: Option<ServiceState<C, S>>,
+    is_running: bool,
+    has_ended: bool,
+    /// Whether the job at the start has asked for the epoch.
+    is_fenced: bool,
+    staleness: Staleness,
+    reload_failed_at: Option<Instant>,
+    last_job: Option<Arc<LastJob>>,
+}
+
+impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
+    /// Begins a life of the entity with this key. Its end is reported by an event.
+    pub(super) fn begin(
+        key: &Arc<str>,
+        inbox: &Arc<Inbox<C>>,
+        parts: &ManagerParts<C, S>,
+        (desk, events): (&Arc<Desk>, &mpsc::Sender<Event>),
+        LifeTerms { epoch, start_limit }: LifeTerms,
+    ) -> Arc<Self> {
+        let mail = Mail {
+            messages: VecDeque::new(),
+            state: None,
+            is_running: false,
+            has_ended: false,
+            is_fenced: false,
+            staleness: Staleness::None,
+            reload_failed_at: None,
+            last_job: None,
+        };
+        let life = Arc::new(Self {
+            key: Arc::clone(key),
+            making: Arc::clone(&parts.making),
+            inbox: Arc::clone(inbox),
+            core: Arc::new(parts.core.of_entity(key, epoch)),
+            service: Arc::clone(&parts.core),
+            desk: Arc::clone(desk),
+            start_limit,
+            events: events.clone(),
+            mail: Mutex::new(mail),
+        });
+        let _is_new = Arc::clone(&life).take(ServiceMessage::Start);
+        life
+    }
+
+    /// Ends the life, after its last job. If calls use it, or the job fails, it lives on, and says so by
+    /// an event.
+    pub(super) fn end(self: &Arc<Self>, job: Option<Arc<LastJob>>) {
+        self.mail.lock().last_job = job;
+        let (stopped, _nobody_waits) = oneshot::channel();
+        let _is_alive = Arc::clone(self).take(ServiceMessage::Stop(stopped));
+    }
+
+    /// Ends the life without its last job.
+    pub(super) fn discard(self: &Arc<Self>) {
+        self.core.discard();
+        self.end(None);
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.core.life.as_ref().map_or(0, |life| life.epoch)
+    }
+
+    /// Whether it handles a message.
+    pub(super) fn is_running(&self) -> bool {
+        self.mail.lock().is_running
+    }
+
+    /// Whether one of the calls of its latest last job was refused for good.
+    pub(super) fn is_last_job_refused(&self) -> bool {
+        self.mail.lock().last_job.as_ref().is_some_and(|job| job.is_refused.load(Acquire))
+    }
+
+    /// Whether it has ended, or will, because its state may be stale.
+    pub(super) fn reloads(&self) -> bool {
+        self.mail.lock().must_reload()
+    }
+
+    /// Lets it reload before its next call or job; at once if it is certainly stale. Returns whether that is news.
+    pub(super) fn mark(self: &Arc<Self>, staleness: Staleness) -> bool {
+        {
+            let mut mail = self.mail.lock();
+            if staleness <= mail.staleness {
+                return false;
+            }
+            (mail.staleness, mail.reload_failed_at) = (staleness, None);
+        }
+        staleness != Staleness::Certain || Arc::clone(self).take(ServiceMessage::Work)
+    }
+
+    fn mailbox(self: &Arc<Self>) -> Mailbox {
+        let recipient: Arc<dyn Recipient> = Arc::<Self>::clone(self);
+        Mailbox::Recipient(Arc::downgrade(&recipient))
+    }
+
+    /// Handles messages until none is left.
+    async fn run(self: Arc<Self>) {
+        let mut state = self.mail.lock().state.take();
+        let ended = loop {
+            let Some(message) = self.next_message(&mut state) else { return };
+            match self.handle(&mut state, message).await {
+                Ok(false) => {}
+                Ok(true) => break Ok(()),
+                Err(why) => break Err(why.to_string()),
+            }
+        };
+        self.mail.lock().has_ended = true;
+        // Before the key is let go. A panic here has nothing left to break.
+        drop(catch_unwind(AssertUnwindSafe(move || drop(state))));
+        self.core.tasks.end();
+        // Fails if the service has ended.
+        drop(self.events.send(Event::Ended(Arc::clone(&self.key), ended)).await);
+    }
+
+    /// The next message. If there is none, the state is put back, and the task ends.
+    fn next_message(&self, state: &mut Option<ServiceState<C, S>>) -> Option<ServiceMessage> {
+        let mut mail = self.mail.lock();
+        let next = mail.messages.pop_front();
+        if next.is_none() {
+            mail.state = state.take();
+            mail.is_running = false;
+        }
+        next
+    }
+
+    /// Handles a message. Returns whether the life has ended in order.
+    async fn handle(
+        self: &Arc<Self>,
+        state: &mut Option<ServiceState<C, S>>,
+        message: ServiceMessage,
+    ) -> Result<bool, ActorProcessingErr> {
+        if self.making.has_store() {
+            self.desk.gate.pass(&*self.core.host).await;
+        }
+        if self.core.is_discarded() {
+            return Ok(true);
+        }
+        let Some(running) = state else {
+            Box::pin(self.start(state.insert(self.make()?))).await?;
+            return Ok(false);
+        };
+        let is_stop = matches!(message, ServiceMessage::Stop(_));
+        if self.mail.lock().is_reload_due(is_stop) && Box::pin(self.end_stale(running)).await? {
+            return Ok(true);
+        }
+        match message {
+            ServiceMessage::Work => running.handle(message, self.mailbox()).await?,
+            ServiceMessage::Stop(_) => return Box::pin(self.stop(running)).await,
+            _ => self.waiter(None).run(Box::pin(running.handle(message, self.mailbox()))).await?,
+        }
+        Ok(false)
+    }
+
+    async fn start(self: &Arc<Self>, state: &mut ServiceState<C, S>) -> Result<(), ActorProcessingErr> {
+        let starting = self.waiter(None).run(state.handle(ServiceMessage::Start, self.mailbox()));
+        timeout(self.start_limit, starting).await.map_err(|_elapsed| {
+            let name = self.making.lifecycle.started.as_ref().map_or("", |job| job.name);
+            format!("its job `{name}` at the start did not end within {}", HumanDuration(self.start_limit))
+        })??;
+        self.mail.lock().is_fenced =
+            self.core.life.as_ref().is_some_and(|life| life.uses_epoch.load(Acquire));
+        // Fails if the service has ended.
+        drop(self.events.send(Event::Started(Arc::clone(&self.key))).await);
+        Ok(())
+    }
+
+    /// Ends a life whose state may be stale. Returns false if it lives on, since it may have unsaved state.
+    async fn end_stale(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
+        let Mail { staleness, is_fenced, .. } = *self.mail.lock();
+        let is_certain = staleness == Staleness::Certain;
+        // Without fencing, the last job would overwrite what the other life has saved.
+        if is_fenced || !is_certain {
+            let saved = self.waiter(None).run(running.run_last_job(LAST_JOB_MAX)).await?;
+            if saved.is_err() && !is_certain && !self.core.is_discarded() {
+                self.mail.lock().reload_failed_at = Some(Instant::now());
+                return Ok(false);
+            }
+        }
+        self.core.changes.made_before_loss();
+        Ok(true)
+    }
+
+    /// This entity as the caller in a job.
+    fn waiter(&self, last_job: Option<Arc<LastJob>>) -> Waiter {
+        let work = if last_job.is_some() { EntityWork::LastJob } else { EntityWork::Exclusive };
+        Waiter { entity: self.core.address() as u64, work, last_job }
+    }
+
+    /// Runs the last job, unless calls use the state. Returns whether the life has ended.
+    async fn stop(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
+        let waiter = self.waiter(self.mail.lock().last_job.clone());
+        let failed = if self.inbox.waiting() > 0 || running.is_used() {
+            None
+        } else {
+            match waiter.run(running.run_last_job(LAST_JOB_MAX)).await? {
+                Ok(()) => return Ok(true),
+                Err(_why) if self.core.is_discarded() => return Ok(true),
+                // What was not saved is not thrown away.
+                Err(why) => Some(why),
+            }
+        };
+        // Fails if the service has ended.
+        drop(self.events.send(Event::LivesOn(Arc::clone(&self.key), failed)).await);
+        Ok(false)
+    }
+
+    fn make(self: &Arc<Self>) -> Result<ServiceState<C, S>, ActorProcessingErr> {
+        let Making { factory, lifecycle } = &*self.making;
+        let made = catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|_panic| panicked())??;
+        let (inbox, core) = (Arc::clone(&self.inbox), Arc::clone(&self.core));
+        Ok(ServiceState::new(made, inbox, core, lifecycle.clone(), self.mailbox()))
+    }
+}
+
+impl<C: Serve<S>, S> Mail<C, S> {
+    fn must_reload(&self) -> bool {
+        self.staleness >= if self.is_fenced { Staleness::Possible } else { Staleness::Likely }
+    }
+
+    /// A life that stops anyway takes the usual way, unless it is certainly stale.
+    fn is_reload_due(&self, is_stop: bool) -> bool {
+        self.staleness == Staleness::Certain
+            || (!is_stop
+                && self.must_reload()
+                && self.reload_failed_at.is_none_or(|at| at.elapsed() >= RELOAD_PAUSE))
+    }
+}
+
+// === impl Activation ===
+
+impl<C: Serve<S>, S: Send + 'static> Recipient for Activation<C, S> {
+    fn take(self: Arc<Self>, message: ServiceMessage) -> bool {
+        let is_running = {
+            let mut mail = self.mail.lock();
+            if mail.has_ended {
+                return false;
+            }
+            mail.messages.push_back(message);
+            std::mem::replace(&mut mail.is_running, true)
+        };
+        if !is_running {
+            let service = Arc::clone(&self.service);
+            task::spawn_in(&service.calls, self.run());
+        }
+        true
+    }
+}
+
+impl<C: Serve<S>, S> fmt::Debug for Activation<C, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Activation").field(&self.key).finish()
+    }
+}

@@ -1,0 +1,252 @@
+//! The entities of a service as others see them: how many there are, which ones live, and how the
+//! last lives have ended. The keeper writes this list, and monitors and other instances read it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use qmesh_transport::NodeId;
+
+use crate::{
+    call::Cancel,
+    service::entities::{entity::Activity, history::History},
+    wire::key_messages::Takeovers,
+};
+
+/// Failures that are remembered for monitors that did not ask when they happened.
+const FAILURES_MAX: usize = 1024;
+
+/// The lives of a service's entities.
+#[derive(Debug, Default)]
+pub(crate) struct Activations {
+    entities: AtomicUsize,
+    unsaved: AtomicUsize,
+    /// Why the last job of an entity has failed the last time.
+    why_unsaved: Mutex<String>,
+    list: Mutex<LifeList>,
+    history: Mutex<History>,
+    /// The keys of living entities that other instances have claimed, until the keeper takes them.
+    claims: Mutex<BTreeSet<Arc<str>>>,
+    /// The instances that have run entities without knowing of this one, until the keeper takes them.
+    notices: Mutex<BTreeSet<NodeId>>,
+}
+
+/// The entities whose last job has failed, and runs again.
+#[derive(Clone, Debug)]
+pub(crate) struct Unsaved {
+    pub(crate) entities: usize,
+    /// Why it failed the last time.
+    pub(crate) why: String,
+}
+
+#[derive(Debug, Default)]
+struct LifeList {
+    /// How many lives have begun, which numbers them.
+    begun: u64,
+    living: BTreeMap<Arc<str>, Living>,
+    /// The monitored lives that have failed last, and why. All others have ended in order.
+    failed: VecDeque<FailedLife>,
+    /// The highest number of a failed life that is not remembered any more.
+    forgotten: u64,
+}
+
+#[derive(Debug)]
+struct FailedLife {
+    number: u64,
+    why: String,
+}
+
+#[derive(Debug)]
+struct Living {
+    number: u64,
+    activity: Activity,
+    /// Set when the life ends, if somebody monitors it.
+    end: Option<Arc<Cancel>>,
+}
+
+/// What became of a life.
+#[derive(Clone, Debug)]
+pub(crate) enum LifeState {
+    /// It goes on. The flag is set when it ends.
+    Activations { number: u64, end: Arc<Cancel> },
+    /// It has ended in order, after its last job, or by a failure.
+    Ended(Result<(), String>),
+    /// No entity of this key lives.
+    NotThere,
+}
+
+impl Activations {
+    /// How many entities there are.
+    pub(crate) fn entities(&self) -> usize {
+        self.entities.load(Relaxed)
+    }
+
+    /// Notes how many entities there are, and how many of them could not be saved.
+    pub(super) fn count(&self, entities: usize, unsaved: usize) {
+        self.entities.store(entities, Relaxed);
+        self.unsaved.store(unsaved, Relaxed);
+    }
+
+    /// The entities that could not be saved.
+    pub(crate) fn unsaved(&self) -> Unsaved {
+        Unsaved { entities: self.unsaved.load(Relaxed), why: self.why_unsaved.lock().clone() }
+    }
+
+    pub(super) fn could_not_save(&self, why: &str) {
+        why.clone_into(&mut self.why_unsaved.lock());
+    }
+
+    /// Whether an entity of this key lives.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.list.lock().living.contains_key(key)
+    }
+
+    pub(crate) fn has_any_begun(&self) -> bool {
+        self.list.lock().begun > 0
+    }
+
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock()
+    }
+
+    /// As [`History::takeovers`]. `strays` are the held keys that belong to other instances.
+    pub(crate) fn takeovers(
+        &self,
+        asker: NodeId,
+        strays: Vec<Arc<str>>,
+        now: u64,
+        is_askers: impl Fn(&str) -> bool,
+    ) -> Takeovers {
+        let living = strays.into_iter().filter_map(|key| self.last_epoch(&key, now).map(|last| (key, last)));
+        let living = living.collect();
+        self.history().takeovers(asker, &living, now, is_askers)
+    }
+
+    /// As [`Activity::last_epoch`], if the entity lives.
+    fn last_epoch(&self, key: &str, now: u64) -> Option<u64> {
+        self.list.lock().living.get(key).map(|life| life.activity.last_epoch(now))
+    }
+
+    /// Notes that another instance waits for a key. Returns whether that is news for the keeper.
+    pub(crate) fn note_claim(&self, key: &Arc<str>) -> bool {
+        self.has(key) && self.claims.lock().insert(Arc::clone(key))
+    }
+
+    pub(super) fn take_claims(&self) -> BTreeSet<Arc<str>> {
+        std::mem::take(&mut self.claims.lock())
+    }
+
+    pub(crate) fn add_notice(&self, from: NodeId) {
+        self.notices.lock().insert(from);
+    }
+
+    pub(super) fn take_notices(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.notices.lock())
+    }
+
+    pub(super) fn begin(&self, key: &Arc<str>, activity: Activity) {
+        let mut list = self.list.lock();
+        list.begun += 1;
+        let life = Living { number: list.begun, activity, end: None };
+        list.living.insert(Arc::clone(key), life);
+    }
+
+    pub(super) fn end(&self, key: &str, how: Result<(), String>, now: u64) {
+        if let Some(last) = self.last_epoch(key, now) {
+            self.history().add(key.into(), last);
+        }
+        let mut list = self.list.lock();
+        let Some(Living { number, end: Some(end), .. }) = list.living.remove(key) else { return };
+        if let Err(why) = how {
+            if list.failed.len() >= FAILURES_MAX
+                && let Some(oldest) = list.failed.pop_front()
+            {
+                list.forgotten = list.forgotten.max(oldest.number);
+            }
+            list.failed.push_back(FailedLife { number, why });
+        }
+        end.cancel();
+    }
+
+    /// Ends all lives, since the service has failed.
+    pub(super) fn end_all(&self, epoch: u64) {
+        let keys: Vec<_> = self.list.lock().living.keys().cloned().collect();
+        for key in keys {
+            self.end(&key, Err("the service failed, and all its entities with it".to_owned()), epoch);
+        }
+    }
+
+    /// What became of the life of this number; without a number, of the current life.
+    pub(crate) fn state(&self, key: &str, number: Option<u64>) -> LifeState {
+        let mut list = self.list.lock();
+        if let Some(life) = list.living.get_mut(key)
+            && number.is_none_or(|number| number == life.number)
+        {
+            return LifeState::Activations {
+                number: life.number,
+                end: Arc::clone(life.end.get_or_insert_default()),
+            };
+        }
+        let Some(number) = number else { return LifeState::NotThere };
+        let failed = list.failed.iter().find(|failed| failed.number == number);
+        LifeState::Ended(match failed {
+            Some(failed) => Err(failed.why.clone()),
+            None if number > list.forgotten => Ok(()),
+            None => Err("it ended too long ago for its node to know how".to_owned()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_life_has_its_own_end() {
+        let (lives, key) = (Activations::default(), Arc::<str>::from("ada"));
+        assert!(matches!(lives.state("ada", None), LifeState::NotThere));
+        lives.begin(&key, Activity::default());
+        let LifeState::Activations { number, end } = lives.state("ada", None) else { panic!() };
+        lives.end("ada", Err("it panicked".to_owned()), 1);
+        assert!(end.is_cancelled());
+        lives.begin(&key, Activity::default());
+        assert!(
+            matches!(lives.state("ada", Some(number)), LifeState::Ended(Err(why)) if why == "it panicked")
+        );
+        assert!(matches!(lives.state("ada", None), LifeState::Activations { .. }));
+        lives.end_all(1);
+        assert!(matches!(lives.state("ada", None), LifeState::NotThere));
+    }
+
+    /// Begins a life, monitors it, and ends it. Returns its number.
+    fn live(lives: &Activations, how: Result<(), String>) -> u64 {
+        lives.begin(&"ada".into(), Activity::default());
+        let LifeState::Activations { number, .. } = lives.state("ada", None) else { panic!() };
+        lives.end("ada", how, 1);
+        number
+    }
+
+    #[test]
+    fn an_orderly_end_is_never_taken_for_a_failure_because_of_others() {
+        let (lives, failure) = (Activations::default(), || Err("it panicked".to_owned()));
+        let (failed, orderly) = (live(&lives, failure()), live(&lives, Ok(())));
+        for _ in 0..2 * FAILURES_MAX {
+            live(&lives, Ok(()));
+        }
+        assert!(matches!(lives.state("ada", Some(orderly)), LifeState::Ended(Ok(()))));
+        assert!(
+            matches!(lives.state("ada", Some(failed)), LifeState::Ended(Err(why)) if why == "it panicked")
+        );
+        for _ in 0..FAILURES_MAX {
+            live(&lives, failure());
+        }
+        assert!(matches!(lives.state("ada", Some(orderly)), LifeState::Ended(Ok(()))));
+        assert!(matches!(lives.state("ada", Some(failed)), LifeState::Ended(Err(_))), "it is forgotten");
+        assert_eq!(lives.list.lock().failed.len(), FAILURES_MAX);
+    }
+}

@@ -1,0 +1,505 @@
+//! The loop that owns the entities of a service: it hands calls to them, begins their lives, and ends
+//! them.
+
+mod deadlines;
+mod nested;
+mod reloads;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, sleep_until},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::{nested::DEPTH_MAX, reloads::Reloads};
+use crate::{
+    call::{
+        Failure, Reason,
+        inherited::end_of_calls,
+        waiter::{EntityWork, Waiter},
+    },
+    events::{self, MeshEvent},
+    service::{
+        Batch, Contract, Envelope, Serve,
+        entities::{
+            Desk, Event, ManagerParts,
+            endings::{ENDINGS_MAX, Endings},
+            entity::{Entity, Phase},
+        },
+        keys::HeldKey,
+    },
+    task,
+    time::rate_limit::RateLimit,
+};
+
+/// How many calls may wait or run at all entities of a service on a node.
+pub(crate) const CALLS_MAX: usize = 65_536;
+/// How many events of entities may wait for the keeper.
+const EVENTS: usize = 1024;
+/// How often idle entities are looked for, at least.
+const SWEEP_MAX: Duration = Duration::from_secs(10);
+/// How often they are looked for within the time after which an entity is idle.
+const SWEEPS_PER_TIMEOUT: u32 = 4;
+/// When too many entities live, this many more are put away, as a share of the allowed number.
+const ROOM_SHARE: usize = 16;
+/// The pause between two looks for entities that can be put away, if all of them are in use.
+const CROWDED: Duration = Duration::from_millis(100);
+/// At most one event about failed entities is reported in this time, with the number of the others.
+const TELL_EVERY: Duration = Duration::from_secs(1);
+
+/// Owns the entities of a service.
+pub(super) struct EntityManager<C: Serve<S>, S> {
+    parts: Arc<ManagerParts<C, S>>,
+    desk: Arc<Desk>,
+    entities: BTreeMap<Arc<str>, Entity<C, S>>,
+    events: mpsc::Receiver<Event>,
+    sender: mpsc::Sender<Event>,
+    endings: Endings,
+    /// The entities whose keys belong to other instances now.
+    leaving: BTreeSet<Arc<str>>,
+    /// Until when no entity can be put away, since all of them are in use.
+    crowded_until: Instant,
+    reloads: Reloads,
+    /// When to look at the deadlines of the calls of which entity.
+    checks: BTreeSet<(Instant, Arc<str>)>,
+    /// Since when last jobs need keys that other draining instances may hold.
+    blocked_since: Option<Instant>,
+    /// Whether the node stops. Only the last jobs of entities are served then.
+    is_stopping: bool,
+    /// Told when no entity is left, since the node stops.
+    stopped: Option<oneshot::Sender<()>>,
+    failure_log: RateLimit,
+}
+
+/// A call that no entity takes.
+struct Refused<C: Contract> {
+    envelope: Envelope<C>,
+    failure: Failure,
+}
+
+/// An entity that no call uses.
+struct IdleEntity<'a> {
+    since: Instant,
+    key: &'a Arc<str>,
+}
+
+impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
+    pub(super) fn new(parts: Arc<ManagerParts<C, S>>, desk: Arc<Desk>) -> Self {
+        let (sender, events) = mpsc::channel(EVENTS);
+        // Those of an earlier keeper, which has failed.
+        parts.lives.end_all(parts.core.host.latest_epoch());
+        Self {
+            parts,
+            desk,
+            entities: BTreeMap::new(),
+            events,
+            sender,
+            endings: Endings::default(),
+            leaving: BTreeSet::new(),
+            crowded_until: Instant::now(),
+            reloads: Reloads::default(),
+            checks: BTreeSet::new(),
+            blocked_since: None,
+            is_stopping: false,
+            stopped: None,
+            failure_log: RateLimit::new(1, TELL_EVERY),
+        }
+    }
+
+    /// Keeps the entities for as long as it is polled.
+    pub(super) async fn run(mut self) {
+        let period = (self.parts.settings.idle_timeout / SWEEPS_PER_TIMEOUT).min(SWEEP_MAX);
+        let period = period.max(Duration::from_millis(1));
+        let mut next_sweep = Instant::now() + period;
+        let mut changes = self.parts.core.keys().follow_changes();
+        let desk = Arc::clone(&self.desk);
+        loop {
+            self.review();
+            let due =
+                [self.endings.next_at(), self.reloads.next_at(), self.checks.first().map(|(at, _)| *at)];
+            tokio::select! {
+                biased;
+                Some(event) = self.events.recv() => self.handle(event),
+                () = changes.changed() => self.end_strays(),
+                () = sleep_until(due.into_iter().flatten().fold(next_sweep, Instant::min)) => {
+                    let now = Instant::now();
+                    self.check_deadlines(now);
+                    if now >= next_sweep {
+                        next_sweep = now + period;
+                        self.sweep();
+                    }
+                }
+                () = desk.called.notified() => self.deliver(),
+            }
+            self.end_next();
+            self.parts.lives.count(self.entities.len(), self.endings.unsaved());
+            if self.entities.is_empty()
+                && let Some(stopped) = self.stopped.take()
+            {
+                // The node may have stopped waiting.
+                let _gone = stopped.send(());
+            }
+        }
+    }
+
+    /// Takes calls from the queue of the service, and hands them to their entities.
+    fn deliver(&mut self) {
+        self.review();
+        let stop = self.desk.stop.lock().take();
+        if let Some(stopped) = stop {
+            (self.is_stopping, self.stopped) = (true, Some(stopped));
+            for key in shuffled(self.entities.keys().cloned()) {
+                self.endings.add(key);
+            }
+        }
+        for key in self.parts.lives.take_claims().into_iter().filter(|key| self.parts.lives.has(key)) {
+            self.endings.prefer(key);
+        }
+        let unused = std::mem::take(&mut *self.desk.unused.lock());
+        for key in unused {
+            self.endings.add(key);
+        }
+        let inbox = Arc::clone(&self.parts.inbox);
+        let Some(mut batch) = inbox.take(Instant::now()) else { return };
+        while let Some(envelope) = batch.calls.pop_front() {
+            if let Err(Refused { envelope, failure }) = self.hand_over(&batch, envelope) {
+                inbox.release(1);
+                Batch::of_one(Arc::clone(&batch.scope), envelope, batch.queued_at).refuse(&failure);
+            }
+        }
+        if inbox.finish(std::mem::take(&mut batch.calls), Instant::now()) {
+            self.desk.called.notify_one();
+        }
+    }
+
+    /// Puts a call of a batch into the queue of its entity.
+    fn hand_over(&mut self, batch: &Batch<C>, mut envelope: Envelope<C>) -> Result<(), Refused<C>> {
+        let Some(key) = envelope.conditions.head.labels.key().cloned() else {
+            let failure = self.without_key();
+            return Err(Refused { envelope, failure });
+        };
+        let (key, waiter) = (key.text(), self.waiter_of(&envelope));
+        if let Err(failure) = self.admit(key, waiter.as_ref(), envelope.is_one_way()) {
+            return Err(Refused { envelope, failure });
+        }
+        let (entity, deadline) = (&self.entities[key], envelope.conditions.deadline);
+        let hold = self.hold(entity, &batch.scope, &envelope, waiter);
+        envelope.conditions.head.labels.hold_key(hold);
+        entity.inbox.push_one(&batch.scope, envelope, batch.queued_at);
+        if let Some(deadline) = deadline.filter(|_| !entity.is_ready() || self.reloads.awaited().is_some()) {
+            self.watch_deadline(key, end_of_calls(deadline, batch.queued_at));
+        }
+        Ok(())
+    }
+
+    /// Checks that the entity of this key takes a call. It is made if there is none.
+    fn admit(&mut self, key: &Arc<str>, waiter: Option<&Waiter>, is_one_way: bool) -> Result<(), Failure> {
+        let is_for_last_job =
+            waiter.is_some_and(|it| it.work == EntityWork::LastJob || it.last_job.is_some());
+        if self.is_stopping && !is_for_last_job {
+            return Err(self.stops());
+        }
+        if !self.entities.contains_key(key) {
+            if is_for_last_job && self.parts.core.host.drain().has_begun() {
+                self.open_while_draining(key, waiter)?;
+            } else {
+                self.open(key)?;
+            }
+        }
+        let entity = self.entities.get(key).filter(|entity| !entity.is_leaving || is_for_last_job);
+        let entity = entity.ok_or_else(|| self.parts.core.keys().moved(key))?;
+        if let Some(failure) = entity.refusal(self.parts.settings.queue, is_one_way, Instant::now()) {
+            return Err(failure);
+        }
+        if entity.phase == Phase::Sleeps {
+            self.begin_next_life(key);
+        }
+        Ok(())
+    }
+
+    /// Adds an entity. It lives as soon as its key is free here.
+    fn open(&mut self, key: &Arc<str>) -> Result<(), Failure> {
+        self.make_room()?;
+        let mut entity = Entity::new(key, &self.parts.inbox, &self.desk);
+        match self.parts.core.keys().enter_now(key)? {
+            Some(held) => entity.claimed(held, &self.parts, &self.sender),
+            None => self.claim(key),
+        }
+        self.entities.insert(Arc::clone(key), entity);
+        Ok(())
+    }
+
+    fn claim(&self, key: &Arc<str>) {
+        let (keys, sender, key) = (Arc::clone(self.parts.core.keys()), self.sender.clone(), Arc::clone(key));
+        task::spawn_in(&self.parts.core.calls, async move {
+            let claimed = keys.enter(Arc::clone(&key)).await;
+            // Fails if the service has ended.
+            drop(sender.send(Event::Claimed(key, claimed)).await);
+        });
+    }
+
+    fn begin_next_life(&mut self, key: &Arc<str>) {
+        let Some(entity) = self.entities.get_mut(key) else { return };
+        if std::mem::take(&mut entity.must_claim) {
+            entity.phase = Phase::Claims;
+            self.parts.core.keys().reclaim(key);
+            self.claim(key);
+        } else {
+            entity.begin_life(&self.parts, &self.sender);
+        }
+        self.watch_deadline(key, Instant::now());
+    }
+
+    /// Ends the entities that were idle for longest, if there are too many.
+    ///
+    /// # Errors
+    /// There are far too many, since others are being put away: *not executed*.
+    fn make_room(&mut self) -> Result<(), Failure> {
+        let allowed = self.parts.settings.entities_max;
+        let room = allowed / ROOM_SHARE;
+        if self.entities.len() >= allowed + room.max(ENDINGS_MAX) {
+            let detail = format!("{} entities live on {}", self.entities.len(), self.parts.core.host.name());
+            return Err(Failure::not_executed(Reason::Overloaded, detail));
+        }
+        let surplus = (self.entities.len() + 1).saturating_sub(allowed + self.endings.len());
+        if surplus > 0 && Instant::now() >= self.crowded_until {
+            let mut idle: Vec<_> =
+                self.idle().map(|IdleEntity { since, key }| (since, Arc::clone(key))).collect();
+            if idle.is_empty() {
+                self.crowded_until = Instant::now() + CROWDED;
+            }
+            idle.sort_unstable();
+            for (_, key) in idle.into_iter().take(surplus + room) {
+                self.endings.add(key);
+            }
+        }
+        Ok(())
+    }
+
+    /// The entities that no call uses and that do not end yet, and since when no call has used them.
+    fn idle(&self) -> impl Iterator<Item = IdleEntity<'_>> {
+        let others = self
+            .entities
+            .iter()
+            .filter(|(key, entity)| entity.phase != Phase::Ends && !self.endings.has(key));
+        others.filter_map(|(key, entity)| Some(IdleEntity { since: entity.idle_since()?, key }))
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Claimed(key, claimed) => self.claimed(&key, claimed),
+            Event::Started(key) => {
+                self.entities.get_mut(&key).into_iter().for_each(Entity::started);
+                self.plan_check(&key, None);
+            }
+            Event::Answered { node, number, takeovers } => self.answered(node, number, takeovers),
+            Event::Ended(key, ended) => self.ended(&key, ended),
+            Event::LivesOn(key, failed) => self.lives_on(&key, failed),
+            Event::Rested(key) => {
+                let entity = self.entities.get_mut(&key).filter(|entity| entity.phase == Phase::Rests);
+                let Some(entity) = entity else { return };
+                entity.phase = Phase::Sleeps;
+                if entity.inbox.waiting() > 0 {
+                    self.begin_next_life(&key);
+                }
+            }
+        }
+    }
+
+    fn claimed(&mut self, key: &Arc<str>, claimed: Result<HeldKey, Failure>) {
+        // The entity may have been given up meanwhile, and may even live again.
+        let entity = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Claims);
+        match (entity, claimed) {
+            (Some(entity), Ok(held)) => entity.claimed(held, &self.parts, &self.sender),
+            (Some(_), Err(failure)) => self.remove(key, &failure),
+            (None, _) => {}
+        }
+    }
+
+    fn ended(&mut self, key: &Arc<str>, ended: Result<(), String>) {
+        self.endings.end(key);
+        let loss = self.entities.get_mut(key).and_then(Entity::take_loss);
+        let ended = loss.map_or(ended, Err);
+        self.parts.lives.end(key, ended.clone(), self.parts.core.host.next_epoch(0));
+        let Some(entity) = self.entities.get_mut(key) else { return };
+        let reloads = entity.take_life();
+        let is_called = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
+        match ended {
+            // Other last jobs have called it during its own. One-way sends are not repeated.
+            Ok(()) if self.is_stopping && is_called && !entity.must_claim => {
+                entity.depth += 1;
+                self.begin_next_life(key);
+                self.endings.add(Arc::clone(key));
+            }
+            _ if entity.is_leaving || self.is_stopping => {
+                if let Err(why) = ended {
+                    self.report_failure(key, &why);
+                }
+                self.remove(key, &self.parts.core.keys().moved(key));
+            }
+            Ok(()) if reloads || entity.inbox.waiting() > 0 => self.begin_next_life(key),
+            Ok(()) => self.forget(key),
+            Err(why) => self.failed(key, why),
+        }
+    }
+
+    /// An entity that was to end lives on: calls use it, or its last job has failed.
+    fn lives_on(&mut self, key: &Arc<str>, failed: Option<String>) {
+        self.endings.end(key);
+        let Some(entity) = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Ends) else {
+            return;
+        };
+        entity.phase = Phase::Activations;
+        let (now, must_end) = (Instant::now(), entity.is_leaving || self.is_stopping);
+        let Some(why) = failed else {
+            return if must_end { self.endings.add(Arc::clone(key)) } else { entity.forget_failed_end() };
+        };
+        self.parts.lives.could_not_save(&why);
+        let pause = entity.could_not_save(now, must_end);
+        let is_futile = self.parts.core.host.drain().has_begun() && entity.is_last_job_futile();
+        if is_futile || (entity.is_leaving && entity.is_unsaved_for_long(now)) {
+            return entity.give_up(&why);
+        }
+        self.endings.add_again(Arc::clone(key), now + pause);
+    }
+
+    fn report_failure(&self, key: &str, why: &str) {
+        let core = &self.parts.core;
+        core.host.events().tell_at(&self.failure_log, || MeshEvent::EntityFailed {
+            service: core.name.to_string(),
+            key: events::why(key),
+            why: events::why(why),
+        });
+    }
+
+    /// The state of an entity is lost. Its queue waits for its next life.
+    fn failed(&mut self, key: &Arc<str>, why: String) {
+        self.report_failure(key, &why);
+        let core = &self.parts.core;
+        let Some(entity) = self.entities.get_mut(key) else { return };
+        let now = Instant::now();
+        if let Some(pause) = entity.fail(self.parts.settings.restart.as_ref(), why, now) {
+            if let Some(failure) = entity.start_refusal() {
+                self.refuse_waiting(key, &failure);
+            }
+            let (sender, key) = (self.sender.clone(), Arc::clone(key));
+            task::spawn_in(&core.calls, async move {
+                sleep(pause).await;
+                // Fails if the service has ended.
+                drop(sender.send(Event::Rested(key)).await);
+            });
+        } else if let Some(failure) = entity.refusal(0, false, now) {
+            self.refuse_waiting(key, &failure);
+        }
+    }
+
+    /// Ends the entities whose keys belong to other instances now. Keeps those whose keys have come
+    /// back.
+    fn end_strays(&mut self) {
+        let strays: BTreeSet<_> = self.parts.core.keys().strays().into_iter().collect();
+        for key in std::mem::take(&mut self.leaving).difference(&strays) {
+            if let Some(entity) = self.entities.get_mut(key) {
+                entity.is_leaving = false;
+            }
+        }
+        for key in shuffled(strays) {
+            let Some(entity) = self.entities.get_mut(&key) else { continue };
+            if !std::mem::replace(&mut entity.is_leaving, true) {
+                self.endings.add(Arc::clone(&key));
+            }
+            self.leaving.insert(key);
+        }
+    }
+
+    /// Ends the entities that no call has used for long enough, and refuses the calls in all queues that
+    /// nobody waits for any more: an entity that hangs must not keep the slots of the others.
+    fn sweep(&mut self) {
+        let (now, settings) = (Instant::now(), &self.parts.settings);
+        let is_over = |since: &Instant| now.saturating_duration_since(*since) >= settings.idle_timeout;
+        let idle: Vec<_> = self.idle().filter(|entity| is_over(&entity.since)).collect();
+        let idle: Vec<_> = idle.into_iter().map(|entity| Arc::clone(entity.key)).collect();
+        for key in idle {
+            self.endings.add(key);
+        }
+        for entity in self.entities.values().filter(|entity| entity.inbox.waiting() > 0) {
+            entity.inbox.refuse_abandoned(now);
+        }
+        let surplus = self.entities.len().saturating_sub(settings.entities_max);
+        let unsaved = self.entities.values_mut().filter(|entity| {
+            entity.phase == Phase::Activations
+                && entity.idle_since().is_some()
+                && entity.is_unsaved_for_long(now)
+        });
+        for entity in unsaved.take(surplus) {
+            entity.give_up(&self.parts.lives.unsaved().why);
+        }
+    }
+
+    /// Begins to end entities, as many as may end at a time.
+    fn end_next(&mut self) {
+        while let Some(ending) = self.endings.next(Instant::now()) {
+            let Some(entity) = self.entities.get_mut(&ending.key) else { continue };
+            let must_end = entity.is_leaving || self.is_stopping;
+            match entity.phase {
+                // A call has come in the meantime.
+                _ if !must_end && entity.idle_since().is_none() => entity.forget_failed_end(),
+                // It ends after its last call.
+                Phase::Activations if entity.await_last_call() => {}
+                Phase::Activations => {
+                    entity.end_life();
+                    self.endings.begin(ending);
+                }
+                // The claim fails by itself if the key belongs to another instance.
+                Phase::Claims if !self.is_stopping => {}
+                Phase::Claims | Phase::Rests | Phase::Sleeps => {
+                    self.remove(&ending.key, &self.parts.core.keys().moved(&ending.key));
+                }
+                Phase::Ends => {}
+            }
+        }
+    }
+
+    /// Removes an entity without a life. Calls that wait for it do not run.
+    fn remove(&mut self, key: &Arc<str>, failure: &Failure) {
+        self.refuse_waiting(key, failure);
+        self.forget(key);
+    }
+
+    fn forget(&mut self, key: &Arc<str>) {
+        self.plan_check(key, None);
+        self.leaving.remove(key);
+        drop(self.entities.remove(key));
+    }
+
+    fn refuse_waiting(&self, key: &Arc<str>, failure: &Failure) {
+        let Some(entity) = self.entities.get(key) else { return };
+        while let Some(batch) = entity.inbox.take(Instant::now()) {
+            entity.inbox.release(batch.calls.len());
+            batch.refuse(failure);
+        }
+    }
+
+    fn without_key(&self) -> Failure {
+        let service = &self.parts.core.name;
+        let detail = format!(
+            "{service} has an entity for each key, and the call names no key: call it by a client for one, \
+             `client.by_key(\"…\")`, by `qmesh call --by-key …`, or through a gateway with the header \
+             `qmesh-key` or GraphQL's argument `_key`"
+        );
+        Failure::not_executed(Reason::BadArguments, detail)
+    }
+}
+
+/// The keys in the order in which their entities end. Entities with similar keys tend to call each other, and a last job
+/// has to wait if it calls an entity that ends at the same time.
+fn shuffled(keys: impl IntoIterator<Item = Arc<str>>) -> Vec<Arc<str>> {
+    let mut keys: Vec<_> = keys.into_iter().collect();
+    keys.sort_by_cached_key(|key| xxh3_64(key.as_bytes()));
+    keys
+}

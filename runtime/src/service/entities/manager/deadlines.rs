@@ -1,0 +1,71 @@
+//! Refuses a call shortly before its deadline while its entity cannot run calls. So the caller learns that the call was
+//! not executed, and what it waited for.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::EntityManager;
+use crate::{
+    call::{Failure, Reason, inherited::end_of_calls},
+    service::{Serve, entities::entity::Phase},
+};
+
+impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
+    /// Looks at the calls of this entity at that time, or before.
+    pub(super) fn watch_deadline(&mut self, key: &Arc<str>, at: Instant) {
+        if self.entities.get(key).is_some_and(|entity| entity.check_at.is_none_or(|planned| at < planned)) {
+            self.plan_check(key, Some(at));
+        }
+    }
+
+    pub(super) fn plan_check(&mut self, key: &Arc<str>, at: Option<Instant>) {
+        let Some(entity) = self.entities.get_mut(key) else { return };
+        if let Some(planned) = std::mem::replace(&mut entity.check_at, at) {
+            self.checks.remove(&(planned, Arc::clone(key)));
+        }
+        self.checks.extend(at.map(|at| (at, Arc::clone(key))));
+    }
+
+    pub(super) fn check_deadlines(&mut self, now: Instant) {
+        while self.checks.first().is_some_and(|(at, _)| *at <= now)
+            && let Some((_, key)) = self.checks.pop_first()
+        {
+            let mut next = None;
+            if let (Some(why), Some(entity)) = (self.obstacle(&key), self.entities.get(&key)) {
+                // This reason is not retried: the outcome of an attempt without time would be unknown.
+                let failure = Failure::not_executed(Reason::DeadlineExceeded, why);
+                entity.inbox.refuse_where(|call, queued_at| {
+                    let at = end_of_calls(call.conditions.deadline?, queued_at);
+                    next = next.into_iter().chain((at > now).then_some(at)).min();
+                    (at <= now).then(|| failure.clone())
+                });
+            }
+            self.plan_check(&key, next);
+        }
+    }
+
+    /// Why the entity runs no calls, if it runs none.
+    fn obstacle(&self, key: &Arc<str>) -> Option<String> {
+        let (entity, core) = (self.entities.get(key)?, &self.parts.core);
+        if entity.phase == Phase::Claims {
+            return Some(core.keys().still_held(key).detail().to_owned());
+        }
+        if let Some(node) = self.reloads.awaited() {
+            return Some(format!(
+                "{} has not said yet whether it took over the key `{key}`",
+                core.host.name_of(node)
+            ));
+        }
+        if entity.is_ready() {
+            return None;
+        }
+        let lifecycle = &self.parts.making.lifecycle;
+        let job = if entity.phase == Phase::Ends { &lifecycle.stopping } else { &lifecycle.started };
+        Some(match (entity.start_failure(), job) {
+            (Some(why), _) => why,
+            (None, Some(job)) => format!("the entity `{key}` waits for its job `{}`", job.name),
+            (None, None) => format!("the entity `{key}` has not started"),
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Calls that entities make to entities. Those of last jobs are served while keys move and while the node stops.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::EntityManager;
+use crate::{
+    call::{Failure, Reason, key::KeyHold, waiter::Waiter},
+    service::{
+        CallScope, Envelope, Serve,
+        entities::{cycles, entity::Entity},
+        entity_waits::Wait,
+    },
+    task::{self, Executor},
+};
+
+/// How many last jobs in a row may activate entities on a node that stops.
+pub(super) const DEPTH_MAX: u32 = 8;
+/// How long all such activations together may wait for other instances, which stop too.
+const OTHERS_MAX: Duration = Duration::from_secs(2);
+
+impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
+    /// The entity that makes a call, with the last job on whose behalf it runs.
+    pub(super) fn waiter_of(&self, envelope: &Envelope<C>) -> Option<Waiter> {
+        let mut waiter = envelope.conditions.head.labels.waiter()?.clone();
+        if waiter.last_job.is_none() && self.is_stopping {
+            waiter.last_job = self.parts.core.host.entity_waits().last_job_at(waiter.entity);
+        }
+        Some(waiter)
+    }
+
+    /// What a call holds until it ends: its use of the entity, and its place in the wait-for graph.
+    pub(super) fn hold(
+        &self,
+        entity: &Entity<C, S>,
+        scope: &CallScope,
+        envelope: &Envelope<C>,
+        waiter: Option<Waiter>,
+    ) -> KeyHold {
+        let (Some(waiter), Some(cancel)) = (waiter, &envelope.conditions.cancel) else {
+            return Box::new(entity.begin_use());
+        };
+        let (core, called) = (&self.parts.core, entity.as_called());
+        let (address, service) = (core.address_of(called.key()) as u64, Arc::clone(&core.name));
+        let (node, is_exclusive) = (scope.caller.id(), envelope.is_exclusive());
+        let wait = Wait { node, waiter, service, called, is_exclusive, cancel: Arc::clone(cancel) };
+        let search = entity.is_busy().then(|| {
+            let watch =
+                cycles::watch(Arc::clone(&core.host), Arc::clone(&entity.inbox), address, wait.clone());
+            task::spawn_at(&Executor::Ambient, watch)
+        });
+        Box::new((search, core.host.entity_waits().add(address, wait), entity.begin_use()))
+    }
+
+    /// Adds an entity for a last job, although the node drains. It ends after its calls. It claims no key: if this node
+    /// owns one, all instances drain, and each takes itself for the owner.
+    pub(super) fn open_while_draining(
+        &mut self,
+        key: &Arc<str>,
+        waiter: Option<&Waiter>,
+    ) -> Result<(), Failure> {
+        let held = self.parts.core.keys().enter_now(key)?;
+        let job = waiter.and_then(|waiter| waiter.last_job.as_ref()).ok_or_else(|| self.stops())?;
+        let for_good = |reason, why: String| {
+            job.is_refused.store(true, Relaxed);
+            Err(Failure::not_executed(reason, why))
+        };
+        let Some(held) = held else {
+            let why = format!("the key `{key}` may be at another instance, and all instances stop");
+            if self.blocked_since.get_or_insert_with(Instant::now).elapsed() < OTHERS_MAX {
+                return Err(Failure::not_executed(Reason::Moving, why));
+            }
+            return for_good(Reason::DeadlineExceeded, why);
+        };
+        if job.depth >= DEPTH_MAX {
+            let why = format!(
+                "the node stops, and the last jobs of entities activate each other without end: `{key}`"
+            );
+            return for_good(Reason::TooManyHops, why);
+        }
+        self.make_room()?;
+        let mut entity = Entity::new(key, &self.parts.inbox, &self.desk);
+        entity.depth = job.depth + 1;
+        entity.claimed(held, &self.parts, &self.sender);
+        self.entities.insert(Arc::clone(key), entity);
+        self.endings.add(Arc::clone(key));
+        Ok(())
+    }
+
+    pub(super) fn stops(&self) -> Failure {
+        Failure::not_executed(Reason::Unavailable, format!("{} stops", self.parts.core.host.name()))
+    }
+}

@@ -1,0 +1,41 @@
+//! Reads what a host without a certificate asks for, over QUIC.
+
+use quinn::{Connection, crypto::rustls::HandshakeData};
+
+use crate::{
+    Address, CloseCode, HandshakeError,
+    identity::REQUEST_BYTES_MAX,
+    join::Newcomer,
+    tls::{Admission, Proven},
+};
+
+/// What the new host has proven, if the handshake was that of one.
+pub(super) fn proven<'a>(admission: &'a Admission, connection: &Connection) -> Option<&'a Proven> {
+    let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
+    admission.newcomer(data.protocol.as_deref())
+}
+
+/// Reads the request of a new host.
+pub(super) async fn receive(
+    connection: Connection,
+    proven: &Proven,
+    remote: Address,
+) -> Result<Newcomer, HandshakeError> {
+    let failed =
+        |reason: &str| HandshakeError::Transport { remote: remote.clone(), reason: reason.to_owned() };
+    let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| failed(&error.to_string()))?;
+    let request = recv.read_to_end(REQUEST_BYTES_MAX).await.ok().and_then(|bytes| proven.request(&bytes));
+    let Some(request) = request else {
+        connection.close(CloseCode::PROTOCOL.0.into(), b"this is no request to join");
+        return Err(failed("a new host has sent no valid request to join"));
+    };
+    Ok(Newcomer::new(request, remote, move |answer| {
+        Box::pin(async move {
+            if send.write_all(&answer.encode()).await.is_ok() && send.finish().is_ok() {
+                // The new host closes the connection when it has read the answer.
+                connection.closed().await;
+            }
+            connection.close(CloseCode::DROPPED.0.into(), b"");
+        })
+    }))
+}

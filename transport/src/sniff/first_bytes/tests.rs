@@ -1,0 +1,99 @@
+//! What peers send first, byte by byte.
+
+use std::sync::Arc;
+
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore,
+    version::{TLS12, TLS13},
+};
+
+use super::*;
+use crate::crypto::default_provider;
+
+/// The first bytes of a TLS client that offers these protocols.
+fn hello(protocols: &[&str]) -> Vec<u8> {
+    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_protocol_versions(&[&TLS13, &TLS12])
+        .unwrap()
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+    let mut client = ClientConnection::new(Arc::new(config), "example.com".try_into().unwrap()).unwrap();
+    let mut bytes = Vec::new();
+    client.write_tls(&mut bytes).unwrap();
+    bytes
+}
+
+/// Reads `bytes` as they come, one by one. Returns when the wish was clear, and the wish.
+fn read_slowly(bytes: &[u8], programs: &[&[u8]]) -> (usize, DetectedProtocol) {
+    let wishes = (0..=bytes.len()).map(|length| (length, read(&bytes[..length], programs)));
+    wishes
+        .into_iter()
+        .find(|(_, detected)| *detected != DetectedProtocol::Undecided)
+        .unwrap_or((bytes.len(), DetectedProtocol::Undecided))
+}
+
+#[test]
+fn tls_tells_its_protocols_with_the_last_byte_of_its_offer() {
+    for protocols in [&[][..], &["qmesh/1"], &["h2", "http/1.1"]] {
+        let hello = hello(protocols);
+        let offered = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        assert_eq!(read_slowly(&hello, &[]), (hello.len(), DetectedProtocol::Tls(offered)));
+    }
+}
+
+#[test]
+fn an_offer_in_two_records_is_read() {
+    let hello = hello(&["qmesh/1"]);
+    let (version, message) = (&hello[..3], &hello[5..]);
+    let (one, other) = message.split_at(100);
+    let record = |part: &[u8]| {
+        let length = u16::try_from(part.len()).unwrap().to_be_bytes();
+        [version, &length, part].concat()
+    };
+    let hello = [record(one), record(other)].concat();
+    assert_eq!(read_slowly(&hello, &[]), (hello.len(), DetectedProtocol::Tls(vec![b"qmesh/1".to_vec()])));
+}
+
+#[test]
+fn a_tls_record_that_is_too_long_or_no_offer_waits_for_nothing() {
+    assert_eq!(read_slowly(&[0x16, 3, 1, 0x40, 0], &[]), (5, DetectedProtocol::Unknown));
+    assert_eq!(read_slowly(&[0x16, 3, 1, 0, 4, 2, 0, 0, 0, 9], &[]), (9, DetectedProtocol::Tls(Vec::new())));
+}
+
+#[test]
+fn http_is_a_page_or_the_upgrade_of_a_node() {
+    let upgrade = "GET /any HTTP/1.1\r\nHost: a\r\nupgrade: WebSocket\r\nConnection: Upgrade\r\n\
+                   Sec-WebSocket-Protocol: chat, qmesh-node.v1\r\n\r\n";
+    for (request, detected) in [
+        ("GET / HTTP/1.1\r\nHost: a\r\n\r\n", DetectedProtocol::Http),
+        ("POST /v1/x HTTP/1.1\r\n\r\n", DetectedProtocol::Http),
+        ("PRI * HTTP/2.0\r\n\r\n", DetectedProtocol::Http),
+        (upgrade, DetectedProtocol::WebSocket),
+        (&upgrade.replace("qmesh-node.v1", "graphql"), DetectedProtocol::Http),
+        (&upgrade.replace("GET", "POST"), DetectedProtocol::Http),
+    ] {
+        assert_eq!(read_slowly(request.as_bytes(), &[]), (request.len(), detected), "{request}");
+    }
+    let endless = [b"GET / HTTP/1.1\r\nCookie: ".to_vec(), vec![b'a'; FIRST_BYTES_MAX]].concat();
+    assert_eq!(read(&endless, &[]), DetectedProtocol::Http);
+}
+
+#[test]
+fn a_frame_of_gopher_pipe_is_known_by_its_type() {
+    for kind in 1..=6 {
+        assert_eq!(read(&[kind], &[]), DetectedProtocol::GopherPipe);
+    }
+    for other in [&b"\0"[..], b"\x07", b"SSH-2.0", b"get /", b"GETTY", b"\x16\x02"] {
+        assert_eq!(read(other, &[]), DetectedProtocol::Unknown, "{other:?}");
+    }
+}
+
+#[test]
+fn a_program_is_asked_before_all_others() {
+    let programs: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
+    assert_eq!(read_slowly(b"SSH-2.0", &programs), (4, DetectedProtocol::Program(0)));
+    assert_eq!(read_slowly(b"\x01chat!", &programs), (5, DetectedProtocol::Program(1)));
+    assert_eq!(read_slowly(b"\x01chess", &programs), (4, DetectedProtocol::GopherPipe));
+    assert_eq!(read_slowly(b"\x02\0", &programs), (1, DetectedProtocol::GopherPipe));
+}

@@ -1,0 +1,90 @@
+//! HTTP at the port of a mesh: which requests come from nodes, and the answer to all others.
+
+use std::io;
+
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink},
+    time::{Duration, timeout},
+};
+
+use super::{
+    ByteStream,
+    first_bytes::{DetectedProtocol, FIRST_BYTES_MAX},
+};
+
+/// The protocol that a node asks for in its upgrade to WebSocket (`Sec-WebSocket-Protocol`).
+pub(crate) const WEBSOCKET_PROTOCOL: &str = "qmesh-node.v1";
+/// What requests begin with. `PRI` is HTTP/2.
+pub(super) const METHODS: [&[u8]; 10] = [
+    b"GET ",
+    b"HEAD ",
+    b"POST ",
+    b"PUT ",
+    b"DELETE ",
+    b"CONNECT ",
+    b"OPTIONS ",
+    b"TRACE ",
+    b"PATCH ",
+    b"PRI ",
+];
+/// How long a client may take to read its answer, and to close.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// How much of a request's body is read, so that its sender gets to the answer.
+const BODY_BYTES_MAX: u64 = 1 << 20;
+
+/// Tells what the peer wants who sent `bytes`, if they are HTTP.
+pub(super) fn read(bytes: &[u8]) -> DetectedProtocol {
+    if METHODS.iter().any(|method| method.len() > bytes.len() && method.starts_with(bytes)) {
+        return DetectedProtocol::Undecided;
+    }
+    if !METHODS.iter().any(|method| bytes.starts_with(method)) {
+        return DetectedProtocol::Unknown;
+    }
+    let bytes = &bytes[..bytes.len().min(FIRST_BYTES_MAX)];
+    let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
+    match end {
+        Some(end) if is_node(&bytes[..end]) => DetectedProtocol::WebSocket,
+        None if bytes.len() < FIRST_BYTES_MAX => DetectedProtocol::Undecided,
+        Some(_) | None => DetectedProtocol::Http,
+    }
+}
+
+/// Whether a request is that of a node for a session.
+fn is_node(head: &[u8]) -> bool {
+    head.starts_with(b"GET ")
+        && has(head, "upgrade", "websocket")
+        && has(head, "sec-websocket-protocol", WEBSOCKET_PROTOCOL)
+}
+
+/// Whether a header of this name has `value` in its list.
+fn has(head: &[u8], name: &str, value: &str) -> bool {
+    let lines = head.split(|byte| *byte == b'\n').skip(1);
+    let headers = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(':'));
+    headers
+        .filter(|(found, _)| found.eq_ignore_ascii_case(name))
+        .flat_map(|(_, values)| values.split(','))
+        .any(|found| found.trim().eq_ignore_ascii_case(value))
+}
+
+/// Says what this port is, and ends the connection.
+pub(super) async fn answer(stream: &mut impl ByteStream, console: Option<&str>) -> io::Result<()> {
+    let answer = answer_text(console);
+    let answering = async {
+        stream.write_all(answer.as_bytes()).await?;
+        stream.shutdown().await?;
+        // The system resets a connection that is closed with unread bytes, and the answer would be
+        // lost.
+        copy(&mut (&mut *stream).take(BODY_BYTES_MAX), &mut sink()).await
+    };
+    timeout(ANSWER_TIME, answering).await?.map(drop)
+}
+
+fn answer_text(console: Option<&str>) -> String {
+    let console = console.map_or_else(String::new, |url| format!("The console of this node is at {url}\n"));
+    let text = format!("This port is for nodes of a qmesh mesh, and serves no pages.\n{console}");
+    let length = text.len();
+    format!(
+        "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\
+         Connection: close\r\n\r\n{text}"
+    )
+}
