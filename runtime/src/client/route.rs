@@ -36,7 +36,7 @@ use crate::{
     service::Endpoint,
     telemetry::CallMetrics,
     wire::{
-        guest,
+        delegated_caller,
         link::Link,
         messages::{Open, OpenMethod},
     },
@@ -171,7 +171,7 @@ impl Route {
             codec: codec.name().to_owned(),
             methods: self.spec.methods.clone(),
             patience_ms: 0,
-            guest: self.spec.guest.as_ref().map(guest::to_wire),
+            guest: self.spec.guest.as_ref().map(delegated_caller::to_wire),
             takes_news: true,
             incarnation: self.spec.target.map(|target| target.incarnation),
             callback: callback.map(|id| id.0.to_be_bytes().to_vec()).unwrap_or_default(),

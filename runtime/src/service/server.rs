@@ -23,7 +23,7 @@ use crate::{
         actor::{ServiceActor, ServiceArguments},
         authorize::{Decision, Policies, Policy, Rules},
         context::ServiceCore,
-        entities::{self, Activations, EntitySettings, KeeperParts, Making},
+        entities::{self, Activations, EntitySettings, Making, ManagerParts},
         host::Host,
         inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
@@ -633,7 +633,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
         let (making, lives) = (Arc::new(Making { factory, lifecycle }), Arc::<Activations>::default());
         let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&lives)));
-        let parts = Arc::new(KeeperParts { core, inbox, making, settings, warm_up, lives });
+        let parts = Arc::new(ManagerParts { core, inbox, making, settings, warm_up, lives });
         let spawn = looper(place, move || entities::keep(Arc::clone(&parts)));
         SpawnableService { endpoint, spawn }
     }

@@ -24,8 +24,9 @@ use crate::{
     },
     supervisor::Work,
     wire::{
+        delegated_caller,
         frame::{FrameError, Frames, RawFrame, kind},
-        framed, guest,
+        framed,
         key_messages::KeyQuestion,
         link::Link,
         messages::{Claim, Open, Relay},
@@ -179,7 +180,7 @@ pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure
 fn named_guest(request: &Open) -> Result<Option<Caller>, Failure> {
     let invalid = || Failure::not_executed(Reason::Protocol, "the request names an invalid guest");
     let named = request.guest.clone();
-    named.map(|named| guest::from_wire(named).ok_or_else(invalid)).transpose()
+    named.map(|named| delegated_caller::from_wire(named).ok_or_else(invalid)).transpose()
 }
 
 /// The failure of calls and channels that begin while the node drains.
