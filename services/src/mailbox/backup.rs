@@ -24,7 +24,7 @@
 //! ```
 //!
 //! The caller's side drives both directions, and talks to each instance itself. So each instance checks the caller,
-//! and no single instance has to last. `docs/operate/backup.md` has the guarantees and the format.
+//! and no single instance has to last. `docs/operate/backup.md` has the guarantees.
 
 mod error;
 mod export;

@@ -1,4 +1,4 @@
-//! What the rows of a store hold: MessagePack with field names. `docs/operate/storage.md` describes the format.
+//! What the rows of a store hold: MessagePack with field names. `docs/protocol/formats.md` specifies them.
 //!
 //! Each entry ends with a checksum of itself, and has one of its body. They are ordinary fields, so they hold in any store
 //! and during a hand-over, and an earlier version that shares a database ignores them.

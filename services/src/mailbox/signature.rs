@@ -60,7 +60,7 @@ impl Envelope {
     }
 }
 
-/// What is signed. `docs/guides/mailboxes.md` describes it.
+/// What is signed. `docs/protocol/formats.md` describes it.
 fn signed_bytes(message: &Message, sender: &str, unix_ms: u64) -> Vec<u8> {
     let mut digest = Context::new(&SHA256);
     let mut add = |field: Option<&[u8]>| {

@@ -1,5 +1,5 @@
 //! The bytes that a node sends to a node that follows it. An item of the stream holds whole frames.
-//! `docs/guides/topics.md` describes them.
+//! `docs/protocol/topics.md` describes them.
 
 use bytes::{Buf as _, BufMut as _};
 

@@ -60,7 +60,7 @@ fn records(backup: &[u8]) -> Vec<Value> {
     records
 }
 
-/// A backup as `docs/operate/backup.md` describes it, of messages from 1970 whose ids count from 1 in each mailbox.
+/// A backup as in `docs/protocol/formats.md`, of messages from 1970 whose ids count from 1 in each mailbox.
 fn old_backup(mailboxes: usize, messages: usize) -> Vec<u8> {
     let message = |number: usize| {
         let (mailbox, at) = (format!("box-{}", number / messages), number % messages + 1);

@@ -1,4 +1,4 @@
-//! The lines of a backup: a header, records, and a trailer. `docs/operate/backup.md` describes the format.
+//! The lines of a backup: a header, records, and a trailer. `docs/protocol/formats.md` specifies them.
 //!
 //! The checksum of each line is the seed of the next one. So a reader knows of each record, before it uses it, that
 //! nothing up to there is changed, missing or out of order.
