@@ -6,8 +6,8 @@ use std::{fmt, time::Duration};
 /// 19, and 24 for the heartbeat and the versions.
 pub(crate) const DIGEST_ENTRY_BYTES: usize = 53;
 
-/// The largest message that chitchat makes. It fills 65,507 bytes, and counts neither its header
-/// nor the end mark.
+/// The largest message that chitchat makes. It fills 65,507 bytes, and counts neither its header nor the end
+/// mark. Larger messages are dropped and counted.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_510;
 
 /// How many records of one message may fail to verify before the rest of the message is dropped.

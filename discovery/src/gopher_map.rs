@@ -24,7 +24,7 @@ use crate::{
     record::{Order, Sealed},
 };
 
-/// How many known peers a restarted gossip loop contacts first.
+/// How many known peers a restarted gossip loop contacts first. Gossip reaches the rest.
 const GREETED_PEERS_MAX: usize = 8;
 
 /// A node's part in the mesh. Cheap to clone; all clones are the same node. When the last clone is

@@ -49,7 +49,8 @@ use crate::{
     time::wall_clock::WallClock,
 };
 
-/// How many nodes of one name may run with one data directory, if they are numbered.
+/// Maximum automatically numbered nodes of one program or service in a data directory. A further node needs
+/// an explicit name to start.
 const NUMBERS_MAX: usize = 100;
 
 /// Builds a node. [`Node::builder`] creates it.

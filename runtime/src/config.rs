@@ -122,9 +122,9 @@ pub struct Limits {
     pub opening_timeout: Duration,
 }
 
-/// The maximum number of shards.
+/// The maximum number of shards. `validate` rejects more.
 const SHARDS_MAX: usize = 64;
-/// The maximum timeout of a call, whoever sets it.
+/// Maximum timeout of a call, including timeouts received from peers. Longer ones are clamped.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The deadline of a call that begins now.

@@ -29,7 +29,8 @@ use crate::{
     task::{Executor, Shards},
 };
 
-/// The shortest token in bytes. Whoever has it may call services.
+/// Minimum length of the console's token, which permits calls to services. The console does not start with a
+/// shorter one.
 const TOKEN_BYTES_MIN: usize = 16;
 
 /// A console to be: pages in a browser that show the mesh, and call its services.

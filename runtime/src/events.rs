@@ -14,9 +14,10 @@ use crate::time::duration::HumanDuration;
 
 /// The target of the log lines.
 pub(crate) const TARGET: &str = "qmesh::event";
-/// The maximum length of a text in an event, in bytes. Some texts come from peers.
+/// The maximum length of a text in an event, in bytes. Some texts come from peers. Longer texts are
+/// truncated.
 const WHY_BYTES_MAX: usize = 512;
-/// The maximum number of addresses of a node in an event.
+/// The maximum number of addresses of a node in an event. The rest are omitted.
 const ADDRESSES_MAX: usize = 8;
 
 /// An event, with the time and the node that saw it.

@@ -20,9 +20,9 @@ use tokio::{
     time::sleep,
 };
 
-/// How long a peer may take to send the head of its request.
+/// Timeout for the head of a request. After it, the connection is closed. Each connection serves one request.
 const HEAD_MAX: Duration = Duration::from_secs(5);
-/// How long a peer may take to read its answer.
+/// Timeout for the client to read the response. After it, the connection is closed.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// The pause after a connection could not be accepted, for example because the process has no free
 /// file descriptor.

@@ -27,8 +27,8 @@ pub(crate) mod unread;
 
 use crate::config::Limits;
 
-/// When more bytes than this wait to be written on a channel, one-way sends wait, and a service
-/// reads no further calls from the channel.
+/// When more bytes than this wait to be written on a channel, one-way sends wait, and a service reads no
+/// further calls from the channel. `try_send` fails.
 pub(crate) const HIGH_WATER: usize = 256 * 1024;
 
 /// The largest payload of a frame that a caller sends.

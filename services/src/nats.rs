@@ -27,9 +27,9 @@ use tokio_util::task::AbortOnDropHandle;
 use self::connection::Accepted;
 use crate::{Port, outside::Callers, shares::Shares, topics::Topics};
 
-/// How many clients a port has at a time.
+/// Maximum clients per port, shared fairly among callers. Further clients are disconnected.
 const CLIENTS_MAX: usize = 2048;
-/// How many calls of all these clients may be under way.
+/// Maximum calls in flight per port, shared fairly among callers. Further calls are rejected.
 const PORT_CALLS_MAX: usize = 8192;
 /// The pause after the system has refused to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -47,11 +47,13 @@ pub use self::{
     ledger::{Connection, Connections, End},
 };
 
-/// How many connections a tunnel has at a time, at either end.
+/// Default limit of concurrent connections at each end of a tunnel. A full exposer is skipped for the next
+/// one, and a full forwarder leaves clients waiting.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// How long open connections may take to end when their node ends in order. [`Forwarder::close`] waits no
-/// longer. For an exposer, set [`Config::drain_timeout`](qmesh::Config::drain_timeout) to it.
+/// longer. For an exposer, set [`Config::drain_timeout`](qmesh::Config::drain_timeout) to it. Connections
+/// that are still open are then reset.
 pub const DRAIN_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Connects callers with a server that knows nothing of qmesh.

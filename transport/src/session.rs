@@ -11,7 +11,7 @@ use async_trait::async_trait;
 
 use crate::{Address, Channel, PeerIdentity};
 
-/// The longest close reason that is sent to the peer, in bytes.
+/// The longest close reason that is sent to the peer, in bytes. Longer reasons are truncated.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 
 /// An authenticated association with one peer, shared by everything that uses it.

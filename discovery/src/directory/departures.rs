@@ -6,7 +6,8 @@ use qmesh_transport::NodeId;
 
 use crate::{NodeRecord, NodeState};
 
-/// Nodes whose departure is remembered. The earliest departure is forgotten for a further one.
+/// Maximum departed nodes to track for references. The oldest is evicted, and a call to one of its references
+/// then waits until its deadline.
 const DEPARTURES_MAX: usize = 1024;
 
 /// The end of a node's run: see [`Directory::last_departure`](crate::Directory::last_departure).

@@ -48,11 +48,12 @@ const RUNS_PER_NODE_MAX: usize = 64;
 /// After dead nodes have made room, one in this many places is free.
 const PLACES_PER_FREE: usize = 10;
 
-/// Far above the rate of any real node, and far below what would overflow in a thousand years.
+/// Maximum heartbeats per millisecond of a node's age. Higher values are dropped and counted. This is far
+/// above any real rate, and would not overflow in a thousand years.
 const HEARTBEATS_PER_MS_MAX: u64 = 10;
 
-/// How far a node's clock may differ from ours. Within this range, its generation does not reveal
-/// its exact age.
+/// Clock skew tolerated when a node's age is computed from its generation. Updates beyond it are dropped and
+/// counted.
 const CLOCK_ERROR_MAX: Duration = Duration::from_hours(24 * 30);
 
 /// The result of filtering a message.

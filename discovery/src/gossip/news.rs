@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
 
-/// A message with more new records than this one is an answer to a node that has just joined. The
-/// others have the records already.
+/// Maximum new records in one message that are forwarded immediately. A message with more is a reply to a
+/// node that just joined, so other peers already have them.
 const NEWS_MAX: usize = 8;
 
 /// The pause between two messages to the same peers. What is new meanwhile travels together.

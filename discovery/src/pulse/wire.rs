@@ -8,10 +8,11 @@ use qmesh_transport::NodeId;
 
 use crate::{Rejection, config::MESSAGE_BYTES_MAX};
 
-/// The largest number of buckets. The first byte of an id determines its bucket.
+/// The largest number of buckets. The first byte of an id determines its bucket. A pulse with more is dropped
+/// and counted.
 pub(super) const BUCKETS_MAX: usize = 256;
 
-/// The largest number of leading bits that determine a bucket.
+/// The largest number of leading bits that determine a bucket. A pulse with more is dropped and counted.
 const SPLIT_MAX: u8 = 8;
 
 /// The size of an entry: id, generation, version, age.

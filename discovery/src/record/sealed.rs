@@ -19,7 +19,7 @@ use super::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, ServiceRecord
 /// Precedes the signed bytes, so that no other signature of the node can be used for a record.
 const SIGNATURE_CONTEXT: &[u8] = b"qmesh record 1\0";
 
-/// How many Unix sockets of one node are looked for.
+/// Maximum Unix sockets to try for one node. The rest are not dialled.
 const SOCKETS_MAX: usize = 4;
 
 /// A signed record, ready to be sent.

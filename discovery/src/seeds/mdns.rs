@@ -14,7 +14,8 @@ use super::SeedError;
 
 const SERVICE: &str = "_qmesh._udp.local.";
 
-/// How many nodes are remembered at most. A local network that reports more is not trustworthy.
+/// Maximum nodes to track from multicast DNS. Further nodes are ignored: a local network that reports more is
+/// not trustworthy.
 const NODES_MAX: usize = 1024;
 
 /// Announces this node in the local network and finds others. Cheap to clone. When the last clone

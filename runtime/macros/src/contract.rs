@@ -21,7 +21,8 @@ pub(crate) use self::{method::Method, output::Output, parameter::Parameter};
 use crate::options::{Options, Protobuf};
 use crate::problems::Problems;
 
-/// Opening a call channel lists all methods, so their number has a limit.
+/// Maximum methods in a contract, because opening a call channel lists them all. A larger contract does not
+/// compile.
 const METHODS_MAX: usize = 256;
 
 /// A trait that names the methods of a service.

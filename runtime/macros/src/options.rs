@@ -8,7 +8,8 @@ use syn::{Expr, ExprTuple, Ident, LitStr, Path, Token};
 
 use crate::problems::Problems;
 
-/// The longest name of a service. Every record in the directory contains the names of its services.
+/// The longest name of a service. Every record in the directory contains the names of its services. A longer
+/// name does not compile.
 const NAME_CHARACTERS_MAX: usize = 100;
 
 /// The options of the attribute.

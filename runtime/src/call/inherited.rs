@@ -105,10 +105,9 @@ pub(crate) enum HandlerEnd {
     Done,
 }
 
-/// The share of its remaining time that a handler has left for its own answer when the calls that it
-/// makes end: a sixteenth.
+/// Nested calls time out early, leaving the handler one part in this many of its remaining time to reply.
 const ANSWER_SHARE: u32 = 16;
-/// The most time that a handler has left then. It suffices for a round trip around the world.
+/// Upper limit of the time that [`ANSWER_SHARE`] reserves. It covers a round trip around the world.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(200);
 
 thread_local! {

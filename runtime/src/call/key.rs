@@ -19,7 +19,7 @@ use crate::{
     contract::KEY_BYTES_MAX,
 };
 
-/// Larger weights count as this one.
+/// Maximum weight of an instance in key placement. Larger weights are clamped.
 const WEIGHT_MAX: u32 = 1000;
 
 /// The key of a call. Cheap to clone.

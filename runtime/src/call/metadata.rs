@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, fmt};
 
 use crate::call::{Failure, Reason};
 
-/// The maximum number of entries of one call.
+/// Maximum metadata entries per call. A call with more is *not sent*.
 pub(crate) const ENTRIES_MAX: usize = 64;
-/// The longest key, in bytes.
+/// Maximum length of a metadata key. A call with a longer key is *not sent*.
 const KEY_BYTES_MAX: usize = 64;
 
 /// Texts by name that travel with one call: `call.metadata("tenant", "blue")` at the client,

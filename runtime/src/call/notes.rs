@@ -10,9 +10,10 @@ use crate::{
     contract::Code,
 };
 
-/// The most bytes of all keys and values in the headers and trailers of one answer.
+/// Maximum size of all keys and values in a response's headers and trailers, in at most 64 entries. Beyond
+/// it, `add_header` fails.
 const ANSWER_METADATA_BYTES_MAX: usize = 8 * 1024;
-/// The longest text of a service's own error in bytes. A longer text is cut.
+/// Maximum length of a service's error message for external clients. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 2 * 1024;
 
 /// The headers and trailers of an answer, as the handler [added](crate::Context::add_header) them. A key

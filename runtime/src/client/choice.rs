@@ -12,7 +12,8 @@ use crate::{
     telemetry::{Span, names},
 };
 
-/// Candidates that an attempt's span names.
+/// Maximum candidates listed in an attempt's span. The best and the worst are listed, and the rest are
+/// counted.
 const CANDIDATES_MAX: usize = 8;
 
 /// The endpoint that an attempt goes to.

@@ -7,7 +7,7 @@ use qmesh_discovery::NodeRecord;
 
 use crate::{client::Route, node::NodeInner};
 
-/// Instances that are asked at a time.
+/// Maximum instances that `each` calls concurrently. The next is called when one replies.
 const ASKED_MAX: usize = 256;
 
 /// What the instance on one node answered: see [`ServiceClient::each`](crate::ServiceClient::each).

@@ -7,9 +7,10 @@ use std::{
 
 use tokio::time::Instant;
 
-/// A call that is answered within this time is *quick*.
+/// A call that is answered within this time is *quick*. Each call of a slower method picks its own endpoint.
 pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 /// A call that takes longer, but at most this time, is *late*: one of the two processes may have paused.
+/// After a slower call, the method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
 /// After this many reads in a row with late calls of a method, it is not quick any more. If one pause were enough, the calls
 /// would be spread, would cost more packets, and would stay late for that reason.

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 use crate::wire::messages::Opened;
 
-/// The largest news of the service, in bytes: a contract has 256 methods at most, and a reason names
-/// two callers and a method.
+/// Maximum size of an update about permissions for one-way methods. A larger one closes the channel. A
+/// contract has at most 256 methods, and each reason names two callers and a method.
 pub(super) const NEWS_BYTES_MAX: usize = 128 * 1024;
 
 /// Why the service refuses the one-way methods of a channel, by method number.

@@ -31,7 +31,7 @@ pub(crate) struct OpenChannel {
     pub(crate) pace: Option<Arc<StreamPace>>,
 }
 
-/// A peer that does not answer within this time does not serve this node.
+/// Timeout for opening a channel. After it, the call is *not sent*.
 const OPEN_MAX: Duration = Duration::from_secs(5);
 
 /// Opens a call channel. A node names the `link` of the session, whose limits all its channels share.

@@ -54,7 +54,7 @@ use crate::{
 
 pub(crate) use crate::client::pending_calls::AttemptResult;
 
-/// Bytes of calls that may be queued towards a peer that does not read.
+/// Maximum bytes of calls queued for a peer that is not reading. Further calls are *not sent: overloaded*.
 const QUEUED_MAX: usize = 32 << 20;
 
 /// When more bytes than this are queued, an awaited one-way send waits until they have left. The service

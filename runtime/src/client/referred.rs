@@ -10,7 +10,8 @@ use crate::{
     node::{NodeInner, Target, TargetLife, stale},
 };
 
-/// How long after its start a life may be unknown because gossip is late, or because clocks differ.
+/// A call by reference waits for an unknown incarnation up to this age, since gossip may be late or clocks
+/// may differ. For an older one, it is *not executed: stale*.
 const UNHEARD_MAX: Duration = Duration::from_secs(30);
 
 /// What a route to a target asks for.

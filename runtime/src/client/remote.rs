@@ -24,7 +24,8 @@ use crate::{
     wire::link::{CallingEnd, Link},
 };
 
-/// How long one attempt waits for a session.
+/// Time that one attempt waits for a session. It then fails as *not sent: unreachable*, and the next endpoint
+/// is tried.
 const LINK_MAX: Duration = Duration::from_secs(1);
 
 /// An endpoint on another node, and the channel to it once that is open.

@@ -18,7 +18,7 @@ use crate::{
     task::Following,
 };
 
-/// How many instances may refuse a call by their rules before its caller learns of it.
+/// Maximum instances that may deny a call by their rules before it fails as *not executed: refused*.
 const REFUSALS_MAX: usize = 3;
 
 impl CallAttempts {

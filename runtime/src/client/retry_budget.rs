@@ -16,6 +16,7 @@ const CALLS_PER_DEPOSIT: u32 = 8;
 const MEMORY: Duration = Duration::from_secs(10);
 /// The memory is divided into slots of one second, each of which is forgotten as a whole.
 const SLOTS: usize = 10;
+/// The time span of one slot of the budget's window.
 const SLOT: Duration = Duration::from_secs(1);
 /// One retry. Shares are counted in millionths of a retry.
 const RETRY: i64 = 1_000_000;

@@ -15,10 +15,11 @@ use crate::{
     wire::methods,
 };
 
-/// Routes that a node keeps while no client uses them. A program may make clients for any number of
-/// names.
+/// Maximum idle service routes to cache, since a program may create clients for any number of names. Evicted
+/// routes are resolved again.
 const UNUSED_MAX: usize = 256;
-/// The same for the routes of references, of which a program may have thousands.
+/// Maximum idle routes to cache for references. Beyond it, idle routes are dropped, and the next call opens a
+/// new channel.
 const UNUSED_REFERENCES_MAX: usize = 2048;
 
 /// The routes, by the name of the service, the codec, and the target of a reference.

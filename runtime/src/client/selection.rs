@@ -7,7 +7,7 @@ use qmesh_transport::NodeId;
 
 use crate::{call::key::CallKey, client::balance::Instance};
 
-/// Names that a failure lists.
+/// Maximum nodes that an error lists as offering a service. The rest are counted.
 const NAMES_MAX: usize = 8;
 
 /// Which endpoints calls may go to. A [`Route`](crate::client::Route) knows only these.

@@ -13,7 +13,8 @@ use std::{
 
 use tokio::task::yield_now;
 
-/// How many quick calls may follow a call to its endpoint, in the same write.
+/// How many quick calls may follow a call to its endpoint, in the same write. The next call picks an endpoint
+/// again.
 pub(super) const FOLLOWERS_MAX: usize = 31;
 /// How many replies of one read make a turn.
 const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;

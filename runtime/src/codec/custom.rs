@@ -15,7 +15,7 @@ use serde::{
 
 use crate::codec::{BadArguments, Codec, EncodeError, Role};
 
-/// The longest name of a codec.
+/// Maximum length of a custom codec's name. A longer name does not compile.
 const CODEC_NAME_BYTES_MAX: usize = 32;
 
 /// Why a [`CustomCodec`] cannot encode or decode a value.

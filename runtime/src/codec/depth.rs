@@ -4,10 +4,10 @@
 //! the stack that way. So levels are counted, and a thread that runs short of stack continues on a
 //! new one.
 
-/// The maximum number of sequences, maps and structs within each other.
+/// Maximum nesting of sequences, maps and structs. Deeper values fail to encode or decode.
 const CONTAINERS_MAX: u16 = 1024;
-/// The maximum number of options, newtypes and enum variants within each other. They are counted
-/// separately.
+/// Maximum nesting of options, newtypes and enum variants, counted separately from containers. Deeper values
+/// fail to encode or decode.
 pub(super) const WRAPPERS_MAX: u16 = 4096;
 /// The stack is checked once per this number of levels.
 pub(super) const LOOK_EVERY: u16 = 8;
@@ -16,9 +16,9 @@ const STACK_LEFT_MIN: usize = 256 * 1024;
 /// The size of an additional stack in bytes.
 const STACK: usize = 2 * 1024 * 1024;
 
-/// On a normal stack: the maximum depth of containers that may hold serde's buffers, and of `Some`s
-/// without a value in them. `flatten`, `untagged` and `tag` make such buffers, and their content is
-/// read without a check of the stack.
+/// On a normal stack: the maximum depth of containers that may hold serde's buffers, and of `Some`s without a
+/// value in them. `flatten`, `untagged` and `tag` make such buffers, and their content is read without a
+/// check of the stack. Deeper values are decoded on a stack of [`LARGE_STACK`] bytes.
 pub(super) const BUFFERED_MAX: u16 = 32;
 /// The size in bytes of a stack on which their number is not limited. Unused stack costs nothing.
 const LARGE_STACK: usize = 64 * 1024 * 1024;

@@ -19,7 +19,8 @@ thread_local! {
     static LATEST: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// The most bytes of an error's text. It may quote a value of any size.
+/// Maximum length of a decoding error's message, which may quote a value of any size. Longer messages are
+/// truncated.
 const TEXT_BYTES_MAX: usize = 4096;
 
 /// A value cannot be read.

@@ -20,7 +20,7 @@ use crate::{
     telemetry::{MarkedTrace, Trace},
 };
 
-/// The longest time of a call from a page. It holds one of the console's places meanwhile.
+/// Maximum timeout of a call from the console, which occupies a request slot. Longer timeouts are clamped.
 const CALL_MAX: Duration = Duration::from_secs(600);
 
 /// The traffic of all nodes that answer, by name, and the deadlocks in it.

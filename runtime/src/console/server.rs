@@ -29,7 +29,7 @@ use crate::{
 const CONNECTIONS_MAX: usize = 64;
 /// Questions that are being read or answered, at a time. Further ones wait.
 const QUESTIONS_MAX: usize = 16;
-/// How long a question may take to arrive.
+/// Timeout for receiving a request body. After it, the request is rejected.
 const BODY_MAX: Duration = Duration::from_secs(10);
 
 /// What every answer says: nothing but our own files is loaded, nobody shows the pages in a frame,

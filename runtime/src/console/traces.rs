@@ -14,7 +14,7 @@ use crate::{
     report::{TraceFilter, TraceRow},
 };
 
-/// How many calls each node is asked for.
+/// Maximum traces requested from each node. The page shows when the list is truncated.
 const ASKED_MAX: u32 = 100;
 
 /// Which traces a page lists.

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 
 use super::service_name::wrong_name;
 
-/// The longest key of a call in bytes.
+/// Maximum length of a call's key. A call with a longer or an empty key is *not sent: bad arguments*.
 pub(crate) const KEY_BYTES_MAX: usize = 256;
 /// The characters of a node's id, and of a callback's id.
 const NODE_CHARACTERS: usize = 26;

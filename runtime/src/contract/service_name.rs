@@ -1,7 +1,8 @@
 //! The name under which the mesh knows a service: that of its contract, unless the program gives it
 //! another one.
 
-/// The most characters of a name. Each record in the directory has the names of its services.
+/// Maximum length of a service name, since each node's record lists its services. With a longer name, the
+/// node does not start.
 const NAME_CHARACTERS_MAX: usize = 100;
 
 /// Says what is wrong with the name of a service, if anything is. `#[qmesh::service]` checks the

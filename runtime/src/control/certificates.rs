@@ -25,7 +25,7 @@ use crate::{
     wire::link::Link,
 };
 
-/// How many nodes are asked for one certificate.
+/// Maximum nodes to ask for one certificate. If all refuse, the most informative refusal is returned.
 const ISSUERS_MAX: usize = 32;
 /// How many nodes are asked at a time who has made an invitation.
 const ASKED_AT_ONCE: usize = 4;

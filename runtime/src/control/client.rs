@@ -100,13 +100,14 @@ pub enum ControlError {
     NoAnswer(String, String),
 }
 
-/// How long a node may take to answer a question about itself.
+/// Timeout for a node's reply to a control query. After it, the command fails. A call adds its own timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// The maximum number of calls of one node in one answer, and how long all nodes may wait for a
-/// call.
+/// Maximum tapped calls from one node in one reply.
 const TAPPED_AT_ONCE: u32 = 1000;
+/// Maximum time that a tap query to all nodes waits for a call. After it, the reply is empty.
 const TAP_PATIENCE_MAX: Duration = Duration::from_secs(1);
-/// How long to wait for the close message to be sent.
+/// How long to wait for the close message to be sent. Without that message, the node detects the disconnect
+/// itself.
 const GOODBYE: Duration = Duration::from_millis(5);
 
 impl ControlClient {

@@ -15,7 +15,7 @@ use crate::{
     node::{NodeInner, offers},
 };
 
-/// How many endpoints are asked, one after the other.
+/// Maximum endpoints to query in turn for a description before `describe` fails.
 const DESCRIBERS_MAX: usize = 8;
 
 /// The description of this node's endpoint, or else of the endpoint that started last. Nodes that

@@ -23,11 +23,11 @@ use crate::{
 
 /// The time between two looks. Findings that are gone by then came from a change that was under way.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How many looks a diagnosis takes while each finds something else than the one before.
+/// Maximum rounds of queries in a diagnosis. Only findings seen in two consecutive rounds are reported.
 const LOOKS_MAX: usize = 3;
 /// The service that has the mailboxes.
 const MAILBOXES: &str = "mailbox.Mailbox";
-/// How long the mailboxes may take for their reports.
+/// Timeout for mailbox reports. After it, `doctor` reports that mailboxes were not checked.
 const MAILBOXES_MAX: Duration = Duration::from_secs(4);
 
 /// The node through which a diagnosis asks the mesh.

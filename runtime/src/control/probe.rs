@@ -13,7 +13,7 @@ use crate::{
     wire::{control::send, messages::control::Kind},
 };
 
-/// How long a peer may take to send anything after a ping.
+/// Timeout for any data from a peer after a ping. After it, the pair is reported to have no path.
 const PING_MAX: Duration = Duration::from_secs(1);
 /// How often the count of received bytes is read meanwhile.
 const POLL: Duration = Duration::from_millis(20);

@@ -210,7 +210,7 @@ pub(crate) enum RunState {
     Unknown,
 }
 
-/// The maximum time that an answer may wait. To wait longer, ask again.
+/// Maximum duration of a long poll for events. After it, the reply is empty and the client polls again.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// An answer.

@@ -28,15 +28,17 @@ use crate::{
     },
 };
 
-/// The number of nodes that are asked at a time.
+/// Maximum nodes queried concurrently. The rest wait.
 const ASKED_MAX: usize = 128;
-/// The maximum size of a node's answer about itself, and of the answers of all nodes together, in
-/// bytes.
+/// Maximum size of one node's reply. A larger reply is replaced by an error.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Maximum size of all nodes' replies to one query. Further nodes are omitted and listed by name.
 const ANSWERS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The maximum size of a description as JSON. It fits into an answer.
+/// Maximum size of a contract's description as JSON, so that it fits into a reply. Beyond it, `describe`
+/// fails.
 const DESCRIPTION_BYTES_MAX: usize = 2_000_000;
-/// How long a node may take to answer, in addition to the time that it was asked to wait.
+/// Timeout for one node's reply, and for all replies to a query, in addition to any long poll. Late nodes are
+/// reported by name.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// The answer of a node, and the name under which it is listed.

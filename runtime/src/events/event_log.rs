@@ -11,18 +11,21 @@ use crate::{
     time::{WallClock, rate_limit::RateLimit},
 };
 
-/// The number of events that are kept. A new event replaces the oldest.
+/// The number of events that are kept. A new event replaces the oldest. Readers that missed it are notified.
 const KEPT_MAX: usize = 1024;
 /// How many event numbers each millisecond of a node's incarnation provides. No node has as many
 /// events in a millisecond, so the numbers grow over all incarnations.
 const PER_INCARNATION: u64 = 1000;
 
-/// The limit for events that strangers and members can cause without end: a burst at once, then one
-/// per [`FLOOD_EVERY`].
+/// Burst size for each kind of event that peers can cause at will: rejected peers, broken channels and
+/// rejected gossip. Excess events are dropped, and counted in the next event.
 const FLOOD_BURST: u32 = 16;
+/// Refill interval for [`FLOOD_BURST`].
 const FLOOD_EVERY: Duration = Duration::from_secs(1);
-/// The same limit for events of sessions. A large mesh has many of them at its start.
+/// Burst size for session and dial events, which are frequent while a large mesh starts. Excess events are
+/// dropped, and counted in the next event.
 const SESSIONS_BURST: u32 = 512;
+/// Refill interval for [`SESSIONS_BURST`].
 const SESSIONS_EVERY: Duration = Duration::from_millis(50);
 
 /// The events of a node, the newest [`KEPT_MAX`] of them.

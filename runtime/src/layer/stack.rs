@@ -46,8 +46,8 @@ fn build_stack(wrappers: &[Wrapper]) -> Next {
     wrappers.iter().rev().fold(Next(None), |next, wrap| wrap(next))
 }
 
-/// How long a forwarded call may still wait for its answer to pass the layers after the caller has
-/// stopped waiting.
+/// Time for a reply to pass through the layers after the caller stopped waiting. After it, the outcome is
+/// *unknown*.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// What the layers are in front of.

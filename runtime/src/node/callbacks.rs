@@ -18,7 +18,8 @@ use crate::{
     task,
 };
 
-/// The callbacks of one node at a time. A peer that calls all of them needs half of the channels of its session.
+/// Maximum callbacks per node, including closed ones with calls in flight. Further ones fail with
+/// `CallbackError::TooMany`. A peer that calls all of them uses half of its session's channels.
 const CALLBACKS_MAX: usize = 2048;
 /// How often a callback that has ended is checked for calls that still run.
 const IDLE_CHECK: Duration = Duration::from_millis(10);

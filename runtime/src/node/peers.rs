@@ -58,7 +58,7 @@ pub(crate) enum PeerEvent {
     AtRest(NodeId),
 }
 
-/// How many events may wait.
+/// Capacity of the peer loop's queue. When it is full, events are dropped and their senders retry.
 pub(crate) const EVENTS: usize = 1024;
 /// How often the loop looks for members without a session.
 const SWEEP: Duration = Duration::from_secs(1);

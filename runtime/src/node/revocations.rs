@@ -29,17 +29,17 @@ use crate::{
     },
 };
 
-/// How long one peer is asked before the next one is asked as well, and how many are asked in turn. All
-/// others are asked together.
+/// Time that one peer has to return a newer revocation list before the next peer is also queried.
 const HEAD_START: Duration = Duration::from_millis(200);
+/// Maximum peers queried in turn for a revocation list. The rest are queried together.
 const TURNS_MAX: u32 = 8;
-/// How long a peer is left alone that did not give the list of which it had told. The pause doubles with
-/// each time, five times at most.
+/// Initial backoff for a peer that announced a revocation list and failed to return it.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of times that [`PAUSE`] doubles.
 const DOUBLINGS_MAX: u32 = 5;
-/// How many lists a peer may tell of.
+/// Maximum revocation lists that a peer may announce. The rest are ignored.
 const TOLD_MAX: usize = 32;
-/// How many owners an event names.
+/// Maximum owners of revoked certificates listed in an event. The rest are counted.
 const OWNERS_MAX: usize = 8;
 
 /// The end of the sessions of a peer whose certificate was revoked.

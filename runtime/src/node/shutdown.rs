@@ -40,17 +40,17 @@ const STRANDED: &str = "the tokio runtime in which this node was started has end
 
 /// A drain that takes longer than this reports what it waits for.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
-/// How many of these things the report names.
+/// Maximum items listed in the report of a slow drain. The rest are counted.
 const TOLD_MAX: usize = 5;
 
 /// How long the node waits until its peers have seen the end of its sessions. Living peers need
 /// three round trips. An unanswered dial to a dead peer would take three seconds.
 const GOODBYE: Duration = Duration::from_millis(500);
 
-/// How long the last jobs of services may take, if the drain timeout has passed before.
+/// Time for `stopping` hooks when the drain timeout has already expired. After it, they are dropped.
 const LAST_JOBS: Duration = Duration::from_secs(2);
 
-/// How long streams that were cut may take to say so to their callers.
+/// Time for aborted streams to notify their callers at the end of a drain, before the session closes.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// How often a draining node checks whether it is idle. Notifications instead would cost time in

@@ -24,8 +24,9 @@ pub struct Deadlock {
 /// The minimum age of a wait. Nodes answer one after the other, so younger waits may not have
 /// existed at the same time.
 const WAITED_MS_MIN: u64 = 1000;
-/// The maximum number of waits per node, and of all nodes together.
+/// Maximum waits per node in deadlock detection. The rest are ignored.
 const WAITS_OF_NODE: usize = 1024;
+/// Maximum waits of all nodes in deadlock detection. The rest are ignored.
 const WAITS_MAX: usize = 4096;
 
 /// Finds circles of waiting handlers over all nodes.

@@ -75,7 +75,7 @@ pub struct Finding {
     pub advice: String,
 }
 
-/// How many nodes a finding names in one list.
+/// Maximum callers or peers listed in a finding. The rest are counted.
 const NAMED_MAX: usize = 8;
 
 /// Finds all that is wrong, errors first.

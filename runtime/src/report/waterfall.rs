@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::SpanInfo;
 
-/// How many spans are shown, and how deep. Other nodes sent the spans, and may have sent anything.
+/// Maximum spans shown for a trace, since spans from other nodes are untrusted. The rest are counted.
 const SPANS_MAX: usize = 4096;
+/// Maximum nesting of spans shown for a trace. Deeper spans are counted.
 const DEPTH_MAX: usize = 64;
 
 /// The spans of one trace as rows, each below its parent.

@@ -40,6 +40,7 @@ const ACKNOWLEDGE_EVERY: u64 = 256;
 /// The same while [`ACKNOWLEDGE_EVERY`] sends take less than [`QUICK_STEP`]. Each acknowledgement costs a
 /// packet, which is as much as fifty quick sends.
 const ACKNOWLEDGE_QUICK_EVERY: u64 = 2048;
+/// Threshold below which [`ACKNOWLEDGE_QUICK_EVERY`] applies.
 const QUICK_STEP: Duration = Duration::from_millis(1);
 
 impl Acknowledgement {

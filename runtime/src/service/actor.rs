@@ -44,7 +44,8 @@ pub(super) use panic::panicked;
 pub(crate) use mailbox::{Mailbox, Recipient};
 pub(crate) use message::ServiceMessage;
 
-/// How long a restarting service stays in the directory while its warm-up, or its job at the start, runs.
+/// Time that a restarting service without a restart policy stays in the directory while its warm-up or
+/// `started` hook runs. After it, the service is withdrawn until it is ready.
 const LISTED_START_MAX: Duration = Duration::from_millis(250);
 /// How long a call waits in the queue of a service whose restarts fail. Brief faults pass in this time.
 const RESTART_WAIT: Duration = Duration::from_millis(500);

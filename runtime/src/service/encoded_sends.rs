@@ -20,10 +20,11 @@ use crate::{
 
 /// Fewer sends are decoded by their channel, which needs no allocation for them.
 const RUN_MIN: usize = 8;
-/// The most sends in a run.
+/// Maximum small one-way sends in a run, which an actor takes as one message if the service is quick and has
+/// capacity. The rest follow in the next message.
 const RUN_MAX: usize = 256;
-/// After this time the actor puts the rest of a long run back, so that slow handlers delay neither the actor's other
-/// messages nor the release of slots.
+/// After this time the actor puts the rest of a long run back, so that slow handlers delay neither the
+/// actor's other messages nor the release of slots. The time is checked at least every 64 sends.
 pub(super) const RUN_TIME_MAX: Duration = Duration::from_micros(100);
 /// The bytes in front of the arguments: the frame's header, and one for the method and the usual head.
 const PREFIX_BYTES: usize = HEADER_BYTES + 1;

@@ -20,7 +20,8 @@ use crate::{
     wire::key_messages::{Waiters, WaitingCall},
 };
 
-/// How many of the calls at one entity are listed, the oldest first.
+/// Maximum calls per entity that cycle detection follows, oldest first. A cycle through a further call may
+/// last until a deadline expires.
 const LISTED_MAX: usize = 256;
 
 /// The calls of entities that wait or run at entities of this node. Each has a slot of its service.

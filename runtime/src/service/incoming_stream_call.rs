@@ -27,7 +27,8 @@ use crate::{
     },
 };
 
-/// How long a call without a deadline may wait for a slot.
+/// Maximum time that a streaming call without a deadline waits for a slot. After it, the call is *not
+/// executed*.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Serves the call that `chunk` begins with, until its streams have ended.

@@ -36,9 +36,12 @@ use crate::{
     },
 };
 
-/// How long a call waits at an instance for the earlier owners of its key.
+/// Time that a call waits for the previous owners to release its key. It is then *not executed: moving*, and
+/// is retried until its deadline. At an entity, a call whose deadline expires first is *not executed:
+/// deadline exceeded*.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
-/// How many keys an instance asks the others for at a time.
+/// Maximum keys that an instance claims concurrently. Calls for further keys are *not executed: moving*, and
+/// are retried until their deadline.
 const CLAIMS_MAX: usize = 1000;
 
 /// What a service needs of its node to move keys.

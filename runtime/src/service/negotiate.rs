@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// The most methods that a contract has.
+/// Maximum methods in a contract. A channel that lists more is rejected.
 pub(super) const METHODS_MAX: usize = 256;
 
 /// The answer about a method that a caller asks for, and its number unless it is refused.

@@ -38,6 +38,8 @@ use crate::{
 /// At most one event about calls that policies refused is reported in this time, with the number of
 /// refusals.
 const TELL_EVERY: Duration = Duration::from_secs(1);
+/// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
+const QUEUE: usize = 1024;
 /// The time without a call after which an entity is put away, unless the server says otherwise.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many entities may live on a node, unless the server says otherwise.
@@ -195,7 +197,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             factory,
             entities: EntityLimits { idle_timeout: IDLE_TIMEOUT, entities_max: ENTITIES_MAX },
             spawnable,
-            queue: 1024,
+            queue: QUEUE,
             restart: None,
             version: String::new(),
             weight: 1,

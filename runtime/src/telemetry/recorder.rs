@@ -38,7 +38,7 @@ use crate::{
     },
 };
 
-/// How many failed calls per second may leave a span although they were not kept.
+/// Maximum unsampled failed calls per second that still record a span.
 const FAILURES_PER_SECOND: u32 = 100;
 /// The maximum number of spans in one answer.
 const ANSWER_SPANS_MAX: usize = 512;

@@ -16,7 +16,8 @@ use qmesh_transport::ChannelId;
 use self::ledger::Ledger;
 use crate::wire::{messages::Consumed, outbox::Outbox};
 
-/// How many unconsumed bytes each stream may have without borrowing. It is a part of the protocol.
+/// How many unconsumed bytes each stream may have without borrowing. It is a part of the protocol. Streams
+/// borrow from half of `session_window`. Without credit, the sender waits.
 pub(super) const OWN_WINDOW_BYTES: u64 = 256 * 1024;
 
 /// The flow control of all streams of one session.

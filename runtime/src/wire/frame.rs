@@ -241,8 +241,9 @@ impl LargeFrames {
     }
 }
 
-/// How many large frames of one session may wait for memory. With the default windows they occupy
-/// 40 MB of the session's 64 MiB.
+/// How many large frames of one session may wait for memory. With the default windows they occupy 40 MB of
+/// the session's 64 MiB. Items of flow-controlled streams do not count. A further frame closes its channel
+/// with `CROWDED`, which the caller sees as overload.
 const LARGE_WAITING_MAX: usize = 32;
 
 /// Reads frames from a channel. All frames that one read completed are returned together.

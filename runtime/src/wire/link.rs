@@ -35,9 +35,11 @@ use crate::{
     },
 };
 
-/// How many questions of one peer or command line are answered at a time.
+/// Maximum concurrent queries from one peer or control client. Further queries of a control client wait, and
+/// those of a peer are rejected.
 pub(crate) const QUESTIONS_MAX: usize = 32;
-/// How many services of this node one peer may monitor at a time.
+/// Maximum services of this node that one peer may monitor or watch for changes. Further requests are
+/// rejected and retried. Until then, `Monitor::ready` waits, and a watch reports a change every second.
 pub(crate) const MONITORS_MAX: usize = 1024;
 
 /// A session with a peer that has sent its `Hello`.

@@ -16,7 +16,8 @@ use crate::{
     },
 };
 
-/// The most bytes of encoded notes. The longest text and the largest metadata fit.
+/// Maximum encoded size of response metadata. It fits the longest error message and the largest headers and
+/// trailers. A larger reply is *unknown: bad reply*.
 const NOTES_BYTES_MAX: usize = 16 * 1024;
 
 /// The notes and the body, as one body.

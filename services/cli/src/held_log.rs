@@ -12,9 +12,9 @@ use tokio::time::sleep;
 
 use crate::args::Command;
 
-/// A start that takes longer than this shows its log.
+/// Maximum time that a node on a terminal buffers its log, so that its summary appears first.
 const HELD_FOR_MAX: Duration = Duration::from_secs(5);
-/// How much is held back at most.
+/// Maximum size of the buffered log. Beyond it, the log is printed.
 const HELD_BYTES_MAX: usize = 64 * 1024;
 
 /// Writes the log to standard error, from its release on.

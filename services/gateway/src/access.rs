@@ -16,7 +16,8 @@ use crate::{catalog::Service, connection::Peer, shared::Shared, status::Status};
 
 /// The name of callers without proof on loopback.
 pub(crate) const ANONYMOUS: &str = "anonymous";
-/// How often the rights of a caller with a stream or a WebSocket are checked again.
+/// Interval at which streams and WebSockets are authorized again. An expired token or certificate, a
+/// revocation or a changed rule then fails them with `PERMISSION_DENIED`.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The gateway's own rules.

@@ -12,9 +12,10 @@ use tokio::time::timeout;
 
 use crate::{shared::Shared, status::Status};
 
-/// How much of the body of a refused request is read.
+/// Maximum bytes read and discarded from the body of a rejected request. Beyond it, the request is reset
+/// after the error response.
 const DISCARDED_BYTES_MAX: usize = 1 << 20;
-/// How long a refusal waits for that.
+/// Maximum time spent discarding the body of a rejected request.
 const DISCARD_TIME_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;

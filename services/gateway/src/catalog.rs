@@ -17,9 +17,10 @@ use tokio::{sync::watch, time::timeout};
 use self::follower::Follower;
 use crate::{shared::Shared, status::Status};
 
-/// How long a request waits for the contract of a service that has just appeared.
+/// How long a request waits for the contract of a service that has just appeared. It then fails with
+/// `UNAVAILABLE`.
 const DESCRIPTION_WAIT_MAX: Duration = Duration::from_secs(2);
-/// For how many callers a service keeps its clients.
+/// Maximum callers for which a service caches routes and channels. Beyond it, the cache is cleared.
 const CLIENTS_MAX: usize = 1024;
 
 /// The services that the gateway knows.

@@ -5,7 +5,7 @@
 
 use data_encoding::BASE64;
 
-/// How deep lists and maps may be nested in a value from a client.
+/// How deep lists and maps may be nested in a value from a client. A deeper value fails its call.
 const DEPTH_MAX: usize = 64;
 
 const UNSIGNED: u8 = 0;

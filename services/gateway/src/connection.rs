@@ -43,13 +43,14 @@ use crate::{
 
 /// The first byte of a handshake of TLS. No request of HTTP begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The size of the head of a request.
+/// Maximum size of a request head. A larger one gets status 431.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// How often a silent peer is asked whether it is still there.
+/// Silence after which a connection with open requests is pinged. It is closed if the ping goes unanswered.
 const PING_EVERY: Duration = Duration::from_secs(60);
-/// How long a connection without requests may take to close in order.
+/// Time for a connection without requests to close gracefully. It is dropped after at most twice this time.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
-/// How long a connection takes requests on the strength of one check of the client's certificate.
+/// Age after which a connection with a client certificate accepts no further requests. It stops earlier if
+/// the certificate expires.
 pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
 
 const NO_PLAINTEXT: &[u8] =

@@ -30,7 +30,8 @@ pub use self::address::{ListenAddress, ListenAddressError};
 pub use self::values::{frame_of_json, json_of_frame};
 use crate::{certificate::Certificate, counters::Level, limits::Limits, port::Arrivals, shared::Shared};
 
-/// The unread bytes of all channels of a session, beyond the few that each channel always may have.
+/// Maximum unread bytes per session, in addition to 8 KiB per channel. Beyond it, the peer waits. A session
+/// may have twice as many channels as `requests_per_connection`.
 const SESSION_WINDOW_BYTES_MAX: u32 = 2 << 20;
 /// How long a peer has to read the last answers of its session.
 const FAREWELL_MAX: Duration = Duration::from_secs(2);

@@ -20,7 +20,7 @@ use crate::{
     status::Status,
 };
 
-/// How much a client may send before it has a name.
+/// Maximum bytes that a client may send before it authenticates. Beyond it, the WebSocket is closed.
 const NAMELESS_BYTES_MAX: u64 = 64 << 10;
 /// The version of RFC 6455.
 const VERSION: HeaderValue = HeaderValue::from_static("13");

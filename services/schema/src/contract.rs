@@ -18,9 +18,10 @@ use crate::{
     types::{Record, Type, Types, from_schema::TYPE_STEPS_MAX},
 };
 
-/// The methods of one contract.
+/// Maximum methods in a described contract. A larger contract is rejected.
 const CONTRACT_METHODS_MAX: usize = 4096;
-/// Arrays and objects within each other in a schema. `contracts.lock` could not hold many more.
+/// Maximum nesting of arrays and objects in a schema. A deeper contract is rejected, since `contracts.lock`
+/// could not hold much more.
 const SCHEMA_DEPTH_MAX: usize = 100;
 
 /// A description, resolved.

@@ -22,9 +22,10 @@ use crate::{
     types::{Record, Type, from_descriptors::well_known},
 };
 
-/// Values within each other.
+/// Maximum nesting of a value in an external call or its reply. Deeper values are rejected.
 const VALUE_DEPTH_MAX: usize = 100;
-/// The JSON that one Protobuf message may become. Fields that a message leaves out cost it nothing.
+/// Maximum size of the JSON converted from one Protobuf message, which can grow because omitted fields take
+/// no space in Protobuf. Larger values are rejected.
 const CONVERTED_BYTES_MAX: usize = 64 << 20;
 
 /// Which value of a call is meant.

@@ -15,7 +15,8 @@ use crate::mailbox::{
 };
 use crate::store::encoding::append;
 
-/// How far the time in a signature may be from the clock of the instance.
+/// Maximum difference between a signature's timestamp and the instance's clock. Beyond it, the message is
+/// rejected.
 const SKEW_MAX: Duration = Duration::from_secs(300);
 /// About how many bytes an entry has, and a body beside the large parts of its message.
 const USUAL_BYTES: usize = 160;

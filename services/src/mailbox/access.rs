@@ -9,7 +9,7 @@ use crate::{
     topics::check_short_filter,
 };
 
-/// How many entries each list of a mailbox's settings may have.
+/// Maximum entries in each list of a mailbox's settings. Longer lists are rejected.
 const ENTRIES_MAX: usize = 64;
 
 /// What the owner of a mailbox sets. Callers are `node/NAME` or `client/NAME`, with or without a `*` at the end.

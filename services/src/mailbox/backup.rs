@@ -61,7 +61,8 @@ pub mod __cli {
 
 /// The name of the service that each instance runs beside [`mailbox.Mailbox`](super::SERVICE).
 pub const SERVICE: &str = "mailbox.Backup";
-/// How long an export or import goes on without progress, unless the caller says otherwise.
+/// Default time that an export or import waits without progress. It then fails with an error that names the
+/// node.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Exports and imports the mailboxes of a mesh. The caller has to be an [owner](super::MailboxService::owners) of

@@ -12,7 +12,7 @@ use crate::mailbox::{
     names::Side,
 };
 
-/// How many messages change at a time.
+/// Maximum messages that a purge or retry changes in one step. Other calls run between steps.
 const SLICE: usize = 4096;
 
 impl Instance {

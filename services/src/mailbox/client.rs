@@ -24,7 +24,7 @@ use crate::mailbox::{
     members::rank, names::Name, pieces, trace,
 };
 
-/// How long a client tries to reach the instance that has a mailbox.
+/// Time that a client tries to reach the instance that owns a mailbox before the call fails.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause before the client asks again.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -19,7 +19,7 @@ use crate::mailbox::{
     names::Name,
 };
 
-/// How long a fetch may wait for its first message.
+/// How long a fetch may wait for its first message. The client then polls again.
 const WAIT_MAX: Duration = Duration::from_secs(60 * 60);
 /// How many parts wait between the store and a stream.
 const PARTS: usize = 32;

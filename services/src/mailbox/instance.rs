@@ -28,7 +28,7 @@ use crate::{
     rate::RATE_PERIOD,
 };
 
-/// How long a call waits for its mailbox to arrive.
+/// Time that a call waits for a mailbox that is being handed over. The client then retries.
 const ARRIVAL_MAX: Duration = Duration::from_secs(5);
 /// The pause before another instance is asked again.
 const ASK_PAUSE: Duration = Duration::from_millis(20);

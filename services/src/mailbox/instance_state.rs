@@ -20,7 +20,7 @@ use crate::mailbox::{
 
 /// The mailbox whose rows are the list of members and the [`Marks`]. No message can have this recipient.
 pub(super) const MEMBERS: &str = "";
-/// Sends are refused while this many bytes wait for the store.
+/// Maximum bytes waiting to be written to the store. Further sends are *not executed: full*.
 const UNSTORED_BYTES_MAX: u64 = 256 << 20;
 /// When a batch has this many changes, timers wait for the next batch. This limits the disk space that a batch needs.
 const TIMED_CHANGES: usize = 16_384;

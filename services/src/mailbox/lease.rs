@@ -10,13 +10,13 @@ use crate::mailbox::{Acting, MailboxError, Seq, limits::millis};
 const PREFETCH: u32 = 16;
 /// The largest prefetch.
 pub(super) const PREFETCH_MAX: u32 = 4096;
-/// How long a lease lasts without renewal, unless the receiver says otherwise.
+/// Default duration of a lease. An expired lease counts as a failed attempt.
 const LEASE: Duration = Duration::from_secs(30);
 /// The shortest lease.
 const LEASE_MIN: Duration = Duration::from_millis(100);
 /// The longest lease.
 const LEASE_MAX: Duration = Duration::from_secs(12 * 60 * 60);
-/// How much of a receiver's text is sent.
+/// Maximum length of the failure reason that a receiver gives. Longer reasons are truncated.
 const WHY_BYTES_MAX: usize = 512;
 
 /// From which mailbox to receive, and how. A name alone converts to it.

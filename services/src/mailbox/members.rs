@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::mailbox::store_record::StoreId;
 
-/// How many members a list may have, those that have left included.
+/// Maximum instances in the member list, including those that left. Further ones are ignored.
 const MEMBERS_MAX: usize = 1100;
 /// How many single mailboxes are remembered for a member that still has others.
 const HANDED_MAX: usize = 100_000;

@@ -12,11 +12,11 @@ use crate::mailbox::{
     names::{Name, Side},
 };
 
-/// The largest payload in bytes.
+/// Maximum payload size in bytes. Larger messages are rejected.
 pub const PAYLOAD_BYTES_MAX: usize = 4 << 20;
-/// The longest id, key and content type in bytes.
+/// Maximum length in bytes of each of id, key and content type. Longer ones are rejected.
 const LABEL_BYTES_MAX: usize = 256;
-/// The most bytes of all headers together.
+/// Maximum total size in bytes of the headers and the signature. Larger messages are rejected.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// A message as its sender writes it.

@@ -2,7 +2,7 @@
 
 use crate::mailbox::MailboxError;
 
-/// The longest name in bytes, without `.dead`.
+/// Maximum length of a mailbox name in bytes, without `.dead`. Longer names are rejected.
 const NAME_BYTES_MAX: usize = 128;
 const DEAD: &str = ".dead";
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mailbox::{Member, instance::Instance, limits::millis, mailbox_state::Counts};
 
-/// How many mailboxes a report lists: those in trouble, and then the fullest.
+/// How many mailboxes a report lists: those in trouble, and then the fullest. The rest are counted.
 const ROWS_MAX: usize = 1000;
 
 /// The mailboxes of one instance.

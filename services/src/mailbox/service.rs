@@ -40,12 +40,14 @@ use crate::{
 
 /// How many calls may wait for the store.
 const QUEUE: usize = 8192;
-/// How many messages one call may send.
+/// Maximum messages in one `send_many` call. Larger calls are rejected.
 const SENT_TOGETHER_MAX: usize = 256;
-/// How many payloads in pieces arrive at a time, and how long each may take with its wait.
+/// Maximum chunked payloads that an instance receives concurrently. Further uploads wait.
 const UPLOADS_MAX: usize = 64;
+/// Timeout for a chunked payload, including its wait for a slot. After it, the send is *not executed: full*.
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
-/// The shortest deduplication window. It covers the time in which a client repeats a send.
+/// The shortest deduplication window. It covers the time in which a client repeats a send. With a shorter
+/// window, the node does not start.
 const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
 /// How often the subscriptions are compared with the mailboxes that are here.
 const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);

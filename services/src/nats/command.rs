@@ -2,7 +2,7 @@
 
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 
-/// The longest line. It has room for a large token.
+/// The longest line. It has room for a large token. A longer line disconnects the client.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
 /// One command.

@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// How long a client may take for TLS, and then to name itself.
+/// Timeout for the TLS handshake, and then for authentication. After it, the client is disconnected.
 const GREETING_MAX: Duration = Duration::from_secs(5);
 /// How long the last bytes may take.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
@@ -43,9 +43,9 @@ const GOODBYE_MAX: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// After this silence a client gets a ping, and after twice as long it is disconnected.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// How many calls of one client may be under way.
+/// Maximum calls in flight per client. Further calls are rejected.
 const CALLS_MAX: usize = 256;
-/// The longest name that a client gives to a subscription.
+/// Maximum length of a subscription id. Longer ones are rejected.
 const SID_BYTES_MAX: usize = 256;
 const READ_BYTES: usize = 32 << 10;
 const NOT_ALLOWED: &str = "the rules of this node do not allow it";

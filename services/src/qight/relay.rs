@@ -24,13 +24,14 @@ use crate::{
     },
 };
 
-/// How long a handshake may take.
+/// Timeout for the handshake and for authentication. After it, the client is disconnected.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// How long a command may take, with its answer.
+/// Timeout for a command, including its reply. After it, the stream is closed.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
-/// How many commands of one client are read at a time.
+/// Maximum commands read concurrently per client. The rest wait.
 const COMMANDS_MAX: usize = 4;
-/// The most bytes of a command of a client that has no name: enough for a token.
+/// Maximum size of a command before authentication, which is enough for a token. Larger commands are
+/// rejected.
 const UNNAMED_BYTES_MAX: usize = 16 << 10;
 /// How many messages one `FETCH` returns. The next one gets the rest.
 const FETCHED_MAX: u32 = 1000;

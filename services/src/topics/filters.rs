@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::topics::TopicError;
 
-/// The longest name in bytes.
+/// Maximum length of a topic name or filter in bytes. Longer ones are rejected.
 const NAME_BYTES_MAX: usize = 4096;
-/// The most levels of a name.
+/// Maximum levels in a topic name or filter. Deeper ones are rejected.
 const LEVELS_MAX: usize = 128;
-/// The longest name in bytes that nodes of revision 1 take.
+/// Maximum length in bytes of a mailbox's filter, and of names for nodes of revision 1. Longer filters are
+/// rejected. Messages with longer names are dropped for those nodes, and counted.
 pub(super) const SHORT_BYTES_MAX: usize = 256;
-/// The most levels that they take.
+/// Maximum levels wherever [`SHORT_BYTES_MAX`] applies.
 const SHORT_LEVELS_MAX: usize = 32;
 /// Stands for one level.
 const ONE: &str = "*";

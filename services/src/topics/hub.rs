@@ -31,9 +31,10 @@ use crate::{
     },
 };
 
-/// How long a new subscription waits for the other nodes.
+/// Time that a new subscription waits for other nodes to confirm it. Late nodes are reported as unconfirmed.
 pub(crate) const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
-/// How long a publisher waits for a subscriber, and how long anybody waits for the start of the node.
+/// Maximum time that a publisher waits for a blocking subscriber, after which the message is not published.
+/// It also limits the wait for the node to start.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The topics of one node. Give its [`server`](Self::server) to the node. Cheap to clone.

@@ -31,7 +31,8 @@ use crate::topics::{
 
 /// How many changes of subscriptions may wait for a node. Past that, the stream to it begins anew.
 const CHANGES_MAX: usize = 262_144;
-/// How many subscriptions a node of revision 1 takes from another node.
+/// Maximum subscriptions that a node of revision 1 accepts from another node. It does not confirm further
+/// ones, which causes a warning.
 const OLD_SUBSCRIPTIONS_MAX: usize = 10_000;
 /// How long a node may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

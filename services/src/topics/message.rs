@@ -10,7 +10,7 @@ use crate::topics::{
     filters::{check_topic, is_short},
 };
 
-/// The most bytes of headers and payload together.
+/// Maximum total size of headers and payload in bytes. Larger messages are rejected.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// In the bounds of queues, a message counts once more for each of these.
 pub(super) const WEIGHT_BYTES: usize = 64 << 10;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::topics::{Item, Message, TopicError, WhenSlow};
 
-/// A subscriber that makes publishers wait has a capacity for each of this many nodes.
+/// Maximum nodes for which a blocking subscriber has a separate capacity. Beyond it, messages are dropped and
+/// counted.
 const PUBLISHERS_MAX: usize = 64;
 
 /// The items of one subscriber. `C` is what a publisher gets back when its message leaves the queue.

@@ -32,13 +32,14 @@ use crate::{
     },
 };
 
-/// How many subscriptions of callers without streams a node keeps.
+/// Maximum polling subscriptions per node, as used by consoles, shared fairly among callers. Further ones are
+/// rejected.
 const WATCHES_MAX: usize = 128;
-/// The largest capacity that a caller from outside may ask for.
+/// Maximum subscription capacity for an external client. Larger requests are rejected.
 const OUTSIDE_CAPACITY_MAX: usize = 1024;
-/// How many messages wait for such a caller.
+/// Queue capacity of a polling subscription. Excess messages are dropped and counted.
 const WATCH_CAPACITY: usize = 100;
-/// How much of a payload such a caller gets.
+/// Maximum payload bytes shown to a polling subscriber.
 const WATCH_BYTES: usize = 2048;
 /// How long such a subscription lasts after its last call.
 const WATCH_IDLE: Duration = Duration::from_secs(10);

@@ -28,7 +28,7 @@ const CAPACITY: usize = 1024;
 const CAPACITY_MAX: usize = 1_000_000;
 /// The same for newest values: each new message is compared with those that wait.
 const NEWEST_MAX: usize = 1024;
-/// The longest name of a queue group in bytes.
+/// The longest name of a queue group in bytes. Longer names are rejected.
 const GROUP_BYTES_MAX: usize = 256;
 /// Among the subscriptions of a node, one counts once for this many levels of its filter.
 const LEVELS_PER_UNIT: usize = 8;

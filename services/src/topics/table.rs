@@ -27,13 +27,14 @@ use crate::{
     },
 };
 
-/// How many subscriptions a node may have.
+/// Maximum subscriptions per node, shared fairly among callers. Further ones are rejected. A subscription
+/// counts once per 8 levels or 256 bytes of its filter.
 pub(super) const SUBSCRIPTIONS_MAX: usize = 100_000;
-/// How long messages are counted for a node that is out of reach.
+/// Time for which missed messages are counted for an unreachable node. After it, the node's gap has no count.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
 /// For how many topics the subscribers are remembered.
 pub(super) const ROUTES_MAX: usize = 1024;
-/// For how many topics the messages are counted one by one.
+/// Maximum topics with individual message counts. Idle topics are evicted.
 const COUNTED_MAX: usize = 1000;
 
 /// All subscriptions of the mesh, as this node knows them.

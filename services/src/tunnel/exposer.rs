@@ -27,7 +27,7 @@ use crate::tunnel::{
     socket::{self, Socket},
 };
 
-/// How long the server may take to accept a connection.
+/// Timeout for connecting to the server. After it, the next exposer is tried.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// How often to look whether a server is back.
 const RETRY_EVERY: Duration = Duration::from_secs(1);

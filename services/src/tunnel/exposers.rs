@@ -19,7 +19,7 @@ use crate::tunnel::{
     relay::{CHUNKS, Streams},
 };
 
-/// How long a connection waits for somebody to expose the tunnel.
+/// Time that a connection waits for an exposer before it is reset.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long an exposer may take to connect with its server.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);

@@ -26,7 +26,7 @@ use crate::tunnel::{
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 /// Connections that fail are reported at most this often.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-/// How long a client may take to say where it wants to go, if it has to.
+/// Timeout for a SOCKS or PostgreSQL client to name its destination. After it, the connection is closed.
 const OPENING_MAX: Duration = Duration::from_secs(60);
 
 /// A port that is to lead to a tunnel.

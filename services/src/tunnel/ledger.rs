@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::tunnel::relay::Side;
 
-/// How many ended connections are remembered one by one.
+/// Maximum closed connections that are listed individually. The rest are counted.
 const ENDED_MAX: usize = 64;
 
 /// The connections of a tunnel, at the end that was asked.

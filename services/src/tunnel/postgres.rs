@@ -16,6 +16,7 @@ const HEAD_BYTES: usize = 8;
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The longest key: a number of the process, and a secret of 256 bytes.
 const KEY_BYTES_MAX: usize = 4 + 256;
+/// Minimum length of a cancellation key: a process id and a secret of four bytes.
 const KEY_BYTES_MIN: usize = 4 + 4;
 
 /// The kind and the length of a server's message.

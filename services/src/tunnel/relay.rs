@@ -20,7 +20,7 @@ use crate::tunnel::{
 /// holds 256 KiB at most, besides the window of its channel.
 pub(super) const CHUNKS: usize = 2;
 
-/// How long a connection of which one direction has ended may carry nothing on the other.
+/// Idle timeout of a half-closed connection. After it, the connection is reset.
 const HALF_OPEN_MAX: Duration = Duration::from_secs(60 * 60);
 /// How often it is looked at in this time.
 const LOOKS: u32 = 60;

@@ -25,7 +25,7 @@ pub use self::{
     websocket::UpgradeCheck,
 };
 
-/// How long a connection and its handshakes may take.
+/// Timeout for connecting, including all handshakes. After it, the connection is closed.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Gives a handshake its time limit.

@@ -20,9 +20,10 @@ use serde::{
 
 use self::{cbor::Writer, deserializer::Deserializer, plain::Plain};
 
-/// How deep lists and maps may be nested in a value that is decoded.
+/// How deep lists and maps may be nested in a value that is decoded. Deeper values are rejected.
 const DEPTH_MAX: usize = 64;
-/// How many bytes of serde's explanation an error keeps. The explanation can quote a whole value.
+/// How many bytes of serde's explanation an error keeps. The explanation can quote a whole value. Longer ones
+/// are shortened in the middle.
 const EXPLANATION_BYTES_MAX: usize = 256;
 
 /// How values are written. qtalk does not negotiate the codec: both sides must be told the same one.

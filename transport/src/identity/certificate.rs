@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 
 use super::{IdentityError, credentials::Validity};
 
-/// The longest common name that X.509 allows (RFC 5280, `ub-common-name`).
+/// The longest common name that X.509 allows (RFC 5280, `ub-common-name`). Longer names are shortened.
 const COMMON_NAME_CHARS_MAX: usize = 64;
 
 /// A certificate for `subject`, whose SPIFFE id is `uri`. The subject is for people, and is cut to

@@ -23,7 +23,8 @@ const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNum
 /// The tag of a `UniversalString`, which `der` does not know.
 const UNIVERSAL_STRING: u8 = 0x1C;
 
-/// The longest number in an object identifier: 63 bits, which fit into the `u64` that rcgen takes.
+/// The longest number in an object identifier: 63 bits, which fit into the `u64` that rcgen takes. A CA whose
+/// subject has a longer one fails to open.
 const NUMBER_BYTES_MAX: usize = 9;
 
 const KEY_IDENTIFIER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.14");

@@ -8,13 +8,14 @@
 //!         | 01, why there is none: a sentence for people; then 0a if asking again may help
 //! ```
 
-/// The largest public key that may ask for a certificate, in bytes of DER. One on P-384 has 120.
+/// The largest public key that may ask for a certificate, in bytes of DER. One on P-384 has 120. A larger key
+/// closes the connection.
 const PUBLIC_KEY_BYTES_MAX: usize = 160;
-/// The longest request, in bytes.
+/// Maximum size of a join request. A larger one closes the connection.
 pub(crate) const REQUEST_BYTES_MAX: usize = 208;
-/// The longest answer, in bytes.
+/// Maximum size of a join response. A larger one is not read.
 pub(crate) const ANSWER_BYTES_MAX: usize = 16 << 10;
-/// The longest refusal, in bytes.
+/// Maximum length of the reason for rejecting a join request. Longer reasons are truncated.
 const REFUSAL_BYTES_MAX: usize = 512;
 
 const CERTIFICATE: u8 = 0;

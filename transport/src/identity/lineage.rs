@@ -21,7 +21,8 @@ use super::{
     peer::issued_under,
 };
 
-/// How many hosts a renewed certificate names at most. The attribute has room for 1024 characters.
+/// How many hosts a renewed certificate names at most. The attribute has room for 1024 characters. Beyond it,
+/// the certificate is not renewed, and the host needs an invitation.
 const ORIGINS_MAX: usize = 8;
 const DESCRIPTION: [u64; 4] = [2, 5, 4, 13];
 const FROM: &str = "from ";

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The longest name of a node, client or mesh, in characters.
+/// The longest name of a node, client or mesh, in characters. Longer names are rejected.
 pub const NAME_CHARS_MAX: usize = 63;
 
 /// The role of a certificate's owner in the mesh.

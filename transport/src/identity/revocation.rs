@@ -31,9 +31,11 @@ pub(super) use self::stored::{path, read_all, set_aside};
 use super::{PeerIdentity, Role, lineage::IssuingHost, name, peer::is_signed_by, trust::authority_id};
 use crate::NodeId;
 
-/// The most owners whose certificates one authority can revoke.
+/// The most owners whose certificates one authority can revoke. Beyond it, `qmesh ca revoke` fails, and the
+/// mesh needs a new CA.
 pub(super) const REVOKED_MAX: usize = 10_000;
-/// The largest list in bytes: `REVOKED_MAX` lines of the longest names, and the lines around them.
+/// The largest list in bytes: `REVOKED_MAX` lines of the longest names, and the lines around them. Larger
+/// lists are rejected.
 pub const REVOCATIONS_BYTES_MAX: usize = 1024 * 1024;
 
 const TITLE: &str = "qmesh revocations 1";

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 const QUEUE_MAX: Duration = Duration::from_millis(20);
 /// Packets grow with the bandwidth, so that a fast link does not take more steps to simulate.
 const PACKETS_PER_SECOND: u64 = 200;
+/// Minimum size of a simulated packet.
 const PACKET_BYTES_MIN: u64 = 1200;
 
 /// All sessions in one direction share it.

@@ -38,6 +38,7 @@ pub struct Link {
 
 /// The least additional time that a lost frame takes.
 const RETRANSMISSION_MIN: Duration = Duration::from_millis(10);
+/// Maximum loss rate of a simulated link. Higher rates are rejected.
 const LOSS_MAX: f64 = 0.9;
 
 // === impl MemoryConfig ===

@@ -9,7 +9,8 @@ use super::{
 
 /// The version of the frames that this code writes. Both sides use the lower one of theirs.
 const VERSION: u64 = 1;
-/// The longest list of what a side allows, in bytes. Newer versions may add to the list.
+/// The longest list of what a side allows, in bytes. Newer versions may add to the list. A longer list fails
+/// the handshake.
 const ALLOWED_BYTES_MAX: usize = 256;
 
 /// What one side allows the other.

@@ -9,8 +9,8 @@ use crate::ConfigError;
 
 /// The smallest packet that every QUIC path carries, in bytes of UDP payload.
 const MTU_MIN: u16 = 1200;
-/// With larger packets, several packets sent at once (GSO) exceed the largest UDP datagram, and
-/// throughput drops.
+/// Upper limit of `mtu_max`, enforced by `validate`. With larger packets, a GSO batch exceeds the largest UDP
+/// datagram, and throughput drops.
 const MTU_MAX: u16 = 6500;
 /// How many bytes an incoming peer may send until we have accepted its certificate. From then on,
 /// `session_window` is the limit.

@@ -21,7 +21,7 @@ use crate::{
 const STREAMS: u32 = 100;
 /// How many bytes of a visitor may be unread, and how many may wait for the visitor.
 const WINDOW: u32 = 2 << 20;
-/// How many visitors may wait for their handshake.
+/// Maximum external clients waiting for their handshake. Further ones get no response.
 const WAITING: usize = 256;
 
 /// A UDP port that speaks one protocol over QUIC. Dropping it closes all its connections.

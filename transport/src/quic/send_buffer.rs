@@ -13,7 +13,8 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use quinn::{Connection, SendStream, WriteError};
 
-/// How many bytes one write puts into the reserve.
+/// Bytes that one write may put into the reserve per turn. The last quarter of the reserve is for control and
+/// gossip.
 const QUANTUM_BYTES: usize = 4096;
 
 pub(super) struct SendBuffer {

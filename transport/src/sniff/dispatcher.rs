@@ -28,9 +28,10 @@ use crate::{
     websocket::{self, Web},
 };
 
-/// How long a peer may take to show what it wants, all layers together.
+/// Timeout for protocol detection across all layers. After it, the connection is closed.
 const OPENING_TIME: Duration = Duration::from_secs(5);
-/// Outer TLS, WebSocket, and the TLS of the mesh.
+/// Maximum protocol layers in a connection: outer TLS, WebSocket, and mesh TLS. A connection with more is
+/// closed.
 const LAYERS_MAX: usize = 3;
 /// What is read first. The offers of most peers fit in.
 const READ_BYTES: usize = 2 << 10;

@@ -4,8 +4,8 @@ use rustls::server::Acceptor;
 
 use super::{gopher_pipe, http};
 
-/// How many bytes may come before it is clear what the peer wants. Headers of HTTP and offers of TLS
-/// are shorter.
+/// Maximum bytes read for protocol detection. Beyond it, the connection is closed, after an error response
+/// for HTTP. Real HTTP headers and TLS hellos are shorter.
 pub(super) const FIRST_BYTES_MAX: usize = 16 << 10;
 /// What a TLS record begins with that has a handshake in it: its type, and the first half of its
 /// version.

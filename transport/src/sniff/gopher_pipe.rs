@@ -13,7 +13,8 @@ use super::ByteStream;
 
 /// The type and the length of a frame.
 pub const HEADER_BYTES: usize = 5;
-/// The longest payload. GopherPipe has the same limit.
+/// The longest payload. GopherPipe has the same limit. A larger frame closes the connection, at the gateway
+/// after an Error frame.
 pub const PAYLOAD_BYTES_MAX: u32 = 10 << 20;
 /// How long the next frame may take, with its payload and our answer.
 const FRAME_TIME: Duration = Duration::from_secs(5);

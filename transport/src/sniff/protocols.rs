@@ -23,7 +23,8 @@ use crate::{Address, PeerIdentity};
 /// How many visitors of one protocol may wait for the program. Further ones wait for a moment, and
 /// are then turned away.
 const WAITING_MAX: usize = 64;
-/// The most bytes by which a program knows its protocol.
+/// Maximum length of the prefix that identifies a custom protocol. A protocol with a longer prefix cannot be
+/// registered.
 const BEGINNING_BYTES_MAX: usize = 64;
 /// What the names of qmesh's own protocols begin with.
 const OWN_NAMES: &[u8] = b"qmesh";

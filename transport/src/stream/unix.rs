@@ -177,7 +177,7 @@ struct Reachable {
     _directory: Option<fs::File>,
 }
 
-/// The longest path of a socket on all systems, in bytes.
+/// The longest path of a socket on all systems, in bytes. Longer paths can be bound only on Linux.
 const PATH_BYTES_MAX: usize = 100;
 
 // === impl Reachable ===

@@ -21,7 +21,7 @@ use crate::sniff::ByteStream;
 
 /// The most bytes that are sent in one message.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// The longest message that is read. Proxies may join those of a peer.
+/// The longest message that is read. Proxies may join those of a peer. A longer message closes the session.
 const INCOMING_BYTES_MAX: usize = 128 << 10;
 /// The memory in which messages arrive, for each connection.
 const BUFFER_BYTES: usize = 32 << 10;

@@ -11,7 +11,7 @@ use crate::{
     sniff::{ByteStream, Rewound},
 };
 
-/// The longest answer of a proxy, without what its server sends.
+/// The longest answer of a proxy, without what its server sends. A longer answer fails the dial.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 /// An HTTP proxy, written `http://host:port` or `http://user:password@host:port`. In a name and a

@@ -26,7 +26,7 @@ use super::messages::broken;
 
 /// The memory in which messages arrive, and in which small messages wait for a flush.
 const BUFFER_BYTES: usize = 16 << 10;
-/// How many answers to pings may wait for a client that does not read.
+/// How many answers to pings may wait for a client that does not read. Beyond it, the client is disconnected.
 const WAITING_PONGS_MAX: usize = 1024;
 /// What a frame that closes has room for.
 const REASON_BYTES: usize = 123;

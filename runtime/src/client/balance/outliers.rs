@@ -26,8 +26,9 @@ const ATTEMPTS_PER_PROBE: u32 = 8;
 const PROBES_TO_PASS: u32 = 3;
 /// The log-likelihood ratio that ejects. Chance reaches it about once in a million experiments.
 const EVIDENCE_MIN: f64 = 14.0;
-/// The backoff between the probes of an ejected instance doubles from the first value to the second.
+/// Initial backoff between probes of an ejected instance. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum backoff between probes of an ejected instance.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// An instance is healthy again when this much time has passed without a failure.
 const MEMORY: Duration = Duration::from_secs(60);

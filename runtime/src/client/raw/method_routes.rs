@@ -14,7 +14,8 @@ use crate::{
     wire::messages::OpenMethod,
 };
 
-/// Methods of a service to which a client keeps its channels.
+/// Maximum methods for which an untyped client keeps channels open. Beyond it, all are closed and reopened on
+/// demand.
 const METHODS_MAX: usize = 256;
 
 /// Routes by the names of their methods.

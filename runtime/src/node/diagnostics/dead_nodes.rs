@@ -15,7 +15,7 @@ use crate::{
 
 /// How many dead nodes are remembered: the latest.
 const DEAD_NODES_MAX: usize = 64;
-/// How many nodes that left, or were replaced or forgotten, are remembered: the latest.
+/// Maximum departed or forgotten nodes to track, and separately restarted nodes. The oldest is evicted.
 const DEPARTURES_MAX: usize = 16;
 /// How long the restart of a seed may take before its silence is a finding.
 const RESTART_TIME: Duration = Duration::from_mins(2);

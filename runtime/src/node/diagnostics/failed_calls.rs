@@ -15,7 +15,7 @@ use crate::{
 
 /// How long an instance is listed after its last failed call.
 const LISTED_FOR: Duration = Duration::from_secs(30);
-/// How many instances are listed.
+/// Maximum instances with failing calls that are listed for `doctor`. The rest are omitted.
 const INSTANCES_MAX: usize = 64;
 
 /// The failures, by the names of service and node.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// How long a service is listed after a call has found no endpoint.
 const LISTED_FOR: Duration = Duration::from_mins(1);
-/// How many services are listed. Their names come from the program itself.
+/// Maximum services without endpoints to track. The rest are omitted.
 const SERVICES_MAX: usize = 64;
 
 /// The services of which calls have found no endpoint.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-/// How many members with an authority a node remembers.
+/// Maximum members with a CA to track. The oldest entry is evicted.
 const KNOWN_MAX: usize = 16;
 
 /// A member that issues certificates.

@@ -25,13 +25,13 @@ use crate::{
 const REACH_MAX: Duration = Duration::from_secs(1);
 /// The pause before the next attempt. The directory drops an instance that is gone.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Through how many other nodes a question may go.
+/// Maximum nodes that forward a key query. Beyond it, the query is retried on another route.
 const FORWARDS_MAX: usize = 3;
-/// The largest answer to a claim in bytes.
+/// Maximum size of a reply to a claim. A larger one fails the attempt.
 const ANSWER_BYTES_MAX: usize = 64;
-/// The largest list of takeovers in bytes.
+/// Maximum size of a list of takeovers. A larger one counts as no reply.
 const TAKEOVERS_BYTES_MAX: usize = 2 << 20;
-/// The largest list of waiting calls in bytes.
+/// Maximum size of a list of waiting calls. A larger one counts as no reply.
 const WAITERS_BYTES_MAX: usize = 16 << 10;
 
 /// Asks a node until it answers.

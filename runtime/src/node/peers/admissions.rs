@@ -11,10 +11,11 @@ use crate::{
     time::rate_limit::RateLimit,
 };
 
-/// How many new hosts are answered at a time.
+/// Maximum join requests handled concurrently. Further hosts are asked to retry.
 const NEWCOMERS_MAX: usize = 8;
-/// How many new hosts may ask at once, and then one in this time.
+/// Burst size for join requests. Further hosts are asked to retry.
 const NEWCOMERS_BURST: u32 = 64;
+/// Refill interval for [`NEWCOMERS_BURST`].
 const NEWCOMERS_EVERY: Duration = Duration::from_millis(100);
 
 /// What strangers who say that they were invited may cost this node.

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{events::MeshEvent, node::NodeInner};
 
-/// How many missing peers are named.
+/// Maximum missing peers that an isolated node lists. The rest are omitted.
 const NAMED_MAX: usize = 8;
 
 /// A node has no peer outside of its data directory, although its host has joined a mesh, or it knew such

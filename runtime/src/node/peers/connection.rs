@@ -28,7 +28,8 @@ use crate::{
     wire::link::Link,
 };
 
-/// How long a replaced session may go on for the calls under way on it. Streams have no limit.
+/// Time for a replaced session to finish its calls before it is closed. There is no limit while it has
+/// streams, or after a path upgrade.
 const RETIREMENT: Duration = Duration::from_secs(5);
 /// How long a replaced session goes on at least: the peer may still open channels on it, until the
 /// peer has replaced it too.

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The largest first frame on a channel, in bytes: a gossip message fits.
+/// The largest first frame on a channel, in bytes: a gossip message fits. A larger frame closes the channel.
 pub(crate) const FIRST_FRAME_MAX: usize = 128 * 1024;
 
 /// The prefix of the feature that names the node's gossip protocol.

@@ -15,7 +15,7 @@ use crate::{
 /// Up to this many members, each keeps a session with every other. In a larger mesh, a node keeps
 /// those with its neighbours and with relays, and has the others for as long as they are needed.
 pub(super) const FULL_MESH_MAX: usize = 16;
-/// How long a session may be unused before this node offers to end it.
+/// How long a session may be unused before this node offers to end it. The next call dials again.
 const REST_AFTER: Duration = Duration::from_secs(30);
 /// How often a node looks whether its sessions are used.
 const LOOK: Duration = Duration::from_secs(10);

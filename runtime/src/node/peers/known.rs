@@ -8,11 +8,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::time::duration::millis;
 
-/// How many peers a node remembers.
+/// Maximum known peers to store. Peers that left are evicted first. Unresponsive peers keep up to half of the
+/// slots.
 const PEERS_MAX: usize = 128;
-/// How many announced addresses of one peer are remembered.
+/// Maximum announced addresses stored per peer.
 const ADDRESSES_MAX: usize = 8;
-/// How many missing peers one round dials.
+/// Maximum missing peers dialled per round, which lasts one seed interval. The rest are dialled in later
+/// rounds.
 const REDIALS_MAX: usize = 8;
 /// The longest backoff for a peer that fell silent, in rounds.
 const BACKOFF_MAX: u64 = 4;

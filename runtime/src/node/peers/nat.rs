@@ -14,10 +14,11 @@ const FIRST_PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs
 /// The pause after each later attempt. It is longer than a dial and the 30 s for which Linux tracks an
 /// unanswered packet, so that an entry in a router that has spoilt one attempt is gone by the next.
 const PAUSE_MAX: Duration = Duration::from_secs(45);
-/// How many messages are remembered, so that each is passed on once.
+/// Maximum rendezvous messages tracked for deduplication. A copy that arrives after eviction counts as new.
 const SEEN_MAX: usize = 1024;
-/// How many messages a node handles at once, and how often a further one.
+/// Burst size for rendezvous messages. Excess messages are dropped.
 const MESSAGES_BURST: u32 = 1024;
+/// Refill interval for [`MESSAGES_BURST`].
 const MESSAGES_EVERY: Duration = Duration::from_millis(2);
 
 /// NAT traversal towards one peer.

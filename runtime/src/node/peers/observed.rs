@@ -18,7 +18,7 @@ use crate::{
 
 /// How often a node looks whether the packets of a peer come from another address.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How many observed addresses of one node are used.
+/// Maximum observed addresses used per node. Addresses that the most peers report are preferred.
 pub(super) const OBSERVED_MAX: usize = 4;
 
 /// Tells the peer its address, and each later one.

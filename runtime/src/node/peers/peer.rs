@@ -34,10 +34,10 @@ use crate::{
     },
 };
 
-/// Replaced sessions of one peer that may stay open for the calls on them. The oldest is cut for a
-/// further one.
+/// Maximum replaced sessions per peer that stay open for their calls. Beyond it, the oldest is closed with
+/// `LIMIT` and counted.
 const RETIRED_MAX: usize = 8;
-/// Sessions of one peer that may wait for the connection to take them over.
+/// Maximum sessions per peer waiting for adoption. Further ones are closed with `LIMIT`.
 const ADOPTIONS: usize = 4;
 
 /// Another node. It outlives its sessions, and the actor that owns them.

@@ -19,7 +19,8 @@ use crate::{node::peers::known::KnownPeers, task};
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a write has failed.
 const RETRY_PAUSE: Duration = Duration::from_mins(1);
-/// How much of the file is read, in bytes.
+/// Maximum size of the file of known peers. With a larger file, the node logs a warning and relies on its
+/// seeds.
 const STORED_BYTES_MAX: u64 = 1 << 20;
 
 /// Where the known peers are stored.

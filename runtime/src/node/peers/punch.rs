@@ -38,7 +38,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long the asker dials alone.
 const HEAD_START: Duration = Duration::from_millis(500);
-/// How many members may pass a message on, where the mesh is too large for a session between all.
+/// Maximum members that forward a rendezvous message before it is dropped. In a full mesh, the limit is 2.
 const HOPS_MAX: u32 = 8;
 /// How many addresses of a peer are tried in one attempt.
 const CANDIDATES_MAX: usize = 12;

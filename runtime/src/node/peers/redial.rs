@@ -18,7 +18,7 @@ use crate::{
 
 /// How long the seeds, and then each missing peer, are dialled before the next peer is dialled as well.
 const STAGGER: Duration = Duration::from_millis(100);
-/// How many missing peers are dialled at a time.
+/// Maximum concurrent dials to missing peers. The rest wait.
 const UNDER_WAY_MAX: usize = 32;
 
 pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {

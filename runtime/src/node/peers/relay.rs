@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// With how many relays a node keeps a session, and how many it asks in one dial.
+/// Maximum relays that a node keeps sessions with, and tries in one dial. It picks the lowest ids.
 const RELAYS_MAX: usize = 8;
 
 /// Why a channel is given up on which bytes have come before the answer.

@@ -27,19 +27,20 @@ use crate::{
     },
 };
 
-/// Addresses that one round dials at most.
+/// Maximum addresses dialled per seed source and round. The rest are skipped.
 const DIALS_MAX: usize = 32;
-/// Where a source names a large mesh, a round ends after this many new sessions. Gossip tells of the
-/// other nodes, and a session with each of them would cost far more.
+/// If a source lists more than 16 addresses, a round stops after this many new sessions. Gossip finds the
+/// other nodes at far less cost.
 const SESSIONS_ENOUGH: usize = 2;
-/// How long a connection may take to adopt a session.
+/// Timeout for adopting a session with a seed. After it, the next address is dialled.
 const ADOPTION_MAX: Duration = Duration::from_secs(1);
 /// How long the next address waits for the answer of the one before. Living nodes answer within
 /// this time.
 const STAGGER: Duration = Duration::from_millis(100);
-/// Of this many members, one asks its seeds in each interval, on average.
+/// On average, one in this many members dials its seeds per interval. From 16 members on, each node's
+/// interval therefore grows with the mesh. An isolated node uses an eighth of the interval.
 const MEMBERS_PER_ROUND: usize = 8;
-/// How many silent seeds are remembered.
+/// Maximum unresponsive seeds to track, so that each is reported once. Further ones are reported repeatedly.
 const SILENT_MAX: usize = 256;
 
 pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> Result<(), String> {

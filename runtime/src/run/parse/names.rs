@@ -11,7 +11,7 @@ pub struct Name {
     typed: Option<String>,
 }
 
-/// The longest name of a node, in characters.
+/// Maximum length of a node name derived from a setting. Longer names are shortened in the middle.
 const NODE_CHARS_MAX: usize = 63;
 
 /// Joins names with commas. Without names, it is the word "none".

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{service::keys::KeyHost, wire::link::SessionId};
 
-/// How many silent nodes are remembered.
+/// Maximum unresponsive nodes that an instance tracks. The oldest is evicted.
 const SILENT_MAX: usize = 1024;
 
 /// How likely another life of an entity has changed the stored state.

@@ -18,7 +18,8 @@ use crate::{
     wire::key_messages::Takeovers,
 };
 
-/// Failures that are remembered for monitors that did not ask when they happened.
+/// Maximum entity failures retained for monitors that were not polling at the time. Beyond it, the reason for
+/// a failure is lost.
 const FAILURES_MAX: usize = 1024;
 
 /// The lives of a service's entities.

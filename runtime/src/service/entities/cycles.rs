@@ -20,11 +20,11 @@ use crate::{
 
 /// How long a call waits before it looks for a cycle.
 const SEARCH_AFTER: Duration = Duration::from_millis(100);
-/// How many entities one search visits.
+/// Maximum entities visited in one search for a cycle. An undetected cycle lasts until a deadline expires.
 const VISITS_MAX: usize = 1024;
-/// How long a search may take.
+/// Timeout of one search for a cycle. An undetected cycle lasts until a deadline expires.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
-/// How many entities of a cycle its failure names.
+/// Maximum further entities of a cycle that are listed in its error.
 const NAMED_MAX: usize = 8;
 
 /// A call that waits, through other calls, for the call that searches.

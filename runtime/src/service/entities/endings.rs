@@ -8,7 +8,7 @@ use std::{
 
 use tokio::time::Instant;
 
-/// How many entities run their last jobs at a time.
+/// Maximum `stopping` hooks that run concurrently. The rest wait.
 pub(super) const ENDINGS_MAX: usize = 256;
 /// How many run theirs beside those because other instances wait for their keys. The others may wait for these.
 const CLAIMED_MAX: usize = 256;

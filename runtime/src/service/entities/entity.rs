@@ -25,21 +25,24 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// How many calls may wait at an entity when a one-way send comes. One entity that is slow must not take the
-/// slots of all others.
+/// Queue length of an entity at which one-way sends are *not executed: overloaded*, unless `Server::queue` is
+/// larger. It keeps one slow entity from taking all slots.
 const ONE_WAYS_MAX: usize = 8192;
-/// The pause before the last job of an entity runs again that has failed. It doubles with each failure,
-/// unless somebody waits for the end.
+/// Initial backoff after a failed `stopping` hook. It doubles with each failure, but stays between half of
+/// this value and this value while the key moves or the node shuts down.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Maximum backoff after a failed `stopping` hook.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// For how long the last job may fail while the place or the key of the entity is needed. Then its state
-/// is lost.
+/// Time for which a `stopping` hook may keep failing while the key moves or there are too many entities.
+/// After it, the state is lost, and the node emits `entity_failed`.
 const UNSAVED_MAX: Duration = Duration::from_mins(5);
-/// How often a last job runs on a node that stops, if one of its calls is refused for good each time.
+/// Maximum runs of a `stopping` hook during shutdown, if each run has a permanently rejected call. After
+/// that, the state is lost, and the node emits `entity_failed`.
 const REFUSED_RUNS_MAX: u32 = 3;
 /// How long the job at the start may take at first. The limit doubles each time that it was reached.
 const FIRST_START_MAX: Duration = Duration::from_secs(10);
-/// For how many failed starts in a row calls wait. Each further one refuses the waiting calls.
+/// Maximum consecutive failed activations that calls wait for. After that, queued calls are *not executed:
+/// unavailable*, and the next call tries again.
 const FAILED_STARTS_MAX: u32 = 5;
 /// The pause after a failure. It doubles with those failed starts.
 const RESTART_PAUSE: Duration = Duration::from_millis(10);

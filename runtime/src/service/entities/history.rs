@@ -7,7 +7,8 @@ use qmesh_transport::NodeId;
 
 use crate::wire::key_messages::Takeovers;
 
-/// How many ended lives are remembered, and how many keys an answer lists.
+/// Maximum past activations to track, and maximum keys in a list of takeovers. Beyond it, the requesting
+/// instance reloads all of its older entities.
 const HISTORY_MAX: usize = 4096;
 
 #[derive(Debug, Default)]

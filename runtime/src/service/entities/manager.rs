@@ -38,15 +38,18 @@ use crate::{
     time::rate_limit::RateLimit,
 };
 
-/// How many calls may wait or run at all entities of a service on a node.
+/// Maximum queued and running calls for all entities of a service on a node. Further calls wait up to 100 ms,
+/// and are then *not executed*.
 pub(crate) const CALLS_MAX: usize = 65_536;
 /// How many events of entities may wait for the keeper.
 const EVENTS: usize = 1024;
-/// How often idle entities are looked for, at least.
+/// Maximum interval between sweeps for idle entities and for abandoned calls in their queues.
 const SWEEP_MAX: Duration = Duration::from_secs(10);
 /// How often they are looked for within the time after which an entity is idle.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
-/// When too many entities live, this many more are put away, as a share of the allowed number.
+/// When there are too many entities, one in this many is passivated in addition. Meanwhile the limit may be
+/// exceeded by the same fraction, and by at least 256. Beyond that, calls for new keys are *not executed:
+/// overloaded*.
 const ROOM_SHARE: usize = 16;
 /// The pause between two looks for entities that can be put away, if all of them are in use.
 const CROWDED: Duration = Duration::from_millis(100);

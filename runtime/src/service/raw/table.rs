@@ -14,7 +14,8 @@ use crate::{
     service::negotiate::METHODS_MAX,
 };
 
-/// The most bytes of signatures in all tables of a process.
+/// Maximum size of the signatures of all distinct raw services that a process has served. Beyond it,
+/// `RawServer::new` fails.
 const TABLES_BYTES_MAX: usize = 4 << 20;
 
 /// The tables that this process has made, by their signatures and flags. A table never changes, so no node

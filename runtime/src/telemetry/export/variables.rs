@@ -37,9 +37,11 @@ pub(super) struct Batches {
 /// wants the signal exported that way.
 const OTHER_EXPORTERS: [&str; 6] = ["console", "logging", "prometheus", "zipkin", "jaeger", "otlp/stdout"];
 const OTHER_PROTOCOLS: [&str; 2] = ["http/protobuf", "http/json"];
-/// The maximum number of waiting spans. The memory for them is allocated at the start.
+/// Maximum queue and batch size in `OTEL_*` variables, since the queue is allocated at startup. For larger
+/// values, the default applies.
 const QUEUE_MAX: u64 = 1 << 20;
-/// The maximum time in milliseconds, which is the largest number of the specification.
+/// Maximum milliseconds in an `OTEL_*` variable, as in the specification. For larger values, the default
+/// applies.
 const TIME_MAX: u64 = 1 << 31;
 
 impl Variables {

@@ -24,7 +24,7 @@ use crate::{
     time::duration::{micros, millis},
 };
 
-/// The maximum size of the arguments as JSON that a tap shows.
+/// The maximum size of the arguments as JSON that a tap shows. Larger arguments are replaced by a notice.
 const PAYLOAD_BYTES_MAX: usize = 2048;
 
 /// A call that this node makes while somebody watches, from its first poll to its end.

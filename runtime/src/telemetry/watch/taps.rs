@@ -14,16 +14,15 @@ use crate::{
     telemetry::watch::LEASE,
 };
 
-/// The maximum number of services that can be tapped at a time. A further one is refused.
+/// Maximum services tapped concurrently on a node. A further tap is *not executed: overloaded*.
 const TAPS_MAX: usize = 8;
-/// The number of calls that a tap keeps until the next question.
+/// Maximum calls that a tap buffers between queries. Beyond it, the oldest counts as missed.
 const TAPPED_MAX: usize = 1024;
 /// The maximum number of calls per second that a tap takes. Further ones are missed.
 const TAPPED_PER_SECOND: u32 = 200;
-/// The maximum number of calls in an answer with arguments, so that the answer does not get too
-/// large.
+/// Maximum calls with arguments in one reply, to limit its size. The next reply has the rest.
 const WITH_PAYLOADS_MAX: u32 = 256;
-/// The maximum time that a question waits for a call.
+/// Maximum time that a tap query waits for a call. After it, the reply is empty.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The taps of a node.

@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// How many runs may wait for the program to receive their items.
+/// How many runs may wait for the program to receive their items. Beyond it, the channel is not read.
 const RUNS_MAX: usize = 64;
 /// How many bytes may wait in runs that are not small. As many small ones have no more. A larger run is
 /// passed on only after the runs before it were taken.

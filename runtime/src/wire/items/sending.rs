@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// How long the reason for a cut stream may take to reach the peer. It is less than a draining node
-/// allows.
+/// Time for an aborted stream to send its reason before the channel is reset. It is shorter than the grace
+/// period of a draining node.
 const CUT_MAX: Duration = Duration::from_millis(400);
 
 /// What holds a stream back, besides the transport.

@@ -12,7 +12,8 @@ use qmesh::Utf8Reader;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{StreamDeserializer, de::IoRead};
 
-/// The longest value, in bytes: an item of a stream may be no larger.
+/// Maximum size of a JSON value in bytes, which matches the limit for a stream item. A larger value is
+/// rejected, and aborts its stream.
 pub(crate) const VALUE_MAX: usize = 4 << 20;
 /// The byte-order mark of UTF-8.
 const MARK: [u8; 3] = [0xef, 0xbb, 0xbf];

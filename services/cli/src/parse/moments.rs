@@ -6,6 +6,7 @@ use jiff::{Timestamp, Zoned, civil};
 
 use crate::parse::durations::parse_seconds;
 
+/// One day.
 const DAY: Duration = Duration::from_hours(24);
 
 /// Parses a moment in the past: how long ago, a time of day, or a date and time, in the time zone

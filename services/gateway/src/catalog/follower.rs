@@ -13,11 +13,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Catalog, Progress, Service};
 
-/// How many services the catalog has.
+/// Maximum services in the catalog. Further ones are `UNAVAILABLE`.
 const SERVICES_MAX: usize = 4096;
 /// How many services are asked at a time.
 const QUESTIONS_MAX: usize = 8;
-/// How long a service stays after its last endpoint, so that its callers hear *unavailable*.
+/// Time that a service stays in the catalog after its last endpoint. Until then calls fail with
+/// `UNAVAILABLE`, and afterwards with `UNIMPLEMENTED`.
 const GONE_MAX: Duration = Duration::from_mins(5);
 /// The pause after a question that has failed. It doubles with each failure.
 const PAUSE: Duration = Duration::from_millis(250);

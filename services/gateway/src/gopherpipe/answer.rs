@@ -18,8 +18,9 @@ use serde_json::value::RawValue;
 use self::layout::{Layout, Place, in_field, is_byte};
 use super::gob::{self, Writer};
 
-/// How often each byte of an answer may be read. Each level reads it once, each spelling of a field does, and so
-/// does each variant of an untagged enum that is tried.
+/// How often each byte of an answer may be read. Each level reads it once, each spelling of a field does, and
+/// so does each variant of an untagged enum that is tried. Beyond it, the caller gets an Error frame, and the
+/// outcome is *unknown*.
 const ANSWER_READS_MAX: usize = 256;
 /// The work that each answer may cause beside that.
 const FREE_WORK: usize = 1 << 20;

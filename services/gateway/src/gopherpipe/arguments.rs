@@ -21,7 +21,8 @@ use super::{
     names::{self, VARIANT},
 };
 
-/// How many bytes of JSON one byte of gob may become. A field that gob omits costs its sender nothing.
+/// How many bytes of JSON one byte of gob may become. A field that gob omits costs its sender nothing. Beyond
+/// it, the caller gets an Error frame.
 const GOB_GROWTH_MAX: usize = 64;
 /// The JSON that each argument may become beside that.
 const FREE_JSON_BYTES: usize = 256 << 10;

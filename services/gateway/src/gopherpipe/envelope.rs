@@ -4,7 +4,7 @@ use super::gob::{self, Fields, GoField, GoType, GoTypes, GobError, Stream, TypeI
 
 /// The type of a call with one argument and one answer.
 pub(super) const UNARY: u64 = 1;
-/// The length of the name of a service or of a method.
+/// Maximum length of a service or method name. A longer one gets an Error frame.
 const GO_NAME_BYTES_MAX: usize = 512;
 /// The id of the envelope's type in answers. Any free id would do.
 const ENVELOPE: TypeId = TypeId(67);

@@ -14,13 +14,17 @@ use tokio::{
 
 use crate::{limits::Limits, quota::Quota, status::Status};
 
-/// How much of the next frames is read while a call runs, to see whether its caller is still there.
+/// How much of the next frames is read while a call runs, to see whether its caller is still there. Beyond
+/// it, a disconnect is detected only after the call.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// Frames up to this size are bounded by the number of connections alone. So large calls cannot keep small ones out.
+/// Frames up to this size are bounded by the number of connections alone. So large calls cannot keep small
+/// ones out. The larger frames of one caller may use half of what other sessions leave of
+/// `sessions_bytes_max`. Beyond that, the caller gets an Error frame, which for a reply means *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
-/// The length of the text of an error.
+/// Maximum length of the message in an Error frame. Longer messages are truncated.
 const SENTENCE_BYTES_MAX: usize = 4 << 10;
-/// How long calls go on after the caller has stopped sending, and how long the caller has to read the last frame.
+/// How long calls go on after the caller has stopped sending, and how long the caller has to read the last
+/// frame. The connection is then closed, and the call is cancelled.
 const PARTING_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The frames of one connection.

@@ -16,9 +16,9 @@ pub(super) use self::{
     encoder::{Writer, encode},
 };
 
-/// Values within each other.
+/// Maximum nesting of gob values. A deeper value gets an Error frame.
 const GOB_DEPTH_MAX: usize = 100;
-/// The size of all definitions of types in one stream.
+/// Maximum size of all type definitions in one gob stream. Beyond it, the caller gets an Error frame.
 const GOB_DEFINITIONS_BYTES_MAX: usize = 64 << 10;
 
 /// The number of a type in one stream.

@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{access::CHECK_EVERY, shared::Shared};
 
-/// The most callers whose schema is remembered.
+/// Maximum callers whose schema is cached. The least recently used entry is evicted.
 const CALLERS_MAX: usize = 4096;
-/// The most schemas, each for another set of rights.
+/// Maximum cached schemas, one per set of permissions. The oldest is evicted, and rebuilt on demand.
 const VIEWS_MAX: usize = 64;
-/// The most that prepared operations weigh together: the bytes of their documents, and a weight
-/// for each of their selections.
+/// The most that prepared operations weigh together: the bytes of their documents, and a weight for each of
+/// their selections. The least recently used operation is evicted.
 const DOCUMENTS_WEIGHT_MAX: usize = 2 << 20;
 /// What an operation, and each of its selections, weighs beside its text.
 const SELECTION_WEIGHT: usize = 32;

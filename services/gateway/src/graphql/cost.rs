@@ -16,18 +16,19 @@ use async_graphql_value::Value;
 use super::error::Error;
 use crate::limits::Limits;
 
-/// How deep brackets may nest in a document, and fields and fragments once the fragments are
-/// expanded. The parser and all walks over a document are recursive.
+/// How deep brackets may nest in a document, and fields and fragments once the fragments are expanded. The
+/// parser and all walks over a document are recursive. Deeper documents are rejected.
 pub(super) const NESTING_MAX: usize = 48;
-/// The most different aliases of one field in an operation.
+/// The most different aliases of one field in an operation. An operation with more is rejected.
 const ALIASES_MAX: usize = 16;
-/// The longest alias. An answer repeats the alias for each item of a list.
+/// The longest alias. An answer repeats the alias for each item of a list. Longer aliases are rejected.
 const ALIAS_BYTES_MAX: usize = 128;
 /// The most aliases in all introspections of an operation. Each can repeat the whole schema, and an
-/// introspection is complete before its length is known.
+/// introspection is complete before its length is known. Fragments count as expanded. An operation with more
+/// is rejected.
 const INTROSPECTION_ALIASES_MAX: usize = 16;
-/// How deep an introspection may nest the lists that lead from a type to other types. Each such
-/// list multiplies the answer.
+/// How deep an introspection may nest the lists that lead from a type to other types. Each such list
+/// multiplies the answer. Deeper introspections are rejected.
 const TYPE_LISTS_MAX: usize = 2;
 
 /// A document that is within the limits.

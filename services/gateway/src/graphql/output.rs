@@ -14,9 +14,11 @@ use super::{
 };
 use crate::status::Status;
 
-/// The length of a response at which no further value is added. Aliases multiply an answer.
+/// The length of a response at which no further value is added. Aliases multiply an answer. The root field
+/// then becomes null, with an error.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// The most errors for values that do not fit their types, in one response.
+/// The most errors for values that do not fit their types, in one response. Further such values become null
+/// without an error.
 const MISFITS_MAX: usize = 16;
 
 /// The JSON for a field at the root, or why its call failed.

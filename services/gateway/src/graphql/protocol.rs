@@ -13,9 +13,9 @@ use super::{
 
 /// The name of the subprotocol.
 pub(super) const PROTOCOL: &str = "graphql-transport-ws";
-/// The most operations that run at a time on one socket.
+/// The most operations that run at a time on one socket. A further operation gets an error.
 pub(super) const OPERATIONS_MAX: usize = 100;
-/// The longest id of an operation.
+/// The longest id of an operation. A longer id closes the socket with 4400.
 const ID_BYTES_MAX: usize = 256;
 
 /// What the server knows of one socket.

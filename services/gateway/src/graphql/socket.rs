@@ -26,9 +26,10 @@ use crate::{
     websocket::{self, Message, WebSocket},
 };
 
-/// How long a client may take to send `connection_init`.
+/// Timeout for `connection_init`. After it, the socket is closed with 4408.
 const INITIALISATION_MAX: Duration = Duration::from_secs(5);
-/// How often a client gets a ping. Proxies cut a socket that is silent for a minute.
+/// How often a client gets a ping. Proxies cut a socket that is silent for a minute. An unanswered ping
+/// closes the socket with 1001 after the same time.
 const PING_EVERY: Duration = Duration::from_secs(25);
 /// How long a client has to answer the frame that closes.
 const CLOSING_MAX: Duration = Duration::from_secs(2);

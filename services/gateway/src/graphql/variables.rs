@@ -11,8 +11,8 @@ use qmesh_schema::graphql::{Kind, Schema, Type};
 
 use super::{error::Error, input::Input};
 
-/// The most bytes that variables may add to the arguments of an operation. A variable counts once
-/// for each place where it stands.
+/// The most bytes that variables may add to the arguments of an operation. A variable counts once for each
+/// place where it stands. An operation with more is rejected.
 const SUBSTITUTED_BYTES_MAX: usize = 8 << 20;
 /// What a value counts besides its text: even a zero takes that much memory.
 const VALUE_WEIGHT: usize = 32;

@@ -20,7 +20,8 @@ use crate::{
 };
 
 /// The longest text of an error, and the longest JSON of a service's own error. Both travel in trailers, the
-/// text twice, and gRPC's clients refuse more than 8 KiB of trailers.
+/// text twice, and gRPC's clients refuse more than 8 KiB of trailers. A longer text is truncated, and longer
+/// JSON is omitted.
 const ERROR_BYTES_MAX: usize = 1024;
 /// How long a client waits before it repeats a call that met a bound, in milliseconds.
 const PUSHBACK_MS: Range<u32> = 100..300;

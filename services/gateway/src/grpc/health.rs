@@ -21,7 +21,8 @@ use crate::{catalog::Services, shared::Shared, status::Status};
 /// The full names of the methods.
 pub(super) const METHODS: [&str; 2] = ["grpc.health.v1.Health.Check", "grpc.health.v1.Health.Watch"];
 
-/// The size of a request. `Check` needs no name, so it must not fill the memory that all bodies share.
+/// Maximum size of a health request. Larger ones get `RESOURCE_EXHAUSTED`. `Check` is unauthenticated, so it
+/// must not fill the memory shared by all bodies.
 const REQUEST_BYTES_MAX: usize = 1024;
 
 pub(super) fn limits() -> Limits {

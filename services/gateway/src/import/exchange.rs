@@ -23,7 +23,8 @@ use tonic::{
 
 use super::{Target, connection::Connection};
 
-/// The largest message that is taken from a server.
+/// Maximum size of a message from an imported server. The node's own limit applies too. A larger reply is
+/// *unknown: too large*.
 const IMPORTED_BYTES_MAX: usize = 16 << 20;
 
 /// The details of a status. They are not passed on, and tonic panics if they are no Base64.

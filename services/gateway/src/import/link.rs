@@ -26,13 +26,13 @@ use super::{
     exchange::{self, Ending, Reply},
 };
 
-/// How long the server has to accept a connection, and to answer a check.
+/// Timeout for connecting to the server, and for a health check. After it, the endpoint is withdrawn.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The pause before a server that does not answer is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The shortest pause between two checks, so that a server that closes each connection is not flooded.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
-/// The longest bearer token in bytes.
+/// Maximum length of the bearer token. A longer one is rejected.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// `ServingStatus.NOT_SERVING` of gRPC's health service.
 const NOT_SERVING: i32 = 2;

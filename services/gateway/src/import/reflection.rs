@@ -20,11 +20,11 @@ const VERSIONS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
-/// How long the server has to describe the service.
+/// Timeout for server reflection. After it, the import fails.
 const REFLECTION_MAX: Duration = Duration::from_secs(30);
-/// The most files that describe a service.
+/// Maximum files that describe a service. With more, the import fails.
 const IMPORTED_FILES_MAX: usize = 512;
-/// The most bytes of these files.
+/// Maximum total size of the files that describe a service. Beyond it, the import fails.
 const IMPORTED_FILES_BYTES_MAX: usize = 2 << 20;
 
 /// `ServerReflectionRequest`, with one field set.

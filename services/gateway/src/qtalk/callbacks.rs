@@ -29,12 +29,12 @@ use crate::{
     value_types::{field_type, item_type, type_of},
 };
 
-/// The callbacks of one session.
+/// Maximum callbacks per session. A call that passes more is rejected.
 const SESSION_CALLBACKS_MAX: usize = 128;
-/// The callbacks of all sessions of a gateway: half of those that a node may have. One caller gets half of what the
-/// others leave.
+/// The callbacks of all sessions of a gateway: half of those that a node may have. One caller gets half of
+/// what the others leave. A call that passes more is rejected.
 pub(crate) const PEER_CALLBACKS_MAX: usize = 1024;
-/// The most bytes of the id of a callback.
+/// Maximum length of a callback id. A call with a longer id is rejected.
 const CALLBACK_ID_BYTES_MAX: usize = 128;
 
 /// The key of the object that stands for a function.

@@ -13,9 +13,10 @@ use qmesh_schema::Form;
 use super::{arguments, offers::Offers, session::Served, streams, values};
 use crate::{call::OutsideCall, positional::Found, quota::Quota, shared::Shared, status::Status};
 
-/// The length of a selector.
+/// Maximum length of a selector. A longer one gets `not found`.
 const SELECTOR_BYTES_MAX: usize = 512;
-/// Frames up to this size wait for a peer without counting. So large answers cannot keep small ones out.
+/// Outgoing frames up to this size do not count towards `sessions_bytes_max`, so that large replies cannot
+/// starve small ones. A larger frame that does not fit fails its call as *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 
 /// A call whose method is known and allowed.

@@ -43,8 +43,8 @@ use self::{
     pool::{Member, Pool},
 };
 
-/// The bytes that published services may take in the record of a node, which has 4 KiB for all services. One caller
-/// gets half of what the others leave.
+/// The bytes that published services may take in the record of a node, which has 4 KiB for all services. One
+/// caller gets half of what the others leave. Each name counts 16 bytes extra. Further services are rejected.
 const PUBLISHED_BYTES_MAX: usize = 2048;
 /// What a service takes in a record beside its name.
 const RECORD_BYTES: usize = 16;

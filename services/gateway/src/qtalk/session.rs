@@ -18,10 +18,12 @@ use crate::{
     status::Status,
 };
 
-/// The size of a frame from a peer that has no name.
+/// Maximum frame size for an unauthenticated peer. A larger call is not read.
 const NAMELESS_FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// When the room of the listener is full, a session may still hold this part of it.
+/// When frames above 16 KiB have filled the listener's `bodies_bytes_max`, each session may still use one
+/// part in this many of it. Beyond that, the call fails. A session never holds more than four times
+/// `message_bytes_max`.
 const RESERVE_DIVISOR: usize = 256;
 
 /// What the calls of one session share.

@@ -24,8 +24,10 @@ use super::{arguments, exchange::Exchange, values};
 use crate::{call::OutsideCall, status::Status};
 
 /// How long `Continue` waits for a method with two streams to answer. Until then, its error is a plain error.
+/// A later error arrives as the last frame.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(100);
-/// The same if the method returns raw bytes, which have no place for an error.
+/// Like [`ANSWER_WAIT_MAX`], for methods that return raw bytes. These cannot carry an error, so a later error
+/// looks like an empty stream.
 const RAW_ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The raw bytes in one item of an upload.
 const RAW_ITEM_BYTES_MAX: usize = 32 << 10;

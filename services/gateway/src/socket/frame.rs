@@ -11,7 +11,8 @@ use crate::cbor::{Malformed, Reader, Writer};
 
 /// The version of the protocol that this gateway speaks.
 const VERSION: u64 = 1;
-/// How many entries the metadata of a call may have.
+/// Maximum metadata entries per call. More close the session, so the JavaScript client rejects such a call
+/// itself.
 const METADATA_ENTRIES_MAX: u64 = 64;
 
 const HELLO: u64 = 0;

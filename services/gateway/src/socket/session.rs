@@ -15,9 +15,11 @@ use tokio::time::Instant;
 
 use super::frame::{Call, Incoming, Outgoing};
 
-/// How many calls a session may have. A call counts until the client has acknowledged its last frame.
+/// How many calls a session may have. A call counts until the client has acknowledged its last frame. The
+/// client queues further calls.
 pub(super) const CALLS_MAX: usize = 100;
-/// How long a session waits for its client after a cut.
+/// Time that a disconnected session can be resumed. After it, its calls are cancelled, and are *unknown* to
+/// the client.
 pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often the gateway pings. Proxies cut silent connections, and hidden tabs have slow timers.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);

@@ -207,24 +207,3 @@ async fn a_dropped_port_ends_its_connections_and_their_calls() {
     assert!(timeout(PATIENCE, stream.into_body().collect()).await.unwrap().is_err());
     signals.dropped().await;
 }
-
-#[test]
-fn the_page_of_limits_has_each_field_with_its_default() {
-    let (page, fields) =
-        (include_str!("../../../../docs/reference/limits.md"), format!("{:#?}", Limits::default()));
-    for (name, value) in fields.lines().filter_map(|line| line.trim().trim_end_matches(',').split_once(": "))
-    {
-        let row = page.lines().find(|row| row.contains(&format!("gateway: `Limits::{name}`")));
-        let written = row.unwrap_or_else(|| panic!("no row has `{name}`")).split(" | ").nth(1).unwrap();
-        let (number, unit) = written.split_once(' ').unwrap_or((written, ""));
-        let number: u64 = number.replace(',', "").parse().unwrap();
-        let read = match unit {
-            "s" => format!("{number}s"),
-            "min" => format!("{}s", number * 60),
-            "KiB" => (number << 10).to_string(),
-            "MiB" => (number << 20).to_string(),
-            _ => number.to_string(),
-        };
-        assert_eq!(read, value, "{name}");
-    }
-}

@@ -13,7 +13,8 @@ use super::{
     too_deep,
 };
 
-/// Values of `google.protobuf.Any` within each other. prost-reflect decodes a copy of each one.
+/// Maximum nesting of `google.protobuf.Any`, since prost-reflect decodes a copy at each level. Deeper values
+/// are rejected.
 const ANY_DEPTH_MAX: usize = 16;
 
 /// Writes compact JSON, and fails where objects are nested too deeply. prost bounds the depth of one

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Type, Types, Variant};
 
-/// How often each byte of a value may be read. Each level reads it once, and so does each variant of
-/// an untagged enum that is tried.
+/// How often each byte of a value may be read. Each level reads it once, and so does each variant of an
+/// untagged enum that is tried. This is an average, and values that exceed it are rejected.
 const READS_OF_A_BYTE_MAX: usize = 128;
 /// The work that every value may cause, however short it is.
 const FREE_WORK: usize = 1 << 20;

@@ -8,10 +8,11 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, Fil
 
 use crate::ContractError;
 
-/// The encoded descriptors of one contract.
+/// Maximum size of a contract's encoded descriptors. A larger contract is rejected.
 const DESCRIPTOR_BYTES_MAX: usize = 16 << 20;
 
-/// The chains of public imports in them. prost-reflect follows each chain, also in a circle.
+/// Maximum chains of public imports in a contract's descriptors, since prost-reflect follows each chain, even
+/// a cyclic one. A contract with more is rejected.
 const PUBLIC_IMPORTS_MAX: usize = 1000;
 
 /// The pool of an encoded `FileDescriptorSet`.

@@ -16,7 +16,8 @@ use crate::{
 
 /// Lists, maps, tuples and newtypes within each other. What lies deeper is any JSON.
 const TYPE_DEPTH_MAX: usize = 32;
-/// The work for one contract: a step is a type, a field, a variant or 64 bytes of text.
+/// The work for one contract: a step is a type, a field, a variant or 64 bytes of text. A contract that needs
+/// more is rejected.
 pub(crate) const TYPE_STEPS_MAX: usize = 200_000;
 
 /// Reads the schemas of one description. Fields and variants have no numbers yet.

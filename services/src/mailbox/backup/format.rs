@@ -18,7 +18,7 @@ use crate::mailbox::{
 const FORMAT: u64 = 1;
 /// How a backup of any format begins. The number of its format follows.
 const MAGIC: &str = r#"{"header":{"qmesh_mailbox_backup":"#;
-/// The longest line in bytes. It has room for the largest payload in base64.
+/// The longest line in bytes. It has room for the largest payload in base64. Longer lines are rejected.
 const LINE_BYTES_MAX: u64 = 6 << 20;
 /// The length of what [`ending`] returns.
 const ENDING_BYTES: usize = r#","checksum":"0123456789abcdef"}"#.len() + 1;

@@ -20,7 +20,7 @@ pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
 /// The most bytes of a page as JSON, which takes up to six for one.
 const PAGE_TEXT_BYTES_MAX: usize = 32 << 20;
 const PIECE_BYTES: usize = 256 << 10;
-/// How long an instance may take for one page.
+/// Timeout for one page. After it, the page is requested again.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(60);
 /// After this time, a page takes no further mailbox: each may have to be read from a shared store first.
 pub(super) const PAGE_TIME: Duration = Duration::from_secs(1);

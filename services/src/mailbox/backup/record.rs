@@ -16,7 +16,7 @@ use crate::{
 
 /// No clock comes near this, and PostgreSQL keeps the order of numbers up to it.
 const LATEST_AT: u64 = 1 << 62;
-/// The longest sender, and the longest reason of a dead letter, in bytes.
+/// The longest sender, and the longest reason of a dead letter, in bytes. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 1024;
 
 /// One row of a mailbox.

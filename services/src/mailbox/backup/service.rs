@@ -25,9 +25,9 @@ use crate::{
     topics,
 };
 
-/// How many pages an instance reads or writes at a time.
+/// How many pages an instance reads or writes at a time. The rest wait.
 const PAGES_MAX: usize = 4;
-/// How many names of mailboxes one answer lists.
+/// How many names of mailboxes one answer lists. The rest take a further call.
 const NAMES_MAX: usize = 8192;
 
 /// The state of the service.

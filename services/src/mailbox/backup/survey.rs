@@ -19,7 +19,8 @@ use crate::mailbox::{
     members::rank,
 };
 
-/// How long after its mailboxes an instance may begin to serve backups.
+/// Time to wait for an instance that serves mailboxes but no backups yet. After it, the operation fails with
+/// an error that names the node.
 const LAG_MAX: Duration = Duration::from_secs(3);
 /// The pause before the instances are asked again.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -24,7 +24,8 @@ use crate::mailbox::{
     mailbox_state::{MailboxState, SETTINGS},
 };
 
-/// For how many mailboxes an instance keeps a checkpoint.
+/// Maximum mailboxes for which an instance keeps an import checkpoint. Without a checkpoint, a repeated
+/// import restores acknowledged messages.
 const CHECKPOINTS_MAX: usize = 100_000;
 
 /// Checkpoints of the latest import. They are void once the store may have lost what they stand for: after

@@ -16,11 +16,13 @@ use tokio::{
 
 use crate::mailbox::{MailboxClient, MailboxError, Message, Receipt};
 
-/// How many messages and bytes share a call. With several small calls, the sender, the instance and the disk work at
-/// the same time.
+/// Maximum concurrent sends batched into one call. With several small calls, the sender, the instance and the
+/// disk work in parallel.
 const CALL_MESSAGES: usize = 64;
+/// Maximum bytes of concurrent sends batched into one call.
 const CALL_BYTES: usize = 64 << 10;
-/// How many shared calls may be under way. Dropping a send does not cancel its shared call.
+/// Maximum batched calls in flight from a client to one mailbox, since dropping a send does not cancel its
+/// batch. Further sends use calls of their own.
 const SHARED_CALLS_MAX: usize = 256;
 
 /// The sends to one mailbox at one instance.

@@ -19,11 +19,12 @@ use crate::{
 
 /// How many calls may be under way. Each worker that waits for a message has one.
 const QUEUE: usize = 8192;
-/// How many messages one fetch may ask for.
+/// Maximum messages per fetch. Larger requests are rejected.
 const FETCHED_MAX: u32 = 256;
-/// An answer takes no further message past this size, so that it fits into a message of NATS.
+/// Size at which a reply takes no further messages, so that it fits into a NATS message. The remaining
+/// messages are released.
 const BATCH_BYTES_MAX: usize = 1000 << 10;
-/// The largest message as JSON, which fits into the answer of a call.
+/// Maximum size of one message as JSON, so that it fits into a reply. Delivery of a larger message fails.
 const FETCHED_BYTES_MAX: usize = 4090 << 10;
 /// How long before the end of its call a fetch stops waiting, or else a quarter of the call's time.
 const ANSWER_TIME: Duration = Duration::from_secs(1);

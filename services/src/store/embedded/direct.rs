@@ -19,7 +19,7 @@ use rustix::{
 
 use super::file::PAGE_BYTES;
 
-/// How many bytes are gathered at most.
+/// Maximum bytes of pages buffered for direct writes. Beyond it, they are written early.
 const GATHERED_BYTES_MAX: usize = 8 << 20;
 /// Shorter runs of pages go through the cache, from where the sync writes them all at once.
 const RUN_BYTES_MIN: usize = 32 << 10;

@@ -16,7 +16,7 @@ use crate::{
     store::{Batch, Change, RowKey, StoreError},
 };
 
-/// How many damaged rows a [`Verification`] names.
+/// How many damaged rows a [`Verification`] names. The rest are counted.
 const LISTED_ROWS_MAX: usize = 100;
 /// Salvage writes its rows in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;

@@ -17,7 +17,7 @@ use super::{
     tls::{self, Mode},
 };
 
-/// How long it may take to tell the server that a connection ends.
+/// Timeout for closing a connection gracefully. After it, the connection is dropped.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
 /// A connection. It ends when it is dropped.

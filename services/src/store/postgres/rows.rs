@@ -13,7 +13,7 @@ use tokio_postgres::{
 
 use crate::store::{Applied, Batch, Change, Row, RowKey, Seq};
 
-/// How many rows a page has.
+/// Maximum rows loaded in one transaction. The next transaction continues from there.
 pub(super) const PAGE_ROWS_MAX: usize = 4096;
 
 /// One step through the index for each mailbox. It also forgets the holders of empty mailboxes, and the commit

@@ -24,12 +24,13 @@ use tokio_postgres::{
 use super::{connection::Connection, failure::Failure, settings::Settings, tables};
 use crate::store::StoreError;
 
-/// How long the database may take for one transaction.
+/// Timeout for one transaction. After it, the node reconnects.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// For how long after its first failure a transaction is tried again.
+/// Time after its first failure for which a transaction is retried. After it, the service restarts.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// The second attempt follows at once. Then the pause doubles from this one.
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
+/// Maximum backoff between attempts of a transaction.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// For how long the counter of an idle session surely stays. It is deleted after an hour.

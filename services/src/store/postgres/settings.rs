@@ -21,7 +21,9 @@ const DEFAULT_PORT: u16 = 5432;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `tcp_user_timeout`. The defaults of keepalive add up to about the same.
 const SILENCE: Duration = Duration::from_secs(10);
+/// Default idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
+/// Default interval between TCP keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_COUNT: u32 = 3;
 

@@ -6,7 +6,7 @@ use crate::topics::{
     table::{Offer, Place, Table},
 };
 
-/// How many nodes may pass a message on, each because its member had left.
+/// How many nodes may pass a message on, each because its member had left. It is then dropped and counted.
 const HOPS_MAX: u8 = 16;
 
 impl Table {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::topics::{Message, Subscribe, TopicError, matches};
 
-/// How many last values a node keeps.
+/// Maximum last values per node. Beyond it, the message is not published.
 const LAST_VALUES_MAX: usize = 10_000;
-/// How many bytes they may have together.
+/// Maximum total size of a node's last values. Beyond it, the message is not published.
 const LAST_BYTES_MAX: usize = 16 << 20;
 
 /// The last values by topic.

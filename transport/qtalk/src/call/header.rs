@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, Serializer, de::Error as _, ser::SerializeSt
 use super::{FrameError, frame};
 use crate::{Codec, CodecError, UnknownName};
 
-/// The longest header of a call.
+/// Maximum size of a call header. A larger one fails the call before memory is allocated.
 pub(super) const CALL_HEADER_BYTES_MAX: usize = 4096;
 
 /// How the keys of headers are spelled.

@@ -13,9 +13,10 @@ use super::{
 };
 use crate::{Channel, ChannelReader};
 
-/// The longest pause in the rest of a refused frame.
+/// Maximum gap in the remainder of a rejected frame, which is discarded so that a Go caller gets to read the
+/// error. After it, or after `request_timeout`, the channel is closed.
 const REST_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The longest text of an error that a handler returns.
+/// Maximum length of a handler's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
 /// A call that still needs an answer, and the error that it gets.

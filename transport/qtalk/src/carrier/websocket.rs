@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{Address, HostPort, address::is_loopback};
 use crate::{Config, Session};
 
-/// Room for the header of a packet, and for the small messages that a peer may put beside it.
+/// Room for the header of a packet, and for the small messages that a peer may put beside it. A message
+/// larger than the packet size plus this allowance closes the session.
 const EXTRA_BYTES: usize = 4 << 10;
 
 /// Decides whether a request may become a WebSocket. The second argument says whether the request came as

@@ -15,7 +15,8 @@ use super::{Machine, SessionError, carrier::Carrier, shared::Shared};
 
 /// How often the machine hears of time, while it needs to.
 const TICK: Duration = Duration::from_millis(250);
-/// How long one direction of the byte stream goes on after the other has ended.
+/// How long one direction of the byte stream goes on after the other has ended. After `close`, this extends
+/// to `close_timeout` while the peer is still sending.
 const PARTING_TIME_MAX: Duration = Duration::from_secs(1);
 /// After this many reads, other tasks get a turn.
 const READS_PER_TURN: usize = 64;

@@ -7,11 +7,12 @@ use crate::Config;
 
 /// The packet sizes that a peer may advertise.
 pub(super) const PACKET_SIZES: RangeInclusive<u32> = 9..=1 << 31;
-/// The longest DATA in either direction, whatever is advertised.
+/// The longest DATA in either direction, whatever is advertised. Longer writes are split.
 const PACKET_BYTES_MAX: u32 = 16 << 20;
 /// The window that a channel has without the shared bytes.
 const OWN_WINDOW_BYTES: u32 = 8 << 10;
-/// How long a write waits for a window that holds all of it.
+/// How long a write waits for a window that holds all of it. The write is then split, unless the peer's first
+/// window was [`JS_WINDOW_BYTES`].
 const WHOLE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The first window of qtalk-js, which cannot read a frame that was split.
 const JS_WINDOW_BYTES: u32 = 1 << 30;

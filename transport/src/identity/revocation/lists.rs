@@ -6,9 +6,9 @@
 
 use super::{OwnerKey, RevocationList, Revoked, RevokedOwner};
 
-/// How many lists of one authority are believed at a time.
+/// Maximum revocation lists trusted per CA when none contains another. The oldest is evicted with a warning.
 const LISTS_MAX: usize = 4;
-/// How many numbers of lists are remembered that need not be fetched again.
+/// Maximum list ids to track as already fetched. The oldest is evicted, and may be fetched again.
 const READ_MAX: usize = 64;
 
 /// The lists of one authority, the newest last.

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 
-/// How many of the carried sessions one node may have dialled.
+/// Maximum relayed sessions dialled by one node. Further ones are rejected and counted.
 const PER_DIALLER_MAX: usize = 128;
 
 /// The sessions that a node carries for others.

@@ -15,7 +15,8 @@ pub(crate) struct IdleDenial<'a> {
     methods: &'a [&'a str],
 }
 
-/// How many letters of a service's name may be wrong. Two swapped letters count as one.
+/// Maximum edit distance at which a node warns about a probably misspelt service name in a deny rule. A
+/// transposition counts as one edit.
 const ERRORS_MAX: usize = 1;
 
 /// A service of this node, and the names of its methods.

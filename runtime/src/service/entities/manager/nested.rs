@@ -18,9 +18,11 @@ use crate::{
     task::{self, Executor},
 };
 
-/// How many last jobs in a row may activate entities on a node that stops.
+/// Maximum chain of `stopping` hooks that activate further entities during shutdown. Beyond it, calls are
+/// *not executed: too many hops*.
 pub(super) const DEPTH_MAX: u32 = 8;
-/// How long all such activations together may wait for other instances, which stop too.
+/// Total time that activations during shutdown wait for other instances that are also shutting down. After
+/// it, calls are *not executed: deadline exceeded*.
 const OTHERS_MAX: Duration = Duration::from_secs(2);
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {

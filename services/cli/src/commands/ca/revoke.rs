@@ -36,7 +36,7 @@ pub(super) struct Args {
 
 /// The name of this command in the mesh.
 const GUEST: &str = "ca";
-/// How long the mesh may take until all nodes have the list.
+/// Time to wait until all nodes have the revocation list. After it, the command lists the nodes that lack it.
 const SPREAD_MAX: Duration = Duration::from_secs(5);
 /// How often the nodes are asked whether they have it.
 const PACE: Duration = Duration::from_millis(100);

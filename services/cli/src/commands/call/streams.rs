@@ -14,7 +14,7 @@ use crate::{
     output::{OutputFormat, Printer},
 };
 
-/// How long a call goes on after its input broke, since the service may still answer.
+/// Time for the service to reply after standard input failed. After it, the call is cancelled.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// What to do if the items came as one array.

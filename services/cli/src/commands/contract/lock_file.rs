@@ -12,7 +12,7 @@ use crate::exit::{Exit, Problem};
 
 /// The file that is meant if none is named.
 pub(super) const USUAL_NAME: &str = "contracts.lock";
-/// The size of a lock file.
+/// Maximum size of `contracts.lock`. A larger file is not read.
 const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// A lock file that no other `qmesh` replaces for as long as this value lives.

@@ -6,8 +6,9 @@ use qmesh::{EventsAnswer, Failure, Happened};
 
 /// How many events one question asks of all nodes together.
 const ASKED_MAX: usize = 8192;
-/// How many events a question asks of one node.
+/// Minimum events requested from one node per query.
 const SHARE_MIN: usize = 16;
+/// Maximum events requested from one node per query.
 const SHARE_MAX: usize = 1024;
 
 /// How far each node was read.

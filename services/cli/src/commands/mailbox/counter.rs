@@ -23,6 +23,7 @@ use crate::{
 const START: &str = "qmesh mailbox serve";
 /// How long a command follows a mailbox that moves.
 pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+/// Delay before a mailbox that is moving is queried again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Which node to ask first, and as whom.

@@ -14,9 +14,11 @@ use crate::{
 const WIDTH: usize = 80;
 /// Narrower ones show neither bars nor nodes.
 const NARROW: usize = 60;
-/// The widest that the tree and the names of nodes become; the narrowest bars.
+/// Maximum width of the span tree, in columns.
 const LABEL_MAX: usize = 34;
+/// Maximum width of node names, in columns.
 const NODE_MAX: usize = 12;
+/// Minimum width of the bars, in columns.
 const BARS_MIN: usize = 12;
 
 /// A span in its place.

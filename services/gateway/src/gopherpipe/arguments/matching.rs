@@ -12,8 +12,8 @@ use crate::gopherpipe::{
     names::{self, GoName},
 };
 
-/// How many names of fields one argument may have compared. A gob can pair each of its types with each type of
-/// the contract.
+/// How many names of fields one argument may have compared. A gob can pair each of its types with each type
+/// of the contract. Beyond it, the caller gets an Error frame.
 const GOB_MATCHES_MAX: usize = 100_000;
 
 /// The pairs of types that one argument has had.

@@ -8,9 +8,10 @@ use std::collections::{HashMap, HashSet};
 use qmesh::description::Description;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The bytes of different descriptions that one caller may publish in the life of a node.
+/// Maximum size of the distinct descriptions that one caller publishes during the gateway's lifetime. Further
+/// new descriptions are rejected.
 const CALLER_DESCRIPTIONS_BYTES_MAX: usize = 128 << 10;
-/// The same, for all callers together.
+/// Maximum size of the distinct descriptions of all callers. Further new descriptions are rejected.
 const DESCRIPTIONS_BYTES_MAX: usize = 2 << 20;
 /// What a table counts for a method beside its signature, rounded up.
 const METHOD_BYTES: usize = 32;

@@ -18,15 +18,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{PeerMethod, method::excerpt, values::Converter};
 
-/// The most values that a function returns.
+/// Maximum values that a function may return. With more, the call is *unknown: too large*.
 const RETURN_VALUES_MAX: usize = 64;
-/// The most bytes of these values together.
+/// Maximum total size of a function's return values. Beyond it, the call is *unknown: too large*.
 const RETURN_BYTES_MAX: usize = 16 << 20;
-/// The most bytes of a peer's error text.
+/// Maximum length of a peer's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
-/// How long a peer may take for a one-way send, which has no deadline.
+/// Timeout for a one-way send to a peer, which has no deadline of its own. After it, the channel is closed.
 const ONE_WAY_MAX: Duration = Duration::from_secs(60);
-/// How long a peer has to take the frame that says that its stream was cut.
+/// Timeout for sending the frame that reports an aborted upload. After it, the channel is closed.
 const CUT_NOTICE_MAX: Duration = Duration::from_secs(1);
 
 /// The frames that a peer sends after Continue, while the caller's stream goes to the peer.

@@ -7,11 +7,11 @@ use qmesh::description::{Description, MethodDescription, ParameterDescription, T
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The most bytes of a selector.
+/// Maximum length of a published selector. Longer ones are rejected.
 const SELECTOR_BYTES_MAX: usize = 256;
-/// The most bytes of the name of a method or a parameter.
+/// Maximum length of a method or parameter name. Longer ones are rejected.
 const NAME_BYTES_MAX: usize = 64;
-/// The most named parameters of a method.
+/// Maximum named parameters per method. A method with more is rejected.
 const PARAMETERS_MAX: usize = 32;
 
 /// The name of the parameter that has all arguments of a method without named parameters.

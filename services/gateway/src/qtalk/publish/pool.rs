@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{PeerMethod, exchange};
 
-/// How many peers a call is offered to.
+/// Maximum peers of one node that a call is offered to before it fails as *not executed*.
 const OFFERS_MAX: usize = 8;
 
 /// The handler of a published service. Clones are the same pool.

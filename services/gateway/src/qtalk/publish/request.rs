@@ -11,11 +11,12 @@ use tokio_util::task::TaskTracker;
 use super::{Offer, PeerMethod, Publication, method::excerpt};
 use crate::shared::Shared;
 
-/// The most services that one session publishes.
+/// Maximum services published by one session. Further ones are rejected.
 const SESSION_SERVICES_MAX: usize = 8;
-/// The most bytes of the arguments of `qmesh.Publish`, as JSON.
+/// Maximum size of the arguments of `qmesh.Publish` as JSON. Larger requests are rejected.
 const PUBLISH_BYTES_MAX: usize = 64 << 10;
-/// How long the answer waits for the gateway to know the new methods.
+/// Time that `qmesh.Publish` waits for the new methods to appear in the catalog. After it, the call replies
+/// anyway.
 const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// What one session has published, by the names of the services.

@@ -149,24 +149,3 @@ fn writers_wait_for_a_full_output_and_take_turns() {
     assert!(machine.take_output().len() < (256 + 33) << 10);
     assert_eq!(messages(&machine.take_output())[1], Message::Data { recipient: 8, length: 1 });
 }
-
-#[test]
-fn the_page_of_limits_has_the_defaults() {
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md"));
-    let section = page.split("\n## ").find(|section| section.starts_with("qtalk's qmux")).unwrap();
-    let config = Config::default();
-    let (size, time) =
-        (|bytes: u32| format!("{} MiB", bytes >> 20), |time| format!("{time:?}").replace('s', " s"));
-    for (field, default) in [
-        ("window_bytes_max", format!("up to {}", size(config.window_bytes_max))),
-        ("shared_window_bytes", size(config.shared_window_bytes)),
-        ("packet_bytes_max", size(config.packet_bytes_max)),
-        ("channels_max", config.channels_max.to_string()),
-        ("accept_queue_max", config.accept_queue_max.to_string()),
-        ("stall_timeout", time(config.stall_timeout)),
-        ("close_timeout", time(config.close_timeout)),
-    ] {
-        let row = section.lines().find(|row| row.contains(&format!("`Config::{field}`"))).expect(field);
-        assert!(row.contains(&format!("| {default}")), "{row}");
-    }
-}
