@@ -52,5 +52,9 @@ pub(crate) static SYSTEMS: &[Entry] = &[
     Entry::of::<nats::Nats>().needing("nats-server"),
     Entry::of::<ractor::Ractor>(),
     #[cfg(feature = "peers")]
-    Entry::of_package("qmesh-bench-cluster", "ractor_cluster", &["S1", "S2", "S3", "S4", "S5", "S10"]),
+    Entry::of_package(
+        "qmesh-bench-cluster",
+        "ractor_cluster",
+        &["latency", "calls64", "calls256", "calls16k", "oneway", "oneway8"],
+    ),
 ];

@@ -6,10 +6,26 @@ use serde_json::Value;
 
 /// The systems and scenarios of this test: one of each shape.
 const CELLS: [(&str, &[&str]); 4] = [
-    ("qtalk", &["S1"]),
-    ("qmesh-unix", &["S1", "S5", "S6", "S9", "S10", "S12", "flood"]),
-    ("qmesh", &["S1", "S5", "S6", "S8-start", "S9", "S10", "S11-channel", "S12", "flood"]),
-    ("quinn-pipelined", &["S1", "S5", "S6", "S9", "S10", "S11-channel", "S12", "flood"]),
+    ("qtalk", &["latency"]),
+    ("qmesh-unix", &["latency", "oneway", "items", "mixed", "oneway8", "balanced", "flood"]),
+    (
+        "qmesh",
+        &[
+            "latency",
+            "oneway",
+            "items",
+            "local-start",
+            "mixed",
+            "oneway8",
+            "idle-channel",
+            "balanced",
+            "flood",
+        ],
+    ),
+    (
+        "quinn-pipelined",
+        &["latency", "oneway", "items", "mixed", "oneway8", "idle-channel", "balanced", "flood"],
+    ),
 ];
 
 #[test]
@@ -23,7 +39,7 @@ fn cells_are_measured_and_the_json_comes_last() {
             "-o=json",
             "--only=qmesh,qmesh-unix,qtalk,quinn-pipelined",
         ])
-        .arg("--scenarios=S1,S5,S6,S8-start,S9,S10,S11-channel,S12,flood")
+        .arg("--scenarios=latency,oneway,items,local-start,mixed,oneway8,idle-channel,balanced,flood")
         .arg("--write")
         .arg(folder.path())
         .output()
@@ -46,10 +62,10 @@ fn cells_are_measured_and_the_json_comes_last() {
 
 fn check(cell: &Value) {
     let scenario = cell["scenario"].as_str().unwrap_or_default();
-    let done = if scenario.starts_with("S11") { "idle_kb" } else { "ops_per_s" };
+    let done = if scenario.starts_with("idle") { "idle_kb" } else { "ops_per_s" };
     assert!(cell[done].as_f64() > Some(0.0), "{cell}");
     assert!(cell["rss_mb"].as_f64() > Some(0.0), "{cell}");
-    assert_eq!(cell["p99_us"].is_number(), ["S1", "S9", "S12"].contains(&scenario), "{cell}");
+    assert_eq!(cell["p99_us"].is_number(), ["latency", "mixed", "balanced"].contains(&scenario), "{cell}");
     if let Some(sent) = cell["sent"].as_u64() {
         assert!(sent > 0 && cell["received"] == sent && cell["order_breaks"] == 0, "{cell}");
     }

@@ -46,7 +46,8 @@ fn main() -> Result<()> {
 impl System for RactorCluster {
     const NAME: &'static str = "ractor_cluster";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4", "S5", "S10"];
+    const SCENARIOS: &'static [&'static str] =
+        &["latency", "calls64", "calls256", "calls16k", "oneway", "oneway8"];
     type Client = Caller;
 
     async fn serve(host: Host) -> Result<()> {

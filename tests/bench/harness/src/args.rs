@@ -32,7 +32,7 @@ pub(crate) struct Compare {
     /// The systems to measure, separated by commas [default: all]
     #[arg(long, value_name = "SYSTEMS", value_delimiter = ',')]
     pub(crate) only: Vec<String>,
-    /// The scenarios to measure, separated by commas; S7 includes S7-6400 [default: all]
+    /// The scenarios to measure, separated by commas; `bulk` includes `bulk-6400` [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) scenarios: Vec<String>,
     /// For how many seconds each round measures a cell; the systems take turns each second
@@ -102,12 +102,12 @@ mod tests {
             "bench",
             "compare",
             "--only=tonic-mtls,quinn-pipelined",
-            "--scenarios=s1,S5",
+            "--scenarios=latency,oneway",
             "-o=json",
         ]);
         let Command::Compare(compare) = args.command else { panic!("not a comparison") };
         assert_eq!(compare.only, ["tonic-mtls", "quinn-pipelined"]);
-        assert_eq!(compare.scenarios, ["s1", "S5"]);
+        assert_eq!(compare.scenarios, ["latency", "oneway"]);
         assert_eq!(compare.output, Output::Json);
         assert_eq!(compare.secs.get(), 3);
     }

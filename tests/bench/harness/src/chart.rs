@@ -83,14 +83,14 @@ mod tests {
             delivery: None,
         };
         let cells = [
-            cell(SUBJECT, "S2", Some(50_000.0)),
-            cell("peer", "S2", Some(100_000.0)),
-            cell(SUBJECT, "S11-session", None),
+            cell(SUBJECT, "calls64", Some(50_000.0)),
+            cell("peer", "calls64", Some(100_000.0)),
+            cell(SUBJECT, "idle-session", None),
             cell(SUBJECT, "flood", Some(100.0)),
         ];
         let svg = draw(&cells);
         assert!(svg.contains("width=\"320.0\"") && svg.contains("width=\"640.0\""), "{svg}");
-        assert!(svg.contains(">50.0k<") && !svg.contains("S11"), "{svg}");
+        assert!(svg.contains(">50.0k<") && !svg.contains("idle"), "{svg}");
         assert_eq!(svg.matches("<rect").count(), 2);
     }
 }

@@ -19,19 +19,30 @@ const GRPC: &str = "tonic-mtls";
 
 /// For each scenario, two shares of the rate of [`LIMIT`]: the least that qmesh has to reach, and the aim.
 const SHARES_OF_LIMIT: [(&str, f64, f64); 8] = [
-    ("S2", 0.72, 0.8),
-    ("S3", 0.62, 0.7),
-    ("S4", 0.8, 0.9),
-    ("S5", 0.6, 0.8),
-    ("S6", 0.72, 0.9),
-    ("S7-6400", 0.78, 0.9),
-    ("S10", 0.6, 0.8),
-    ("S12", 0.8, 0.9),
+    ("calls64", 0.72, 0.8),
+    ("calls256", 0.62, 0.7),
+    ("calls16k", 0.8, 0.9),
+    ("oneway", 0.6, 0.8),
+    ("items", 0.72, 0.9),
+    ("bulk-6400", 0.78, 0.9),
+    ("oneway8", 0.6, 0.8),
+    ("balanced", 0.8, 0.9),
 ];
 /// The scenarios in which [`UNIX`] has to be ahead of [`GRPC`]: all that measure a rate between processes.
 /// Neither system has a packet size, and in a flood the receiver sets the rate.
-const AHEAD_ON_ONE_HOST: [&str; 11] =
-    ["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S9-alone", "S9", "S10", "S12"];
+const AHEAD_ON_ONE_HOST: [&str; 11] = [
+    "latency",
+    "calls64",
+    "calls256",
+    "calls16k",
+    "oneway",
+    "items",
+    "bulk",
+    "mixed-alone",
+    "mixed",
+    "oneway8",
+    "balanced",
+];
 
 /// One goal.
 pub(crate) struct Goal {
@@ -98,16 +109,16 @@ fn goals() -> Vec<Goal> {
     let peer = |system, scenario, figure| Mark { system, scenario, figure };
     let own = |scenario, figure| Mark { system: SUBJECT, scenario, figure };
     let mut goals = vec![
-        goal("S1", P50, Most(1.2, peer(LIMIT, "S1", P50))),
-        goal("S1", P50, Most(1.1, peer(LIMIT, "S1", P50))),
-        goal("S1", Cpu, Most(1.15, peer(LIMIT, "S1", Cpu))),
+        goal("latency", P50, Most(1.2, peer(LIMIT, "latency", P50))),
+        goal("latency", P50, Most(1.1, peer(LIMIT, "latency", P50))),
+        goal("latency", Cpu, Most(1.15, peer(LIMIT, "latency", Cpu))),
     ];
     for (scenario, least, aim) in SHARES_OF_LIMIT {
         goals.extend(
             [least, aim].map(|share| goal(scenario, Rate, Least(share, peer(LIMIT, scenario, Rate)))),
         );
     }
-    for (scenario, above_tonic) in [("S2", 6.0), ("S3", 8.0)] {
+    for (scenario, above_tonic) in [("calls64", 6.0), ("calls256", 8.0)] {
         goals.extend([
             goal(scenario, Rate, Least(above_tonic, peer(GRPC, scenario, Rate))),
             goal(scenario, Rate, Least(1.5, peer("tarpc", scenario, Rate))),
@@ -115,32 +126,32 @@ fn goals() -> Vec<Goal> {
         ]);
     }
     goals.extend([
-        goal("S4", Rate, Least(1.8, peer(GRPC, "S4", Rate))),
-        goal("S5", Rate, Least(4.0, peer("nats", "S5", Rate))),
-        goal("S5", Rate, Least(15.0, peer("ractor_cluster", "S5", Rate))),
-        goal("S5-6400", Rate, Least(0.8, peer(GRPC, "S5-6400", Rate))),
-        goal("S6", Rate, Least(1.0, peer(GRPC, "S6", Rate))),
-        goal("S6-6400", Rate, Least(0.9, peer(GRPC, "S6-6400", Rate))),
-        goal("S7", Rate, Least(0.8, peer(LIMIT, "S7", Rate))),
-        goal("S7-6400", Rate, Least(1.0, peer(GRPC, "S7-6400", Rate))),
-        goal("S7-auto", Rate, Least(0.9, own("S7-6400", Rate))),
-        goal("S8", P50, Above(1.0, peer("ractor", "S8", P50))),
-        goal("S8-oneway", Rate, Least(0.5, peer("ractor", "S8-oneway", Rate))),
-        goal("S9", P99, Most(3.0, own("S9-alone", P99))),
-        goal("S10", Rate, Least(0.9, own("S5", Rate))),
-        goal("S11-session", IdleKb, Within(50.0)),
-        goal("S11-channel", IdleKb, Within(12.0)),
-        goal("S11-service", IdleKb, Within(12.0)),
+        goal("calls16k", Rate, Least(1.8, peer(GRPC, "calls16k", Rate))),
+        goal("oneway", Rate, Least(4.0, peer("nats", "oneway", Rate))),
+        goal("oneway", Rate, Least(15.0, peer("ractor_cluster", "oneway", Rate))),
+        goal("oneway-6400", Rate, Least(0.8, peer(GRPC, "oneway-6400", Rate))),
+        goal("items", Rate, Least(1.0, peer(GRPC, "items", Rate))),
+        goal("items-6400", Rate, Least(0.9, peer(GRPC, "items-6400", Rate))),
+        goal("bulk", Rate, Least(0.8, peer(LIMIT, "bulk", Rate))),
+        goal("bulk-6400", Rate, Least(1.0, peer(GRPC, "bulk-6400", Rate))),
+        goal("bulk-auto", Rate, Least(0.9, own("bulk-6400", Rate))),
+        goal("local", P50, Above(1.0, peer("ractor", "local", P50))),
+        goal("local-oneway", Rate, Least(0.5, peer("ractor", "local-oneway", Rate))),
+        goal("mixed", P99, Most(3.0, own("mixed-alone", P99))),
+        goal("oneway8", Rate, Least(0.9, own("oneway", Rate))),
+        goal("idle-session", IdleKb, Within(50.0)),
+        goal("idle-channel", IdleKb, Within(12.0)),
+        goal("idle-service", IdleKb, Within(12.0)),
         goal("flood", SenderGrowthMb, Within(20.0)),
         goal("flood", ReceiverGrowthMb, Within(20.0)),
         goal("flood", Lost, Within(0.0)),
         goal("flood", OrderBreaks, Within(0.0)),
     ]);
     let on_one_host = [
-        goal("S1", P50, Most(1.5, peer("tcp-pipelined", "S1", P50))),
-        goal("S2", Rate, Least(1.3, own("S2", Rate))),
-        goal("S3", Rate, Least(1.3, own("S3", Rate))),
-        goal("S7", Rate, Least(0.7, peer("tcp-pipelined", "S7", Rate))),
+        goal("latency", P50, Most(1.5, peer("tcp-pipelined", "latency", P50))),
+        goal("calls64", Rate, Least(1.3, own("calls64", Rate))),
+        goal("calls256", Rate, Least(1.3, own("calls256", Rate))),
+        goal("bulk", Rate, Least(0.7, peer("tcp-pipelined", "bulk", Rate))),
     ];
     let ahead =
         AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, Least(1.0, peer(GRPC, scenario, Rate))));
@@ -148,10 +159,10 @@ fn goals() -> Vec<Goal> {
     for system in GATEWAYS {
         let share =
             |scenario| Goal { system, ..goal(scenario, Rate, Least(0.7, peer(GRPC, scenario, Rate))) };
-        goals.extend(["S1", "S2", "S3", "S4"].map(share));
+        goals.extend(["latency", "calls64", "calls256", "calls16k"].map(share));
     }
-    goals.push(Goal { system: GRAPHQL, ..goal("S2", Rate, Reaches(20_000.0)) });
-    goals.push(Goal { system: QTALK, ..goal("S2", Rate, Reaches(50_000.0)) });
+    goals.push(Goal { system: GRAPHQL, ..goal("calls64", Rate, Reaches(20_000.0)) });
+    goals.push(Goal { system: QTALK, ..goal("calls64", Rate, Reaches(50_000.0)) });
     goals
         .sort_by_key(|goal| (goal.system, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario)));
     goals
@@ -270,19 +281,22 @@ mod tests {
     #[test]
     fn a_ratio_is_reached_or_not_or_not_measured() {
         let rate = |ops_per_s| Figures { ops_per_s: Some(ops_per_s), ..Figures::default() };
-        let cells =
-            [cell(SUBJECT, "S5", rate(40.0)), cell(LIMIT, "S5", rate(80.0)), cell("nats", "S5", rate(10.0))];
-        let s5 = verdicts(&cells, "S5");
-        assert_eq!(s5[0], (format!("ops/s at least 0.6 x {LIMIT}"), Some((0.5, false))));
-        assert_eq!(s5[1], (format!("ops/s at least 0.8 x {LIMIT}"), Some((0.5, false))));
-        assert_eq!(s5[2].1, Some((4.0, true)));
-        assert_eq!(s5[3].1, None);
+        let cells = [
+            cell(SUBJECT, "oneway", rate(40.0)),
+            cell(LIMIT, "oneway", rate(80.0)),
+            cell("nats", "oneway", rate(10.0)),
+        ];
+        let one_way = verdicts(&cells, "oneway");
+        assert_eq!(one_way[0], (format!("ops/s at least 0.6 x {LIMIT}"), Some((0.5, false))));
+        assert_eq!(one_way[1], (format!("ops/s at least 0.8 x {LIMIT}"), Some((0.5, false))));
+        assert_eq!(one_way[2].1, Some((4.0, true)));
+        assert_eq!(one_way[3].1, None);
     }
 
     #[test]
     fn a_tail_is_compared_with_its_own_middle() {
         let figures = Figures { p50_us: Some(10.0), p99_us: Some(31.0), ..Figures::default() };
-        let tail = verdicts(&[cell(SUBJECT, "S2", figures)], "S2").remove(4);
+        let tail = verdicts(&[cell(SUBJECT, "calls64", figures)], "calls64").remove(4);
         assert_eq!(tail, ("p99 at most 3 x its p50".to_owned(), Some((3.1, false))));
     }
 
@@ -291,7 +305,7 @@ mod tests {
         for (rate, is_enough) in [(19_999.0, false), (20_000.0, true)] {
             let figures = Figures { ops_per_s: Some(rate), ..Figures::default() };
             let goal = (format!("{GRAPHQL}: ops/s at least 20000"), Some((rate, is_enough)));
-            assert!(verdicts(&[cell(GRAPHQL, "S2", figures)], "S2").contains(&goal));
+            assert!(verdicts(&[cell(GRAPHQL, "calls64", figures)], "calls64").contains(&goal));
         }
     }
 

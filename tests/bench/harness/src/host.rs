@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn the_flows_of_a_server_add_up() {
         let folder = tempfile::tempdir().unwrap();
-        let host = Host::new(Certificates::open(folder.path()), scenarios::find("S10").unwrap());
+        let host = Host::new(Certificates::open(folder.path()), scenarios::find("oneway8").unwrap());
         let (mut one, mut other) = (host.counter(), host.counter());
         one.count(&0u64.to_le_bytes());
         other.count(&0u64.to_le_bytes());

@@ -180,7 +180,7 @@ mod tests {
 
     fn cell(system: &'static str, ops_per_s: f64, p50_us: Option<f64>) -> Cell {
         let figures = Figures { ops_per_s: Some(ops_per_s), p50_us, ..Figures::default() };
-        Cell { system, scenario: "S2", figures, delivery: None }
+        Cell { system, scenario: "calls64", figures, delivery: None }
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
     fn losses_and_disorder_are_told() {
         let delivery = Delivery { sent: 10, received: 9, order_breaks: 2 };
         let cells = [Cell { delivery: Some(delivery), ..cell("other", 1.0, None) }];
-        assert_eq!(remarks(&cells), ["S2 other: received 9 of 10 sent, 2 order breaks"]);
+        assert_eq!(remarks(&cells), ["calls64 other: received 9 of 10 sent, 2 order breaks"]);
     }
 
     #[test]

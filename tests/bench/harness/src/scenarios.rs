@@ -71,7 +71,7 @@ const ETHERNET: u16 = 1452;
 const JUMBO: u16 = 6400;
 /// How much larger than its payload a message may be.
 const OVERHEAD: usize = 64 * 1024;
-/// The size of the messages on the bulk stream of S9.
+/// The size of the messages on the bulk stream of `mixed`.
 const BULK: usize = 8 << 20;
 
 const UNARY: Scenario = Scenario {
@@ -93,88 +93,98 @@ const IDLE: Scenario = Scenario { callers: 1, ..UNARY };
 /// Every scenario, in the order of measurement.
 pub static SCENARIOS: &[Scenario] = &[
     Scenario {
-        id: "S1",
+        id: "latency",
         title: "unary 64 B, 1 caller, all processes on one core",
         callers: 1,
         placement: Placement::OneCore,
         ..UNARY
     },
-    Scenario { id: "S2", title: "unary 64 B, 64 callers on one connection", ..UNARY },
-    Scenario { id: "S3", title: "unary 64 B, 256 callers on one connection", callers: 256, ..UNARY },
+    Scenario { id: "calls64", title: "unary 64 B, 64 callers on one connection", ..UNARY },
+    Scenario { id: "calls256", title: "unary 64 B, 256 callers on one connection", callers: 256, ..UNARY },
     Scenario {
-        id: "S4",
+        id: "calls16k",
         title: "unary 16 KiB, 64 callers on one connection, MTU 6400",
         payload_bytes: 16 << 10,
         mtu: Some(JUMBO),
         ..UNARY
     },
-    Scenario { id: "S5", title: "one-way 64 B flat out, counted in order by the receiver", ..ONE_WAY },
-    Scenario { id: "S5-6400", title: "one-way 64 B flat out, MTU 6400", mtu: Some(JUMBO), ..ONE_WAY },
-    Scenario { id: "S6", title: "server stream of 100 B items", payload_bytes: 100, ..ITEMS },
+    Scenario { id: "oneway", title: "one-way 64 B flat out, counted in order by the receiver", ..ONE_WAY },
+    Scenario { id: "oneway-6400", title: "one-way 64 B flat out, MTU 6400", mtu: Some(JUMBO), ..ONE_WAY },
+    Scenario { id: "items", title: "server stream of 100 B items", payload_bytes: 100, ..ITEMS },
     Scenario {
-        id: "S6-6400",
+        id: "items-6400",
         title: "server stream of 100 B items, MTU 6400",
         payload_bytes: 100,
         mtu: Some(JUMBO),
         ..ITEMS
     },
-    Scenario { id: "S7", title: "bulk stream in 64 KiB chunks, MTU 1452", payload_bytes: 64 << 10, ..ITEMS },
     Scenario {
-        id: "S7-6400",
+        id: "bulk",
+        title: "bulk stream in 64 KiB chunks, MTU 1452",
+        payload_bytes: 64 << 10,
+        ..ITEMS
+    },
+    Scenario {
+        id: "bulk-6400",
         title: "bulk stream in 64 KiB chunks, MTU 6400",
         payload_bytes: 64 << 10,
         mtu: Some(JUMBO),
         ..ITEMS
     },
     Scenario {
-        id: "S7-auto",
+        id: "bulk-auto",
         title: "bulk stream in 64 KiB chunks, MTU not set",
         payload_bytes: 64 << 10,
         mtu: None,
         ..ITEMS
     },
-    Scenario { id: "S8", title: "in one node: call 64 B, 1 caller", ..IN_ONE_NODE },
+    Scenario { id: "local", title: "in one node: call 64 B, 1 caller", ..IN_ONE_NODE },
     Scenario {
-        id: "S8-oneway",
+        id: "local-oneway",
         title: "in one node: one-way 64 B flat out",
         shape: Shape::OneWay,
         ..IN_ONE_NODE
     },
     Scenario {
-        id: "S8-start",
+        id: "local-start",
         title: "in one node: start and stop of a service actor",
         shape: Shape::Starts,
         payload_bytes: 0,
         ..IN_ONE_NODE
     },
-    Scenario { id: "S9-alone", title: "unary 64 B, 64 callers, as S9 without its other stream", ..UNARY },
+    Scenario { id: "mixed-alone", title: "unary 64 B, 64 callers, without the other stream", ..UNARY },
     Scenario {
-        id: "S9",
+        id: "mixed",
         title: "unary 64 B, 64 callers, while one other stream moves 8 MiB messages",
         bulk_bytes: Some(BULK),
         ..UNARY
     },
-    Scenario { id: "S10", title: "one-way 64 B flat out, 8 senders to 8 services", callers: 8, ..ONE_WAY },
     Scenario {
-        id: "S11-session",
+        id: "oneway8",
+        title: "one-way 64 B flat out, 8 senders to 8 services",
+        callers: 8,
+        ..ONE_WAY
+    },
+    Scenario {
+        id: "idle-session",
         title: "memory of the server per idle session",
         shape: Shape::Idle(Resource::Session),
         ..IDLE
     },
     Scenario {
-        id: "S11-channel",
+        id: "idle-channel",
         title: "memory of the server per idle channel",
         shape: Shape::Idle(Resource::Channel),
         ..IDLE
     },
     Scenario {
-        id: "S11-service",
+        id: "idle-service",
         title: "memory of the server per idle service",
         shape: Shape::Idle(Resource::Service),
         ..IDLE
     },
     Scenario {
-        id: "S12",
+        id: "balanced",
         title: "unary 64 B, 64 callers spread over 3 server processes",
         servers: 3,
         ..UNARY
@@ -187,24 +197,40 @@ pub static SCENARIOS: &[Scenario] = &[
     },
 ];
 
+/// The groups of scenarios, each with a short alias that `--scenarios` also accepts.
+const ALIASES: [(&str, &str); 12] = [
+    ("latency", "S1"),
+    ("calls64", "S2"),
+    ("calls256", "S3"),
+    ("calls16k", "S4"),
+    ("oneway", "S5"),
+    ("items", "S6"),
+    ("bulk", "S7"),
+    ("local", "S8"),
+    ("mixed", "S9"),
+    ("oneway8", "S10"),
+    ("idle", "S11"),
+    ("balanced", "S12"),
+];
+
 /// The ids of the scenarios that every complete system can do over a network: calls, one-way
 /// messages and streams.
 pub const OVER_A_NETWORK: &[&str] = &[
-    "S1",
-    "S2",
-    "S3",
-    "S4",
-    "S5",
-    "S5-6400",
-    "S6",
-    "S6-6400",
-    "S7",
-    "S7-6400",
-    "S9-alone",
-    "S9",
-    "S10",
-    "S11-session",
-    "S12",
+    "latency",
+    "calls64",
+    "calls256",
+    "calls16k",
+    "oneway",
+    "oneway-6400",
+    "items",
+    "items-6400",
+    "bulk",
+    "bulk-6400",
+    "mixed-alone",
+    "mixed",
+    "oneway8",
+    "idle-session",
+    "balanced",
     "flood",
 ];
 
@@ -235,10 +261,12 @@ impl Scenario {
     }
 
     /// Whether `name` on the command line includes this scenario: it is the id, or the part of the
-    /// id before the dash.
+    /// id before the dash. That part may be given by its alias.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         let group = self.id.split('-').next().unwrap_or(self.id);
-        self.id.eq_ignore_ascii_case(name) || group.eq_ignore_ascii_case(name)
+        let alias = ALIASES.iter().find(|(of, _)| *of == group).map_or(group, |(_, alias)| *alias);
+        let aliased_id = self.id.replacen(group, alias, 1);
+        [self.id, group, aliased_id.as_str(), alias].iter().any(|each| each.eq_ignore_ascii_case(name))
     }
 }
 
@@ -251,11 +279,14 @@ mod tests {
         let named = |name: &str| -> Vec<_> {
             SCENARIOS.iter().filter(|scenario| scenario.is_named(name)).map(|scenario| scenario.id).collect()
         };
-        assert_eq!(named("s7"), ["S7", "S7-6400", "S7-auto"]);
-        assert_eq!(named("S8-oneway"), ["S8-oneway"]);
-        assert_eq!(named("S1"), ["S1"]);
+        assert_eq!(named("Bulk"), ["bulk", "bulk-6400", "bulk-auto"]);
+        assert_eq!(named("local-oneway"), ["local-oneway"]);
+        assert_eq!(named("latency"), ["latency"]);
         assert_eq!(named("FLOOD"), ["flood"]);
-        assert!(named("S").is_empty());
+        assert!(named("S").is_empty() && named("calls").is_empty());
+        assert_eq!(named("s7"), named("bulk"));
+        assert_eq!(named("S8-oneway"), ["local-oneway"]);
+        assert_eq!(named("S1"), ["latency"]);
     }
 
     #[test]

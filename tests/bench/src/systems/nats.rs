@@ -34,7 +34,8 @@ const MESSAGES_PER_WORD: u64 = 25_000;
 impl System for Nats {
     const NAME: &'static str = "nats";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4", "S5", "S10"];
+    const SCENARIOS: &'static [&'static str] =
+        &["latency", "calls64", "calls256", "calls16k", "oneway", "oneway8"];
     type Client = Caller;
 
     async fn serve(host: Host) -> Result<()> {

@@ -95,7 +95,7 @@ impl<P: Placement> System for Qmesh<P> {
     /// Services start and stop with their node. A dropped node ends at once, without time to drain.
     async fn start_and_stop(lifetimes: Lifetimes) -> Result<()> {
         let identity = Identity::issued_by(&Authority::ephemeral("bench")?);
-        let builder = node::builder::<P>("only", scenarios::find("S8-start")?)
+        let builder = node::builder::<P>("only", scenarios::find("local-start")?)
             .identity(identity)
             .memory(&MemoryNetwork::new(1));
         let node = shelf::living(builder, &lifetimes).start().await?;

@@ -22,7 +22,7 @@ pub(super) struct Caller(Peer);
 impl System for Qtalk {
     const NAME: &'static str = "qtalk";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4"];
+    const SCENARIOS: &'static [&'static str] = &["latency", "calls64", "calls256", "calls16k"];
     type Client = Caller;
 
     async fn serve(host: Host) -> Result<()> {

@@ -18,7 +18,17 @@ pub(super) struct QuinnFewerAcks;
 impl System for QuinnFewerAcks {
     const NAME: &'static str = "quinn-fewer-acks";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4", "S5", "S6", "S7-6400", "S10", "S12"];
+    const SCENARIOS: &'static [&'static str] = &[
+        "latency",
+        "calls64",
+        "calls256",
+        "calls16k",
+        "oneway",
+        "items",
+        "bulk-6400",
+        "oneway8",
+        "balanced",
+    ];
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {

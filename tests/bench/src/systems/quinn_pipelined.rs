@@ -22,7 +22,7 @@ impl System for QuinnPipelined {
     // thread, this wakes no other core.
     const THREADS: Threads = Threads::One;
     const SCENARIOS: &'static [&'static str] = OVER_A_NETWORK;
-    const MORE_SCENARIOS: &'static [&'static str] = &["S11-channel"];
+    const MORE_SCENARIOS: &'static [&'static str] = &["idle-channel"];
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {

@@ -18,7 +18,7 @@ pub(super) struct QuinnSpawn;
 impl System for QuinnSpawn {
     const NAME: &'static str = "quinn-spawn";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4"];
+    const SCENARIOS: &'static [&'static str] = &["latency", "calls64", "calls256", "calls16k"];
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The actors of ractor in one process, for comparison in S8.
+//! The actors of ractor in one process, for comparison in `local`.
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub(super) struct Caller {
 impl System for Ractor {
     const NAME: &'static str = "ractor";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S8", "S8-oneway", "S8-start", "S11-service"];
+    const SCENARIOS: &'static [&'static str] = &["local", "local-oneway", "local-start", "idle-service"];
     type Client = Caller;
 
     /// Only for the memory of idle actors.

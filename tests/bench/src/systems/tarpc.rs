@@ -48,7 +48,7 @@ type Transport<In, Out> = serde_transport::Transport<TcpStream, In, Out, Bincode
 impl System for Tarpc {
     const NAME: &'static str = "tarpc";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4"];
+    const SCENARIOS: &'static [&'static str] = &["latency", "calls64", "calls256", "calls16k"];
     type Client = Caller;
 
     async fn serve(host: Host) -> Result<()> {

@@ -30,8 +30,19 @@ pub(super) struct Peer(SocketAddr);
 impl System for TcpPipelined {
     const NAME: &'static str = "tcp-pipelined";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] =
-        &["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S7-6400", "S10", "S11-session", "flood"];
+    const SCENARIOS: &'static [&'static str] = &[
+        "latency",
+        "calls64",
+        "calls256",
+        "calls16k",
+        "oneway",
+        "items",
+        "bulk",
+        "bulk-6400",
+        "oneway8",
+        "idle-session",
+        "flood",
+    ];
     type Client = Pipelines<Peer>;
 
     async fn serve(host: Host) -> Result<()> {

@@ -112,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_loop_counts_calls_that_end_in_the_window() {
-        let scenario = scenarios::find("S2").unwrap();
+        let scenario = scenarios::find("calls64").unwrap();
         let client = Echo { calls: 0, truthful: true };
         assert!(!closed_loop(&client, scenario, window()).await.unwrap().is_empty());
         let over = Instant::now();
@@ -123,6 +123,6 @@ mod tests {
     #[tokio::test]
     async fn a_wrong_answer_fails_the_loop() {
         let client = Echo { calls: 0, truthful: false };
-        assert!(closed_loop(&client, scenarios::find("S1").unwrap(), window()).await.is_err());
+        assert!(closed_loop(&client, scenarios::find("latency").unwrap(), window()).await.is_err());
     }
 }

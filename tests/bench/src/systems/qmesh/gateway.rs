@@ -88,7 +88,7 @@ async fn channel(target: &Target) -> Result<Channel> {
 impl System for GrpcGateway {
     const NAME: &'static str = "qmesh-gateway";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S4"];
+    const SCENARIOS: &'static [&'static str] = &["latency", "calls64", "calls256", "calls16k"];
     type Client = GrpcCaller;
 
     async fn serve(host: Host) -> Result<()> {
@@ -151,7 +151,7 @@ impl Client for GrpcCaller {
 impl System for GraphQlGateway {
     const NAME: &'static str = "qmesh-graphql";
     const THREADS: Threads = Threads::One;
-    const SCENARIOS: &'static [&'static str] = &["S2"];
+    const SCENARIOS: &'static [&'static str] = &["calls64"];
     type Client = GraphQlCaller;
 
     async fn serve(host: Host) -> Result<()> {

@@ -39,7 +39,8 @@ pub(crate) enum Shard {}
 pub(crate) enum Watched {}
 
 /// The scenarios that show how placements differ.
-const COMPARED: &[&str] = &["S2", "S3", "S5", "S6", "S9-alone", "S9", "S10", "S12"];
+const COMPARED: &[&str] =
+    &["calls64", "calls256", "oneway", "items", "mixed-alone", "mixed", "oneway8", "balanced"];
 
 impl Placement for OneThread {
     const NAME: &'static str = "qmesh";
@@ -47,7 +48,7 @@ impl Placement for OneThread {
     const SHARDS: usize = 0;
     const SCENARIOS: &'static [&'static str] = OVER_A_NETWORK;
     const MORE_SCENARIOS: &'static [&'static str] =
-        &["S7-auto", "S8", "S8-oneway", "S8-start", "S11-channel", "S11-service"];
+        &["bulk-auto", "local", "local-oneway", "local-start", "idle-channel", "idle-service"];
 }
 
 impl Placement for Unix {
@@ -55,8 +56,20 @@ impl Placement for Unix {
     const THREADS: Threads = Threads::One;
     const SHARDS: usize = 0;
     const PATH: &'static str = "unix";
-    const SCENARIOS: &'static [&'static str] =
-        &["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S9-alone", "S9", "S10", "S12", "flood"];
+    const SCENARIOS: &'static [&'static str] = &[
+        "latency",
+        "calls64",
+        "calls256",
+        "calls16k",
+        "oneway",
+        "items",
+        "bulk",
+        "mixed-alone",
+        "mixed",
+        "oneway8",
+        "balanced",
+        "flood",
+    ];
 }
 
 impl Placement for Tcp {
@@ -64,7 +77,7 @@ impl Placement for Tcp {
     const THREADS: Threads = Threads::One;
     const SHARDS: usize = 0;
     const PATH: &'static str = "tcp";
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S7"];
+    const SCENARIOS: &'static [&'static str] = &["latency", "calls64", "calls256", "bulk"];
 }
 
 impl Placement for Watched {
@@ -72,7 +85,7 @@ impl Placement for Watched {
     const THREADS: Threads = Threads::One;
     const SHARDS: usize = 0;
     const IS_WATCHED: bool = true;
-    const SCENARIOS: &'static [&'static str] = &["S1", "S2", "S3", "S5"];
+    const SCENARIOS: &'static [&'static str] = &["latency", "calls64", "calls256", "oneway"];
 }
 
 impl Placement for Workers {

@@ -1,5 +1,5 @@
-//! A shelf of small services, each with its own contract and name. The senders of S10 use eight of
-//! them; the idle scenarios use all of them to measure the memory of a service or a channel.
+//! A shelf of small services, each with its own contract and name. The senders of `oneway8` use eight
+//! of them; the idle scenarios use all of them to measure the memory of a service or a channel.
 
 use std::sync::Arc;
 

@@ -66,7 +66,7 @@ macro_rules! traced {
             const NAME: &'static str = $name;
             const THREADS: Threads = Threads::One;
             const SHARDS: usize = 0;
-            const SCENARIOS: &'static [&'static str] = &["S2"];
+            const SCENARIOS: &'static [&'static str] = &["calls64"];
             const TRACING: Tracing = $tracing;
         })+
     };
