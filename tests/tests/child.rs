@@ -70,7 +70,7 @@ async fn the_end_of_a_child_is_the_end_of_the_session() {
     assert_eq!(ask(&session, "exit").await, "");
     assert_eq!(session.closed().await, SessionClosed::Cut);
     let again = dial(&endpoint).await.unwrap_err().to_string();
-    assert!(again.contains("there is or was a session over these pipes"), "{again}");
+    assert!(again.contains("these pipes have already been used for a session"), "{again}");
 }
 
 #[tokio::test]

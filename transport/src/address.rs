@@ -1,4 +1,4 @@
-//! The address of a node: a URL.
+//! Node addresses, written as URLs.
 
 mod parse;
 
@@ -18,12 +18,11 @@ pub use self::parse::ParseAddressError;
 /// | `unix:///path` | a Unix socket of this host |
 /// | `ws://host/path`, `wss://host/path` | WebSocket, through HTTP proxies |
 /// | `stdio:` | standard input and output, between a process and its child |
-/// | `relay://name` | a channel through the node of that name, which announces this address if it relays |
-/// | `memory://name` | nothing: both nodes are in this process |
+/// | `relay://name` | a channel through the named node, which announces this address if it is a relay |
+/// | `memory://name` | an in-process network: both nodes are in this process |
 ///
-/// A host is an IP address (IPv6 in brackets) or a DNS name. Parsing accepts what people type:
-/// `host:port` means QUIC, and the letter case of the scheme, white space around the address and a
-/// trailing slash are ignored.
+/// A host is an IP address (IPv6 in brackets) or a DNS name. Parsing is lenient: `host:port` means QUIC, the
+/// scheme is case-insensitive, and surrounding whitespace and a trailing slash are ignored.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Address {
@@ -43,61 +42,62 @@ pub enum Address {
     },
     /// The absolute path of a Unix socket on this host.
     Unix(String),
-    /// WebSocket over plain HTTP. The session inside is encrypted nevertheless.
+    /// WebSocket over plain HTTP. The session inside is still encrypted.
     Ws {
         /// An IP address (IPv6 without brackets) or a DNS name.
         host: String,
-        /// The TCP port; 80 where the text names none.
+        /// The TCP port; 80 if the URL has none.
         port: u16,
-        /// The path of the request, which begins with `/`. It may have a query.
+        /// The request path, which starts with `/` and may include a query.
         path: String,
     },
     /// WebSocket over HTTPS.
     Wss {
         /// An IP address (IPv6 without brackets) or a DNS name.
         host: String,
-        /// The TCP port; 443 where the text names none.
+        /// The TCP port; 443 if the URL has none.
         port: u16,
-        /// The path of the request, which begins with `/`. It may have a query.
+        /// The request path, which starts with `/` and may include a query.
         path: String,
     },
     /// Standard input and output: the parent of this process, or a child.
     Stdio,
     /// A name in a [`MemoryNetwork`](crate::MemoryNetwork) of this process.
     Memory(String),
-    /// The name of a node that carries sessions of other nodes: see [`RelayedChannel`](crate::RelayedChannel).
+    /// The name of a node that relays sessions for other nodes: see
+    /// [`RelayedChannel`](crate::RelayedChannel).
     Relay(String),
 }
 
-/// The port of HTTP, which is left out of a text.
+/// The default HTTP port, omitted when an address is formatted.
 const WS_PORT: u16 = 80;
-/// The port of HTTPS, which is left out of a text.
+/// The default HTTPS port, omitted when an address is formatted.
 const WSS_PORT: u16 = 443;
 
 impl Address {
-    /// The QUIC address of a socket address.
+    /// Creates a QUIC address from a socket address.
     #[must_use]
     pub fn quic(socket: SocketAddr) -> Self {
         Self::Quic { host: host_of(socket), port: socket.port() }
     }
 
-    /// The TCP address of a socket address.
+    /// Creates a TCP address from a socket address.
     #[must_use]
     pub fn tcp(socket: SocketAddr) -> Self {
         Self::Tcp { host: host_of(socket), port: socket.port() }
     }
 
-    /// The address of a Unix socket, by its absolute path.
+    /// Creates a Unix socket address from an absolute path.
     pub fn unix(path: impl Into<String>) -> Self {
         Self::Unix(path.into())
     }
 
-    /// The memory address of a name.
+    /// Creates an in-memory address from a name.
     pub fn memory(name: impl Into<String>) -> Self {
         Self::Memory(name.into())
     }
 
-    /// The text before the first colon: `quic`, `tcp`, `unix`, `ws`, `wss`, `stdio`, `memory` or `relay`.
+    /// Returns the URL scheme: `quic`, `tcp`, `unix`, `ws`, `wss`, `stdio`, `memory` or `relay`.
     #[must_use]
     pub const fn scheme(&self) -> &'static str {
         match self {
@@ -124,15 +124,15 @@ impl Address {
         }
     }
 
-    /// For a `quic` address, the TCP address with the same host and port. Nodes listen there, too, for
-    /// peers that UDP does not reach.
+    /// For a `quic` address, returns the TCP address with the same host and port. Nodes also listen there, as
+    /// a fallback for peers that cannot use UDP.
     #[must_use]
     pub fn over_tcp(&self) -> Option<Self> {
         let Self::Quic { host, port } = self else { return None };
         Some(Self::Tcp { host: host.clone(), port: *port })
     }
 
-    /// The socket address, where the host is an IP address.
+    /// Returns the socket address, if the host is an IP address.
     #[must_use]
     pub fn socket(&self) -> Option<SocketAddr> {
         let (host, port) = self.host_and_port()?;
@@ -154,15 +154,15 @@ impl Address {
         }
         let scoped = || {
             host.split_once('%')?.0.parse::<Ipv6Addr>().ok()?;
-            // Only the system knows the numbers of its interfaces. An IP address causes no DNS
+            // Only the OS can map an interface name to its index. Resolving an IP address causes no DNS
             // query.
             (host, port).to_socket_addrs().ok()?.next()
         };
         self.socket().or_else(scoped)
     }
 
-    /// Whether this address means the reader's own host: `localhost`, an address such as
-    /// `127.0.0.1`, a Unix socket, or standard input and output.
+    /// Whether this address refers to the local host: `localhost`, an address such as `127.0.0.1`, a Unix
+    /// socket, or standard input and output.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         matches!(self, Self::Unix(_) | Self::Stdio)
@@ -170,8 +170,7 @@ impl Address {
             || self.socket().is_some_and(|socket| socket.ip().is_loopback())
     }
 
-    /// Whether this is a wildcard such as `0.0.0.0`. Others cannot dial it, and it is never
-    /// announced.
+    /// Whether this is a wildcard address such as `0.0.0.0`. Peers cannot dial it, and it is never announced.
     #[must_use]
     pub fn is_unspecified(&self) -> bool {
         self.socket().is_some_and(|socket| socket.ip().is_unspecified())

@@ -1,10 +1,10 @@
-//! Errors of binding an endpoint.
+//! Errors from binding an endpoint.
 
 use std::io;
 
 use crate::Address;
 
-/// Why an endpoint could not be bound. No socket or task is left behind.
+/// An error from binding an endpoint. No socket or task is left behind.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -20,12 +20,12 @@ pub enum BindError {
     /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The system refused to bind the socket.
+    /// The OS failed to bind the socket.
     #[error("{address}: {source}")]
     Socket {
-        /// The address that was to be bound.
+        /// The requested address.
         address: Address,
-        /// The error of the system.
+        /// The OS error.
         source: io::Error,
     },
 }
@@ -36,12 +36,12 @@ pub enum BindError {
 pub struct ConfigError {
     /// The name of the field.
     pub field: &'static str,
-    /// The rule that the field breaks, such as "must be at least 1".
+    /// The rule that the field violates, such as "must be at least 1".
     pub rule: &'static str,
 }
 
 impl ConfigError {
-    /// Returns the error unless `holds`.
+    /// Returns an error if `holds` is false.
     pub(crate) fn check(holds: bool, field: &'static str, rule: &'static str) -> Result<(), Self> {
         if holds { Ok(()) } else { Err(Self { field, rule }) }
     }

@@ -1,4 +1,4 @@
-//! A channel: one stream of bytes in each direction, and the errors of reading and writing.
+//! Channels (one byte stream in each direction) and their read and write errors.
 
 use std::{
     fmt,
@@ -13,7 +13,7 @@ use crate::SessionClosed;
 /// One ordered, flow-controlled, bidirectional stream of bytes in a session.
 #[derive(Debug)]
 pub struct Channel {
-    /// The id is unique in its session, and the same on both sides.
+    /// The channel id, unique within the session and the same on both sides.
     pub id: ChannelId,
     /// Reads what the peer writes.
     pub reader: ChannelReader,
@@ -21,7 +21,7 @@ pub struct Channel {
     pub writer: ChannelWriter,
 }
 
-/// A channel's number in its session.
+/// Identifies a channel within its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ChannelId(pub u64);
 
@@ -31,15 +31,15 @@ impl fmt::Display for ChannelId {
     }
 }
 
-/// The reading half. If it is dropped before the end of the stream, the peer is told to stop with
-/// [`ResetCode::DROPPED`].
+/// The reading half of a channel. Dropping it before the end of the stream tells the peer to stop writing,
+/// with [`ResetCode::DROPPED`].
 pub struct ChannelReader(Box<dyn RawReader>);
 
-/// The writing half. If it is dropped before [`finish`](Self::finish), the stream is reset with
-/// [`ResetCode::DROPPED`], so that a cut stream never looks complete.
+/// The writing half of a channel. Dropping it before [`finish`](Self::finish) resets the stream with
+/// [`ResetCode::DROPPED`], so a truncated stream never looks complete.
 pub struct ChannelWriter(Box<dyn RawWriter>);
 
-/// What a transport implements to make a [`ChannelReader`].
+/// The transport-specific implementation behind a [`ChannelReader`].
 pub trait RawReader: Send + Sync + 'static {
     /// Appends at least one byte and at most `limit` to `buffer`, or returns 0 at the end of the
     /// stream.
@@ -53,23 +53,24 @@ pub trait RawReader: Send + Sync + 'static {
     fn stop(&mut self, code: ResetCode);
 }
 
-/// What a transport implements to make a [`ChannelWriter`].
+/// The transport-specific implementation behind a [`ChannelWriter`].
 pub trait RawWriter: Send + Sync + 'static {
-    /// Takes at least one byte off the front of `bytes`, and waits while there is no room.
+    /// Writes at least one byte from the front of `bytes` and advances it. Returns `Pending` while there is
+    /// no send capacity.
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), WriteError>>;
-    /// Ends the stream: the peer reads everything written so far, then the end.
+    /// Finishes the stream. The peer reads everything written so far, then the end of the stream.
     ///
     /// # Errors
-    /// This side has already ended the stream, or the session has ended.
+    /// This side has already finished or reset the stream, or the session has closed.
     fn finish(&mut self) -> Result<(), WriteError>;
-    /// Abandons the stream unless it was finished: the peer's reads fail with `code`, and bytes
-    /// that the peer has not read may be lost.
+    /// Aborts the stream unless it is already finished. The peer's reads fail with `code`, and unread bytes
+    /// may be lost.
     fn reset(&mut self, code: ResetCode);
-    /// Ready once the peer has told us to stop, we have finished or reset the stream, or the
-    /// session has ended.
+    /// Ready once the peer has stopped reading, this side has finished or reset the stream, or the session
+    /// has closed.
     fn poll_stopped(&mut self, cx: &mut Context<'_>) -> Poll<WriteError>;
-    /// Ready once the peer's side holds everything written before [`finish`](Self::finish), or
-    /// never will.
+    /// Ready once the peer has received everything written before [`finish`](Self::finish), or delivery has
+    /// become impossible.
     fn poll_delivered(&mut self, cx: &mut Context<'_>) -> Poll<()>;
     /// Sets the priority. Higher priorities are sent first; the initial priority is 0.
     fn set_priority(&mut self, priority: i32);
@@ -81,17 +82,17 @@ impl ChannelReader {
         Self(Box::new(raw))
     }
 
-    /// Appends received bytes, at least one and at most `limit`, and returns how many. 0 means that
-    /// the peer has finished the stream.
+    /// Appends up to `limit` received bytes to `buffer` and returns the count. Returns 0 only when the peer
+    /// has finished the stream.
     ///
     /// # Errors
-    /// The stream was reset, or the session ended. Bytes that were read before stay in `buffer`.
+    /// The stream was reset, or the session closed. Bytes already read stay in `buffer`.
     ///
     /// # Panics
     /// If `limit` is 0, since a result of 0 would look like the end of the stream.
     ///
     /// # Cancel safety
-    /// Cancelling loses no byte.
+    /// Cancel safe: no data is lost.
     pub async fn read(&mut self, buffer: &mut BytesMut, limit: usize) -> Result<usize, ReadError> {
         poll_fn(|cx| self.poll_read(cx, buffer, limit)).await
     }
@@ -99,10 +100,10 @@ impl ChannelReader {
     /// Like [`read`](Self::read), for hand-written futures.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// See [`read`](Self::read).
     ///
     /// # Panics
-    /// As [`read`](Self::read).
+    /// See [`read`](Self::read).
     pub fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -125,10 +126,10 @@ impl ChannelWriter {
         Self(Box::new(raw))
     }
 
-    /// Writes all of `bytes`, waiting while the peer reads too slowly.
+    /// Writes all of `bytes`, waiting for flow control if the peer reads slowly.
     ///
     /// # Errors
-    /// The peer stopped reading, or the session ended. It is unknown how many bytes arrived.
+    /// The peer stopped reading, or the session closed. It is unknown how many bytes arrived.
     ///
     /// # Cancel safety
     /// Not cancel safe: part of `bytes` may be written.
@@ -136,14 +137,13 @@ impl ChannelWriter {
         self.write(&mut bytes).await
     }
 
-    /// Like [`write_all`](Self::write_all), but leaves the bytes that are not written yet in
-    /// `bytes`.
+    /// Like [`write_all`](Self::write_all), but leaves the unwritten remainder in `bytes`.
     ///
     /// # Errors
-    /// As [`write_all`](Self::write_all).
+    /// See [`write_all`](Self::write_all).
     ///
     /// # Cancel safety
-    /// After a cancellation, call it again with the same `bytes` to continue.
+    /// If cancelled, call it again with the same `bytes` to continue.
     pub async fn write(&mut self, bytes: &mut Bytes) -> Result<(), WriteError> {
         while !bytes.is_empty() {
             poll_fn(|cx| self.0.poll_write(cx, bytes)).await?;
@@ -151,7 +151,7 @@ impl ChannelWriter {
         Ok(())
     }
 
-    /// As [`RawWriter::poll_write`].
+    /// See [`RawWriter::poll_write`].
     pub(crate) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -160,35 +160,36 @@ impl ChannelWriter {
         self.0.poll_write(cx, bytes)
     }
 
-    /// Ends the stream: the peer reads everything written so far, then the end. The other direction
-    /// stays open.
+    /// Finishes the stream. The peer reads everything written so far, then the end of the stream. The other
+    /// direction stays open.
     ///
     /// # Errors
-    /// The stream was already reset, or the session ended.
+    /// The stream was already reset, or the session closed.
     pub fn finish(&mut self) -> Result<(), WriteError> {
         self.0.finish()
     }
 
-    /// Abandons the stream: the peer's reads fail with `code`, and bytes that the peer has not read
-    /// may be lost. A stream that was finished stays complete.
+    /// Aborts the stream. The peer's reads fail with `code`, and unread bytes may be lost. Has no effect on a
+    /// finished stream.
     pub fn reset(&mut self, code: ResetCode) {
         self.0.reset(code);
     }
 
-    /// Resolves once the peer has stopped reading or the session has ended; at once if this side
-    /// has finished or reset the stream.
+    /// Waits until the peer stops reading or the session closes. Resolves immediately if this side has
+    /// finished or reset the stream.
     ///
     /// # Cancel safety
-    /// Cancelling changes nothing.
+    /// Cancel safe.
     pub async fn stopped(&mut self) -> WriteError {
         poll_fn(|cx| self.0.poll_stopped(cx)).await
     }
 
-    /// Resolves once the peer's side holds everything written before [`finish`](Self::finish), read
-    /// or unread, or never will. The peer can still read these bytes after the session has ended.
+    /// Waits until the peer has received everything written before [`finish`](Self::finish), or delivery has
+    /// become impossible. The peer may not have read the bytes yet, but can still read them after the session
+    /// closes.
     ///
     /// # Cancel safety
-    /// Cancelling changes nothing.
+    /// Cancel safe.
     pub async fn delivered(&mut self) {
         poll_fn(|cx| self.0.poll_delivered(cx)).await;
     }
@@ -212,22 +213,22 @@ impl fmt::Debug for ChannelWriter {
     }
 }
 
-/// Why a side gave up a channel, as a number that is sent to the peer.
+/// A code that tells the peer why a stream was reset or stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ResetCode(pub u32);
 
 impl ResetCode {
     /// The handle was dropped.
     pub const DROPPED: Self = Self(0);
-    /// The peer broke the protocol on this channel.
+    /// The peer violated the protocol on this channel.
     pub const PROTOCOL: Self = Self(1);
-    /// The request that opened the channel was refused.
+    /// The request that opened the channel was rejected.
     pub const REFUSED: Self = Self(2);
-    /// The result is not needed any more.
+    /// The result is no longer needed.
     pub const CANCELLED: Self = Self(3);
-    /// The node of this side is draining, and its time limit for streams has passed.
+    /// The node that sent this code is draining, and its deadline for streams has passed.
     pub const DRAINED: Self = Self(4);
-    /// The session has more large messages in progress than this side has room for.
+    /// The session has more large messages in flight than this side has capacity for.
     pub const CROWDED: Self = Self(5);
 }
 
@@ -245,32 +246,32 @@ impl fmt::Display for ResetCode {
     }
 }
 
-/// Why a read failed.
+/// An error from reading a channel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The peer abandoned the stream.
+    /// The peer reset the stream.
     #[error("the peer reset the channel: {0}")]
     Reset(ResetCode),
-    /// We told the peer to stop.
+    /// This side has stopped reading.
     #[error("this side has stopped reading")]
     Stopped,
-    /// The session ended.
+    /// The session closed.
     #[error(transparent)]
     Session(#[from] SessionClosed),
 }
 
-/// Why a write failed.
+/// An error from writing to a channel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
     /// The peer has stopped reading.
     #[error("the peer stopped reading: {0}")]
     Stopped(ResetCode),
-    /// We finished or reset the stream.
+    /// This side has finished or reset the stream.
     #[error("this side has finished or reset the stream")]
     Ended,
-    /// The session ended.
+    /// The session closed.
     #[error(transparent)]
     Session(#[from] SessionClosed),
 }

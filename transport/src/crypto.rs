@@ -1,10 +1,10 @@
-//! The library of cryptography: aws-lc, or ring. Nothing else in this crate says which.
+//! Selects the cryptography library: aws-lc or ring. No other module in this crate names either.
 //!
-//! With both features, it is aws-lc. So a dependency that asks for ring changes nothing for a program
-//! that has chosen aws-lc.
+//! If both features are enabled, aws-lc wins, so a dependency that enables ring does not affect a program
+//! that chose aws-lc.
 
 #[cfg(not(any(feature = "aws-lc", feature = "ring")))]
-compile_error!("qmesh needs a library of cryptography: turn on its feature `aws-lc` or its feature `ring`");
+compile_error!("qmesh needs a cryptography library: enable the feature `aws-lc` or `ring`");
 
 #[cfg(feature = "aws-lc")]
 pub(crate) use aws_lc_rs::{digest, hmac};

@@ -1,4 +1,4 @@
-//! Opening sessions, and the errors of dialling.
+//! The [`Dialer`] trait, which opens sessions, and its errors.
 
 use std::{fmt, io, net::SocketAddr, sync::Arc};
 
@@ -9,76 +9,74 @@ use crate::{Address, NodeId, Session};
 /// Opens sessions to addresses of the schemes that it supports.
 #[async_trait]
 pub trait Dialer: fmt::Debug + Send + Sync + 'static {
-    /// Opens a session to `address`. With `expected`, a peer that proves another id is refused.
+    /// Opens a session to `address`. If `expected` is set, a peer that authenticates with a different id is
+    /// rejected.
     ///
-    /// Resolves only when both sides have accepted each other, so a peer that refuses *us* is an
-    /// error here too.
+    /// Resolves only after both sides have accepted each other, so it also fails if the peer rejects *us*.
     ///
     /// # Errors
-    /// [`DialError`] says which side refused and why, or that nobody answered within the handshake
-    /// timeout.
+    /// [`DialError`] reports which side rejected the other and why, or that the handshake timed out.
     ///
     /// # Cancel safety
-    /// Cancelling gives up the dial. If the peer has already accepted, it sees the session end.
+    /// Cancelling aborts the dial. If the peer has already accepted, it sees the session close.
     async fn dial(&self, address: &Address, expected: Option<NodeId>) -> Result<Arc<dyn Session>, DialError>;
 }
 
-/// Why dialling an address gave no session. No state is left; dialling again is safe.
+/// An error from dialling an address. No state is left behind, so it is safe to retry.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialError {
     /// This dialer does not support the scheme of the address.
     #[error("{0}: no transport supports this scheme")]
     Scheme(Address),
-    /// The host name has no address.
+    /// The host name could not be resolved.
     #[error("{address}: cannot resolve: {source}")]
     Resolve {
         /// The address that was dialled.
         address: Address,
-        /// The error of the resolver.
+        /// The resolver error.
         source: io::Error,
     },
-    /// Our socket cannot reach the address: it belongs to the other IP family, or there is no
-    /// route.
+    /// The local socket cannot reach the address: the IP families differ, or there is no route.
     #[error("{address}: cannot be reached from {own}: {source}")]
     NoRoute {
         /// The address that was dialled.
         address: Address,
-        /// The address of our own socket.
+        /// The address of the local socket.
         own: SocketAddr,
-        /// The error of the system.
+        /// The OS error.
         source: io::Error,
     },
-    /// Nobody answered within the handshake timeout.
+    /// There was no response within the handshake timeout.
     #[error("{0}: no answer")]
     Unreachable(Address),
-    /// The host answered that nobody listens there, or there is no such Unix socket.
+    /// The connection was refused, or the Unix socket does not exist.
     #[error("{0}: nobody listens there")]
     NobodyListens(Address),
-    /// We refused the certificate of the peer.
+    /// We rejected the peer's certificate.
     #[error("{address}: we refused the peer: {reason}")]
     RefusedPeer {
         /// The address that was dialled.
         address: Address,
-        /// The problem with the certificate, as a sentence for the operator.
+        /// A human-readable description of the problem with the certificate.
         reason: String,
     },
-    /// The peer refused our certificate.
+    /// The peer rejected our certificate.
     #[error("{address}: the peer refused us: {reason}")]
     RefusedByPeer {
         /// The address that was dialled.
         address: Address,
-        /// The reason that the peer gave, as a sentence for the operator.
+        /// A human-readable description of the peer's reason.
         reason: String,
     },
-    /// A node other than the expected one answered.
+    /// The peer is not the expected node.
     #[error("{address}: expected node {expected}, but {found} answered")]
     UnexpectedPeer {
         /// The address that was dialled.
         address: Address,
         /// The id that we expected.
         expected: NodeId,
-        /// The id of the node that answered.
+        /// The id of the node that responded.
         found: NodeId,
     },
     /// The transport failed.
@@ -86,7 +84,7 @@ pub enum DialError {
     Transport {
         /// The address that was dialled.
         address: Address,
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
 }

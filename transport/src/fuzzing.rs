@@ -1,8 +1,7 @@
-//! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and
-//! with the feature `__fuzzing`, which is for `fuzz/` alone.
+//! Fuzz targets: one function per decoder in this crate. Compiled only in tests and with the `__fuzzing`
+//! feature, which only `fuzz/` uses.
 //!
-//! Each function takes any bytes. It panics if the decoder accepts bytes that it would not write
-//! again in the same form.
+//! Each function takes arbitrary bytes. It panics if the decoder accepts input that does not round-trip.
 
 use crate::{Address, NodeId};
 
@@ -17,14 +16,14 @@ pub use crate::{
     websocket::fuzzing::{transport_http_proxy, transport_proxy_answer, transport_websocket},
 };
 
-/// An address as text.
+/// Fuzzes address parsing.
 pub fn transport_address(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let Ok(address) = text.parse::<Address>() else { return };
     assert_eq!(address.to_string().parse(), Ok(address));
 }
 
-/// A node id as text.
+/// Fuzzes node id parsing.
 pub fn transport_node_id(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let Ok(id) = text.parse::<NodeId>() else { return };

@@ -1,4 +1,4 @@
-//! Compares the numbers and bytes of this crate with the golden vectors.
+//! Checks this crate's constants and encodings against the golden vectors.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::{
     identity::{JoinAnswer, revocation::OwnerKey},
 };
 
-/// The `SubjectPublicKeyInfo` of an Ed25519 key, as DER: twelve fixed bytes and the key, here 0 to
-/// 31.
+/// The DER `SubjectPublicKeyInfo` of an Ed25519 key: twelve fixed bytes, then the key (here the bytes 0 to
+/// 31).
 fn public_key() -> Vec<u8> {
     let head = golden::bytes_of("302a300506032b6570032100");
     head.into_iter().chain(0..32).collect()
 }
 
-/// The invitation of the vectors.
+/// The invitation used in the vectors.
 fn invitation() -> Invitation {
     let bytes = golden::vector("transport", "invitation");
     format!("qmesh_{}", BASE64URL_NOPAD.encode(&bytes)).parse().unwrap()
@@ -49,7 +49,7 @@ fn refusals() -> Vec<Refusal> {
     ]
 }
 
-/// A list of revoked certificates.
+/// The revocation list used in the vectors.
 fn revocations() -> RevocationList {
     let authority = Authority::open(golden::REVOKING_AUTHORITY.as_ref()).unwrap();
     let owner = |role, name: &str, number| (OwnerKey { role, name: name.to_owned() }, number);

@@ -1,8 +1,7 @@
-//! How the two sides of a handshake check each other, and how a refused side learns the reason.
+//! Mutual verification during the handshake, and how a rejected side learns the reason.
 //!
-//! The side that refuses knows the full reason, a [`Refusal`]. The other side receives one byte, a
-//! TLS alert, over every transport; [`describe_alert`] turns the alert into a hint for the operator
-//! of the refused side.
+//! The rejecting side has the full reason, a [`Refusal`]. On every transport, the rejected side receives only
+//! one byte, a TLS alert. [`describe_alert`] turns that alert into a hint for its operator.
 
 use std::sync::Arc;
 
@@ -13,24 +12,24 @@ use crate::{
     Address, CertificateRefused, Credentials, DialError, HandshakeError, NodeId, PeerIdentity, Role,
 };
 
-/// Why we refuse a peer.
+/// The reason for rejecting a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// Its certificate is not trusted.
+    /// The peer's certificate is not trusted.
     #[error(transparent)]
     Certificate(#[from] CertificateRefused),
-    /// It is a member of our mesh, but not the node that we dialled.
+    /// The peer is a member of our mesh, but not the node that we dialled.
     #[error("expected node {expected}, but {found} answered")]
     Unexpected { expected: NodeId, found: NodeId },
 }
 
-/// The node at `address` does not speak the protocol by which new hosts ask for certificates.
+/// The error for a node at `address` that does not support the join protocol.
 pub(crate) fn admits_nobody(address: &Address) -> DialError {
     let reason = "it admits no new hosts: its version is older, or this is switched off there".to_owned();
     DialError::RefusedByPeer { address: address.clone(), reason }
 }
 
-/// Checks the peer that answered our dial.
+/// Verifies the peer that we dialled.
 pub(crate) fn verify_acceptor(
     ours: &Credentials,
     chain: &[CertificateDer<'_>],
@@ -45,7 +44,7 @@ pub(crate) fn verify_acceptor(
     }
 }
 
-/// Checks the peer that dialled us.
+/// Verifies the peer that dialled us.
 pub(crate) fn verify_dialer(
     ours: &Credentials,
     chain: &[CertificateDer<'_>],
@@ -54,7 +53,7 @@ pub(crate) fn verify_dialer(
     Ok(ours.verify_peer(chain, now)?)
 }
 
-/// Says what an alert from the peer means, as a continuation of "the peer refused us:".
+/// Describes an alert from the peer, worded to follow "the peer refused us:".
 pub(crate) fn describe_alert(alert: AlertDescription) -> String {
     let known = match alert {
         AlertDescription::UnknownCA => "it does not trust our authority",
@@ -104,7 +103,7 @@ impl Refusal {
         }
     }
 
-    /// The error that our own caller gets after it dialled.
+    /// Converts the refusal into the error for an outgoing session.
     pub(crate) fn into_dial_error(self, address: &Address) -> DialError {
         let address = address.clone();
         match self {
@@ -113,7 +112,7 @@ impl Refusal {
         }
     }
 
-    /// The error that our own caller gets after it was dialled.
+    /// Converts the refusal into the error for an incoming session.
     pub(crate) fn into_handshake_error(self, remote: Address) -> HandshakeError {
         HandshakeError::Refused { remote, reason: self.to_string() }
     }

@@ -1,4 +1,4 @@
-//! The IP addresses of a host, and which of them answers first.
+//! Resolves host names, and races connection attempts to their IP addresses (Happy Eyeballs).
 
 use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 
@@ -7,13 +7,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Address, DialError};
 
-/// How many addresses of one host name are tried.
+/// Maximum number of addresses to try for one host name.
 const ADDRESSES_MAX: usize = 8;
-/// How long one address of a host is tried before the next one is tried as well (RFC 8305
-/// recommends 100 ms to 2 s).
+/// Delay before the next address is tried in parallel (RFC 8305 recommends 100 ms to 2 s).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Looks the host of `address` up, unless the address has an IP address.
+/// Resolves the host of `address`, unless it is already an IP address.
 pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, DialError> {
     if let Some(socket) = address.socket() {
         return Ok(vec![socket]);
@@ -23,8 +22,8 @@ pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<So
     Ok(found.map_err(|source| DialError::Resolve { address: address.clone(), source })?.collect())
 }
 
-/// Tries the addresses of one host until one attempt succeeds. The next one begins when an attempt
-/// has failed, or takes long.
+/// Tries the addresses of one host until an attempt succeeds. The next attempt starts when one fails or is
+/// slow.
 pub(crate) async fn first_to_answer<T, F>(
     address: &Address,
     sockets: Vec<SocketAddr>,
@@ -41,7 +40,7 @@ where
             biased;
             result = attempts.next() => match result {
                 Some(Ok(reached)) => return Ok(reached),
-                // A refusal from one address says more than the silence of another.
+                // A rejection from one address is more informative than no response from another.
                 Some(Err(DialError::Unreachable(_) | DialError::NobodyListens(_))) if failure.is_some() => {}
                 Some(Err(error)) => failure = Some(error),
                 None => {}
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_lookup_ends_with_the_time_of_a_handshake() {
+    async fn a_lookup_is_limited_by_the_handshake_timeout() {
         let limit = Duration::from_secs(5);
         assert_eq!(in_time(limit, ready(Ok(1))).await.unwrap(), 1);
         let late = in_time::<()>(limit, pending()).await.unwrap_err();
@@ -78,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_address_that_answers_wins_and_a_refusal_says_more_than_silence() {
+    async fn the_first_address_that_answers_wins_and_a_rejection_is_reported_over_a_timeout() {
         let address: Address = "tcp://mesh.example:1".parse().unwrap();
         let sockets = |ports: &[u16]| ports.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect();
         let attempt = |socket: SocketAddr| {

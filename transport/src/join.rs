@@ -1,4 +1,4 @@
-//! A host that has no valid certificate, and asks for one.
+//! Joining hosts, which have no valid certificate and request one.
 
 use std::{fmt, time::Duration};
 
@@ -7,25 +7,26 @@ use tokio::time::timeout;
 
 use crate::{Address, JoinRequest, identity::JoinAnswer};
 
-/// How long a new host may take to read its answer.
+/// Time limit for a joining host to read the response.
 const READING_TIME: Duration = Duration::from_secs(5);
 
-/// A host without a valid certificate, which asks for one. It has no session: it can do nothing but
-/// read one [`answer`](Self::answer). Dropping the value turns it away.
+/// A joining host, which has no valid certificate and requests one. It gets no session, only a single
+/// [`answer`](Self::answer). Dropping this value rejects the host.
+#[doc(alias = "JoiningHost")]
 pub struct Newcomer {
     request: CertificateRequest,
     remote_address: Address,
     reply: Box<dyn FnOnce(JoinAnswer) -> BoxFuture<'static, ()> + Send + Sync>,
 }
 
-/// For what a host wants a certificate.
+/// The certificate request of a joining host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateRequest {
-    /// For a new key, with an invitation. Only an [`Issuer`](crate::Issuer) can tell whether the host
-    /// was invited.
+    /// A request for a new key, with an invitation. Only an [`Issuer`](crate::Issuer) can verify the
+    /// invitation.
     New(JoinRequest),
-    /// For the key of a certificate that has expired. These are the host's certificates as DER, its
-    /// own first: see [`Credentials::verify_returning`](crate::Credentials::verify_returning).
+    /// A request to renew an expired certificate for the same key. Contains the host's DER certificate chain,
+    /// leaf first: see [`Credentials::verify_returning`](crate::Credentials::verify_returning).
     Again(Vec<Vec<u8>>),
 }
 
@@ -38,30 +39,30 @@ impl Newcomer {
         Self { request, remote_address, reply: Box::new(reply) }
     }
 
-    /// What the host asks for.
+    /// The host's request.
     #[must_use]
     pub const fn request(&self) -> &CertificateRequest {
         &self.request
     }
 
-    /// The address of the host, unproven.
+    /// The host's address, which is not authenticated.
     #[must_use]
     pub const fn remote_address(&self) -> &Address {
         &self.remote_address
     }
 
-    /// Sends the certificate as PEM, or a sentence that says why there is none.
+    /// Responds with the certificate as PEM, or with the reason for rejecting the request.
     ///
     /// # Cancel safety
-    /// Cancelling turns the host away. It may ask again.
+    /// Cancelling rejects the host, which may retry.
     pub async fn answer(self, certificate: Result<String, String>) {
         self.reply(certificate.map_or_else(JoinAnswer::Refused, JoinAnswer::Certificate)).await;
     }
 
-    /// Says that there is no certificate now, and why. The host asks again for a while.
+    /// Responds with a temporary failure and its reason. The host retries for a while.
     ///
     /// # Cancel safety
-    /// As [`answer`](Self::answer).
+    /// See [`answer`](Self::answer).
     pub async fn put_off(self, why: String) {
         self.reply(JoinAnswer::NotNow(why)).await;
     }

@@ -1,24 +1,24 @@
-//! Authenticated sessions between two nodes, and channels of bytes in them, over any carrier.
+//! Authenticated sessions between two nodes, with multiplexed byte channels, over any transport.
 //!
-//! A **session** is an authenticated connection between two nodes. A **channel** is one ordered,
-//! flow-controlled, bidirectional stream of bytes in a session. An **identity** is a key pair; the
-//! **authority** of a mesh certifies which node owns which key. Everything above this crate is
-//! written against [`Session`], [`Listener`] and [`Dialer`], and one conformance suite
-//! (`tests/conformance.rs`) holds for every implementation:
+//! A **session** is an authenticated connection between two nodes. A **channel** is an ordered,
+//! flow-controlled, bidirectional byte stream in a session. An **identity** is a key pair; a mesh's
+//! certificate **authority** (CA) certifies which node owns which key. The layers above this crate use only
+//! [`Session`], [`Listener`] and [`Dialer`], and every implementation passes the same conformance suite
+//! (`tests/conformance.rs`):
 //!
 //! | address | implementation | for |
 //! |---|---|---|
 //! | `quic://host:port` | [`QuicEndpoint`] | the default between hosts |
-//! | `tcp://host:port` | [`StreamEndpoint`] | hosts between which UDP does not get through |
-//! | `unix:///path` | [`StreamEndpoint`] | processes of one host |
-//! | `ws://host/path`, `wss://host/path` | [`StreamEndpoint`] | hosts with only an HTTP proxy between them |
+//! | `tcp://host:port` | [`StreamEndpoint`] | networks that block UDP |
+//! | `unix:///path` | [`StreamEndpoint`] | processes on the same host |
+//! | `ws://host/path`, `wss://host/path` | [`StreamEndpoint`] | hosts connected only through an HTTP proxy |
 //! | `stdio:` | [`StdioEndpoint`] | a process and its child |
 //! | `memory://name` | [`MemoryEndpoint`] in a [`MemoryNetwork`] | tests and simulation |
 //!
-//! This crate knows no membership, services, messages or retries. A session that ended stays ended;
-//! the layers above decide whether to dial again. The crate reads no environment variables and
-//! installs no process-wide state (no crypto provider, no subscriber, no signal handler). It has
-//! no session with a peer whose certificate it has not verified: a host without one can only ask for one.
+//! This crate has no notion of membership, services, messages or retries. A closed session stays closed; the
+//! layers above decide whether to redial. The crate reads no environment variables and installs no
+//! process-wide state (no crypto provider, no subscriber, no signal handler). It opens sessions only with
+//! peers whose certificates it has verified. A host without a certificate can only request one.
 //!
 //! ```
 //! use bytes::{Bytes, BytesMut};
@@ -52,26 +52,26 @@
 //! # Map of the code, in reading order
 //!
 //! - `session`, `channel`, `listener`, `dialer`: the interface to the layers above. Start here.
-//! - `process_exit`: whether the process behind an address of this host has ended.
-//! - `join`: a host that asks for its certificate. It gets no session.
+//! - `process_exit`: detects that the process behind a local address has exited.
+//! - `join`: joining hosts, which request a certificate and get no session.
 //! - `address`, `node_id`, `bind`: small types that the interface uses.
-//! - `crypto`: the library of cryptography, which the features `aws-lc` and `ring` choose.
-//! - `identity`: authorities, credentials, which certificates are trusted, and how a new host gets one.
-//! - `handshake`: how each side checks the other, and how a refused side learns the reason.
-//! - `hosts`: the IP addresses of a host, and which of them answers.
-//! - `tls`: TLS 1.3 with certificates from both sides, as all transports speak it.
-//! - `sniff`: what comes to a port for byte streams, and the protocols that programs add.
-//! - `quic`: sessions over quinn. The only module that names it.
-//! - `outside`: ports with TLS or QUIC for programs that are no members, and need no certificate.
+//! - `crypto`: the cryptography library, selected by the features `aws-lc` and `ring`.
+//! - `identity`: CAs, credentials, certificate verification, and issuing certificates to joining hosts.
+//! - `handshake`: mutual verification, and how a rejected side learns the reason.
+//! - `hosts`: resolves host names and races connection attempts.
+//! - `tls`: mutual TLS 1.3, shared by all transports.
+//! - `sniff`: protocol detection on byte stream ports, including protocols that programs add.
+//! - `quic`: sessions over QUIC. The only module that uses quinn.
+//! - `outside`: TLS and QUIC ports for external clients, which need no certificate.
 //! - `stream`: sessions over TCP and Unix sockets, and through relays.
 //! - `stdio`: sessions between a process and its child.
 //! - `websocket`: WebSocket connections as byte streams, through HTTP proxies.
-//! - `mux`: one side of a session that carries its channels over bytes in order, as a pure state
-//!   machine. `stream` and `memory` drive it.
-//! - `memory`: sessions inside one process: the network around them as another state machine
-//!   (`network`), and the task that drives it (`shared`).
-//! - `text`: reads UTF-8 and UTF-16, for PEM files and for the command line.
-//! - `fuzzing`: one function for each decoder, in tests and under fuzzers only.
+//! - `mux`: multiplexes one side of a session over a byte stream, as a pure state machine. `stream` and
+//!   `memory` drive it.
+//! - `memory`: in-process sessions, with a state machine that simulates the network (`network`) and a task
+//!   that drives it (`shared`).
+//! - `text`: decodes UTF-8 and UTF-16, for PEM files and the CLI.
+//! - `fuzzing`: one fuzz target per decoder, compiled only for tests and fuzzers.
 
 mod session;
 
@@ -113,7 +113,7 @@ mod golden;
 
 #[cfg(all(unix, feature = "stdio"))]
 pub use self::stdio::StdioEndpoint;
-/// For the command line.
+/// Exported for the CLI.
 #[doc(hidden)]
 pub use self::text::Utf8Reader;
 #[cfg(feature = "websocket")]

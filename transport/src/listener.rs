@@ -1,4 +1,4 @@
-//! Accepting sessions, and the errors of their handshakes.
+//! The [`Listener`] trait, which accepts sessions, and handshake errors.
 
 use std::{fmt, sync::Arc};
 
@@ -10,48 +10,47 @@ use crate::{Address, CertificateRefused, Newcomer, Session};
 /// Accepts sessions on one address.
 #[async_trait]
 pub trait Listener: fmt::Debug + Send + Sync + 'static {
-    /// Waits for the next incoming peer and returns it before its handshake, so that a slow
-    /// handshake delays no other peer. Returns `None` when the listener is closed.
+    /// Waits for the next incoming peer. Returns it before the handshake, so that a slow handshake does not
+    /// delay other peers. Returns `None` when the listener is closed.
     ///
     /// # Cancel safety
-    /// Cancelling loses no peer.
+    /// Cancel safe: no peer is lost.
     async fn accept(&self) -> Option<Incoming>;
 
-    /// The bound address, with the port that the system chose.
+    /// The bound address, including the port that the OS assigned.
     fn local_address(&self) -> Address;
 
     /// Stops accepting peers. Existing sessions stay open.
     fn close(&self);
 }
 
-/// An incoming peer. Drive [`Incoming::handshake`] to get the session, or drop the value to refuse
-/// the peer.
+/// An incoming peer. Await [`Incoming::handshake`] to get the session, or drop the value to reject the peer.
 pub struct Incoming {
-    /// The address of the peer, unproven.
+    /// The peer's address, which is not authenticated.
     pub remote_address: Address,
     pub(crate) handshake: BoxFuture<'static, Result<Arrival, HandshakeError>>,
 }
 
-/// Who has come after a handshake.
+/// The result of a successful incoming handshake.
 #[derive(Debug)]
 pub enum Arrival {
-    /// A member or a client of the mesh.
+    /// A session with a node or client of the mesh.
     Session(Arc<dyn Session>),
-    /// A host that has no certificate yet and asks for one. Only a
-    /// [`QuicEndpoint`](crate::QuicEndpoint) that admits newcomers returns any.
+    /// A joining host that requests a certificate. Only returned by an endpoint that admits joining hosts:
+    /// see [`QuicEndpoint::admit_newcomers`](crate::QuicEndpoint::admit_newcomers).
     Newcomer(Newcomer),
 }
 
 impl Incoming {
-    /// Completes the handshake. It always ends in bounded time: with a session, a refusal or a
-    /// timeout.
+    /// Completes the handshake. It always finishes in bounded time, with a session, a rejection or a timeout.
     ///
     /// # Errors
-    /// [`HandshakeError`] says which side refused and why; no state is left. The peer may be
-    /// anybody, so only the operator of this side can judge the refusal: report the error to them.
+    /// [`HandshakeError`] reports which side rejected the other and why. No state is left behind. The peer is
+    /// unauthenticated, so only the local operator can tell whether the rejection matters: report the error
+    /// to them.
     ///
     /// # Cancel safety
-    /// Cancelling refuses the peer.
+    /// Cancelling rejects the peer.
     pub async fn handshake(self) -> Result<Arc<dyn Session>, HandshakeError> {
         match self.handshake.await? {
             Arrival::Session(session) => Ok(session),
@@ -62,36 +61,36 @@ impl Incoming {
         }
     }
 
-    /// As [`handshake`](Self::handshake), and also returns hosts that ask for a certificate.
+    /// Like [`handshake`](Self::handshake), but also returns joining hosts that request a certificate.
     ///
     /// # Errors
-    /// As [`handshake`](Self::handshake).
+    /// See [`handshake`](Self::handshake).
     ///
     /// # Cancel safety
-    /// As [`handshake`](Self::handshake).
+    /// See [`handshake`](Self::handshake).
     pub async fn arrival(self) -> Result<Arrival, HandshakeError> {
         self.handshake.await
     }
 }
 
-/// Why an incoming peer got no session. No state is left.
+/// An error from an incoming handshake. No state is left behind.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
-    /// We refused the certificate of the peer, or the peer presented none.
+    /// We rejected the peer's certificate, or the peer presented none.
     #[error("refused {remote}: {reason}")]
     Refused {
         /// The address of the peer.
         remote: Address,
-        /// The problem with the certificate, as a sentence for the operator.
+        /// A human-readable description of the problem with the certificate.
         reason: String,
     },
-    /// The peer refused our certificate.
+    /// The peer rejected our certificate.
     #[error("{remote} refused us: {reason}")]
     RefusedByPeer {
         /// The address of the peer.
         remote: Address,
-        /// The reason that the peer gave, as a sentence for the operator.
+        /// A human-readable description of the peer's reason.
         reason: String,
     },
     /// The peer did not complete the handshake within the timeout.
@@ -100,8 +99,8 @@ pub enum HandshakeError {
         /// The address of the peer.
         remote: Address,
     },
-    /// The peer has closed the connection before the end of the handshake, and named no reason. It may
-    /// have reached us on another path.
+    /// The peer closed the connection during the handshake without giving a reason. It may have connected
+    /// over another path.
     #[error("{remote} gave up the handshake")]
     GaveUp {
         /// The address of the peer.
@@ -112,7 +111,7 @@ pub enum HandshakeError {
     Transport {
         /// The address of the peer.
         remote: Address,
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
 }

@@ -1,9 +1,8 @@
-//! Sessions inside one process, over links whose delay, bandwidth, loss and cuts a test controls.
+//! In-process sessions over simulated links, whose delay, bandwidth, loss and partitions a test controls.
 //!
-//! Each [`MemoryNetwork`] is independent: a name in one network is unknown in another. Messages are
-//! encoded and decoded as on a real network, and certificates are verified by the same code. All
-//! time is tokio's time, so tests can pause it. A network whose links have no delay runs no task
-//! and no timer.
+//! Each [`MemoryNetwork`] is independent: a name in one network is unknown in another. Messages are encoded
+//! and decoded as on a real network, and certificates are verified by the same code. All timing uses tokio's
+//! clock, so tests can pause it. A network whose links have no delay runs no task and no timer.
 
 mod binding;
 mod bottleneck;
@@ -32,22 +31,22 @@ pub use self::{
 };
 use crate::{Address, BindError, Credentials};
 
-/// A network of named endpoints in this process. Cheap to clone; clones are the same network.
+/// A simulated network of named endpoints in this process. Cheap to clone; clones share the same network.
 ///
-/// Links and cuts are set between names, which need not be bound yet. All endpoints of a network
-/// belong to one tokio runtime.
+/// Links and partitions are configured between names, which need not be bound yet. All endpoints of a network
+/// must use the same tokio runtime.
 #[derive(Clone, Debug)]
 pub struct MemoryNetwork(Shared);
 
 impl MemoryNetwork {
-    /// Makes a network with the default [`MemoryConfig`]. Jitter and losses of its links are
-    /// random, seeded by `seed`.
+    /// Creates a network with the default [`MemoryConfig`]. `seed` determines the random jitter and loss of
+    /// its links.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Shared::new(Network::new(seed, MemoryConfig::default())))
     }
 
-    /// Makes a network with other settings.
+    /// Creates a network with the given settings.
     ///
     /// # Errors
     /// [`BindError::Config`] if a setting is invalid.
@@ -67,24 +66,24 @@ impl MemoryNetwork {
         Ok(MemoryEndpoint(Arc::new(BoundEndpoint { shared, name: name.to_owned(), binding, credentials })))
     }
 
-    /// Ends an endpoint and all of its sessions abruptly, like a killed process. Its peers notice
-    /// after their idle timeout ([`SessionClosed::Silent`](crate::SessionClosed::Silent)), or when
-    /// the same key binds the name again
-    /// ([`SessionClosed::Restarted`](crate::SessionClosed::Restarted)). The name is free at once.
-    /// An unknown name is ignored.
+    /// Terminates an endpoint and all of its sessions abruptly, like a killed process. Its peers notice after
+    /// their idle timeout ([`SessionClosed::Silent`](crate::SessionClosed::Silent)), or when the same key
+    /// binds the name again ([`SessionClosed::Restarted`](crate::SessionClosed::Restarted)). The name is
+    /// released immediately. An unknown name is ignored.
     pub fn crash(&self, name: &str) {
         let gone = self.0.with(|network, now| network.crash(name, now));
         drop(gone);
         self.0.incoming().notify_waiters();
     }
 
-    /// Silences an endpoint, like a paused process: nothing leaves it, and its own side of a session does not time
-    /// out. What peers send waits for it. Healing links does not end the pause; a [crash](Self::crash) does.
+    /// Pauses an endpoint, like a suspended process. It sends nothing, its own side of each session does not
+    /// time out, and data from its peers is queued. Healing links does not end the pause; a
+    /// [crash](Self::crash) does.
     pub fn pause(&self, name: &str) {
         self.0.with(|network, now| network.pause(name, now));
     }
 
-    /// Ends the [pause](Self::pause) of an endpoint.
+    /// Resumes a [paused](Self::pause) endpoint.
     pub fn resume(&self, name: &str) {
         self.0.with(|network, now| network.resume(name, now));
     }
@@ -108,9 +107,9 @@ impl MemoryNetwork {
         self.0.without_time(|network| network.set_default_link(link));
     }
 
-    /// Limits each direction between `a` and `b` to this many bytes per second, from the next frame on.
-    /// `None` lifts the limit. The link queues 20 ms of traffic; further bytes wait in their channels, and
-    /// leave by priority.
+    /// Limits each direction between `a` and `b` to `bytes_per_second`, from the next frame on. `None`
+    /// removes the limit. The link queues 20 ms of traffic; further bytes stay in their channels, and are
+    /// sent by priority.
     pub fn set_bandwidth(&self, a: &str, b: &str, bytes_per_second: Option<NonZeroU64>) {
         self.0.with(|network, now| {
             let direction = network.direction(a, b);
@@ -119,9 +118,10 @@ impl MemoryNetwork {
         });
     }
 
-    /// Cuts both directions between `a` and `b`: no frame passes, and neither side is informed.
-    /// Sessions end with [`Silent`](crate::SessionClosed::Silent) after the idle timeout unless the
-    /// link is healed before.
+    /// Partitions `a` from `b` in both directions. No frames pass, and neither side is notified. Sessions
+    /// close with [`Silent`](crate::SessionClosed::Silent) after the idle timeout, unless the link is healed
+    /// first.
+    #[doc(alias = "partition")]
     pub fn cut(&self, a: &str, b: &str) {
         self.0.with(|network, now| {
             let direction = network.direction(a, b);
@@ -129,7 +129,7 @@ impl MemoryNetwork {
         });
     }
 
-    /// Cuts one direction only.
+    /// Partitions the link in one direction only.
     pub fn cut_one_way(&self, from: &str, to: &str) {
         self.0.with(|network, now| {
             let direction = network.direction(from, to);
@@ -137,8 +137,8 @@ impl MemoryNetwork {
         });
     }
 
-    /// Heals both directions between `a` and `b`. In sessions that are still open, delayed frames
-    /// arrive now.
+    /// Heals both directions between `a` and `b`. Sessions that are still open then receive the frames that
+    /// were held back.
     pub fn heal(&self, a: &str, b: &str) {
         self.0.with(|network, now| {
             let direction = network.direction(a, b);
@@ -146,8 +146,8 @@ impl MemoryNetwork {
         });
     }
 
-    /// Cuts every link between names of different groups. Names without a group, and links inside a
-    /// group, do not change.
+    /// Partitions the groups from each other. Links within a group, and links to names that are in no group,
+    /// are unchanged.
     pub fn isolate(&self, groups: &[&[&str]]) {
         self.0.with(|network, now| {
             let groups: Vec<Vec<NameId>> =
@@ -163,7 +163,7 @@ impl MemoryNetwork {
         });
     }
 
-    /// Heals every cut.
+    /// Heals all partitions.
     pub fn heal_all(&self) {
         self.0.with(Network::heal_all);
     }

@@ -1,12 +1,12 @@
-//! One side of a session that carries its channels over a stream of bytes, as a pure state machine: it
-//! takes bytes in and gives bytes out. It knows no clock, no socket and no peer.
+//! A multiplexer that carries the channels of one side of a session over a byte stream. It is a sans-I/O
+//! state machine: bytes go in and bytes come out, with no clock or socket.
 //!
 //! ```text
 //! handles --open, read, write--> Mux --take--> Batch ~~~> receive --> Mux of the peer
 //! ```
 //!
-//! `frame` has the bytes, `reading` and `writing` what handles do, `sending` what goes out and in which
-//! order, `receiving` what the peer may do and what it may not.
+//! `frame` defines the encoding. `reading` and `writing` implement the operations of channel handles.
+//! `sending` produces and orders the output, and `receiving` validates and applies the peer's frames.
 
 mod batch;
 mod channel;
@@ -45,7 +45,8 @@ use self::{
 };
 use crate::{CloseCode, SessionClosed};
 
-/// The side of a session. The dialer's channels have even numbers, the acceptor's have odd numbers.
+/// The role of one side of a session. Channels opened by the dialer have even ids, those opened by the
+/// acceptor have odd ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SideRole {
     Dialer = 0,
@@ -55,35 +56,35 @@ pub(crate) enum SideRole {
 #[derive(Debug)]
 pub(crate) struct Mux {
     role: SideRole,
-    /// What the peer may do.
+    /// The limits that we impose on the peer.
     ours: Allowed,
-    /// What we may do.
+    /// The limits that the peer imposes on us.
     theirs: Allowed,
     channels: BTreeMap<u64, ChannelState>,
-    /// The number of the next channel that we open, and of the next that the peer opens.
+    /// The ids of the next channel that we open, and of the next that the peer opens.
     next: u64,
     next_peer: u64,
-    /// How many channels are open: those opened by the dialer, and those opened by the acceptor.
+    /// The number of open channels, counted separately for the dialer and the acceptor.
     open: [u32; 2],
     /// Channels that the peer opened and we have not accepted yet.
     unaccepted: VecDeque<u64>,
     outbox: Outbox,
     inbox: Inbox,
     ended: Option<SessionClosed>,
-    /// Tasks that wait to open a channel, to accept one, and for the end of the session.
+    /// Tasks waiting to open a channel, to accept one, or for the session to close.
     opening: Waiting,
     accepting: Waiting,
     ending: Waiting,
     last_wait: WaitId,
-    /// Tasks that have something to do now. The owner of this value wakes them.
+    /// Tasks that are ready to make progress. The owner of this value wakes them.
     woken: Vec<Waker>,
 }
 
 // === impl Mux: the session ===
 
 impl Mux {
-    /// A side that allows the peer `ours`, and has got `theirs`. It holds at most `queued_max` bytes that
-    /// were written and not taken yet, and one turn of each channel.
+    /// Creates a side that imposes the limits `ours` on the peer, and obeys the limits `theirs`. It buffers
+    /// at most `queued_max` unsent bytes, plus one turn per channel.
     pub(crate) fn new(role: SideRole, ours: Allowed, theirs: Allowed, queued_max: usize) -> Self {
         let (next, next_peer) = match role {
             SideRole::Dialer => (0, 1),
@@ -113,30 +114,31 @@ impl Mux {
         self.ended.as_ref()
     }
 
-    /// Whether the session goes on, with nothing to send and no task to wake.
+    /// Whether the session is open, with nothing to send and no task to wake.
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         self.ended.is_none() && self.woken.is_empty() && !self.has_output()
     }
 
-    /// Takes the tasks that have something to do now, for the caller to wake.
+    /// Takes the wakers of the tasks that are ready, for the caller to wake.
     pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
-        // An empty list keeps its memory.
+        // Leave an empty list in place, so that it keeps its allocation.
         if self.woken.is_empty() { Vec::new() } else { std::mem::take(&mut self.woken) }
     }
 
-    /// As [`take_woken`](Self::take_woken), into a list that the caller keeps, without an allocation.
+    /// Like [`take_woken`](Self::take_woken), but moves the wakers into the caller's list to avoid an
+    /// allocation.
     pub(crate) fn move_woken(&mut self, to: &mut Vec<Waker>) {
         to.append(&mut self.woken);
     }
 
-    /// The id for a new wait to open a channel, to accept one, or for the end of the session.
+    /// Allocates the id for a new waiter: to open a channel, to accept one, or for the session to close.
     const fn begin_wait(&mut self) -> WaitId {
         self.last_wait.0 += 1;
         self.last_wait
     }
 
-    /// Drops the waker of a wait, which would otherwise keep its task's memory.
+    /// Drops a waiter's waker, which would otherwise keep its task's memory alive.
     fn end_wait(&mut self, id: WaitId) {
         for waiting in [&mut self.opening, &mut self.accepting, &mut self.ending] {
             waiting.forget(id);
@@ -172,7 +174,7 @@ impl Mux {
         }
     }
 
-    /// Ends the session, and tells the peer. What was not taken yet is lost. A second call does nothing.
+    /// Closes the session and notifies the peer. Unsent data is lost. A second call does nothing.
     pub(crate) fn close(&mut self, code: CloseCode, reason: &str) {
         if self.ended.is_none() {
             let reason = reason.to_owned();
@@ -181,7 +183,7 @@ impl Mux {
         }
     }
 
-    /// Ends the session without informing the peer. A second call does nothing.
+    /// Closes the session without notifying the peer. A second call does nothing.
     pub(crate) fn end(&mut self, reason: SessionClosed) {
         if self.ended.is_some() {
             return;
@@ -208,8 +210,8 @@ impl Mux {
             .into()))
     }
 
-    /// Handles the end of one direction of a channel. Once both have ended, the side that opened
-    /// the channel may open another one.
+    /// Handles one direction of a channel closing. Once both are closed, the side that opened the channel may
+    /// open another.
     fn direction_ended(&mut self, id: u64) {
         if self.channels.get(&id).is_some_and(ChannelState::is_over) {
             self.open[opener(id)] -= 1;
@@ -228,14 +230,14 @@ impl Mux {
     }
 }
 
-/// The role of the side that opened a channel, as an index of `open`.
+/// The role of the side that opened a channel, as an index into `open`.
 fn opener(channel: u64) -> usize {
     usize::from(channel % 2 == 1)
 }
 
 #[cfg(any(test, feature = "__fuzzing"))]
 impl Mux {
-    /// Panics if the peer has made this side hold more than it was allowed.
+    /// Panics if the peer has made this side buffer more than the limits allow.
     fn check(&self) {
         let channels = || self.channels.values();
         let unread: usize = channels().map(|channel| channel.incoming.unread_bytes()).sum();

@@ -1,4 +1,4 @@
-//! The id of a node, which follows from its key pair.
+//! Node ids, which are derived from public keys.
 
 use std::{fmt, str::FromStr};
 
@@ -14,13 +14,13 @@ use crate::crypto::digest;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId([u8; 16]);
 
-/// The text is not a node id.
+/// An error from parsing a node id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a node id is 26 characters of a-z and 2-7")]
 pub struct ParseNodeIdError;
 
 impl NodeId {
-    /// The id that belongs to a public key, given as a DER SubjectPublicKeyInfo.
+    /// Computes the id of a public key, given as a DER SubjectPublicKeyInfo.
     #[must_use]
     pub fn of_public_key(subject_public_key_info: &[u8]) -> Self {
         let digest = digest::digest(&digest::SHA256, subject_public_key_info);
@@ -29,7 +29,7 @@ impl NodeId {
         Self(id)
     }
 
-    /// Makes an id from its bytes.
+    /// Creates an id from its bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_id_survives_its_text() {
+    fn a_node_id_round_trips_through_its_string() {
         let id = NodeId::of_public_key(b"a public key");
         assert_eq!(id.to_string().len(), 26);
         assert_eq!(id.to_string().parse(), Ok(id));

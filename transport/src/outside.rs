@@ -1,7 +1,7 @@
-//! Ports for programs outside of the mesh, which speak protocols of their own over TLS or QUIC.
+//! Ports for external clients, which speak their own protocols over TLS or QUIC.
 //!
-//! Such a port presents a certificate that its clients can check by the rules of the web. A client may
-//! present a certificate of the mesh, and needs none.
+//! Such a port presents a certificate that clients can verify like any web server's. A client may optionally
+//! present a mesh certificate.
 
 pub(crate) mod certificate;
 #[cfg(feature = "websocket")]

@@ -1,4 +1,4 @@
-//! Whether a process of this host has ended, as the system knows it.
+//! Asks the OS whether a local process has exited.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -7,15 +7,16 @@ use tokio::{io::AsyncReadExt as _, net::UnixStream, time::timeout};
 
 use crate::Address;
 
-/// How long a process that ends may take to close its sockets, on a busy host.
-const LAST_MOMENT: Duration = Duration::from_millis(500);
+/// How long an exiting process may take to close its sockets on a busy host.
+const EXIT_GRACE: Duration = Duration::from_millis(500);
 
-/// Whether the system says that nobody listens at the address, so that the process that did has ended.
-/// Only a Unix socket can prove that: a loopback address may be that of another host.
-/// False for all other addresses, and if somebody listens.
+/// Returns `true` if the OS reports that nothing listens on the address, which means that the listening
+/// process has exited. Only a Unix socket can prove this, because a loopback address may refer to another
+/// host. Returns `false` for all other addresses.
 ///
 /// # Cancel safety
 /// Cancel safe.
+#[doc(alias = "has_exited")]
 pub async fn is_deserted(address: &Address) -> bool {
     match address {
         #[cfg(unix)]
@@ -27,10 +28,10 @@ pub async fn is_deserted(address: &Address) -> bool {
 #[cfg(unix)]
 async fn is_socket_deserted(path: &str) -> bool {
     let mut connected = UnixStream::connect(path).await;
-    // The system closes the sockets of a killed process one after the other, so its listener may outlive
-    // its sessions by a moment. The end of the listener ends this connection.
+    // The OS closes a killed process's sockets one by one, so its listener may briefly outlive its sessions.
+    // This connection closes when the listener does.
     let has_ended = match &mut connected {
-        Ok(stream) => timeout(LAST_MOMENT, stream.read_u8()).await.is_ok(),
+        Ok(stream) => timeout(EXIT_GRACE, stream.read_u8()).await.is_ok(),
         Err(error) => error.kind() == ErrorKind::ConnectionReset,
     };
     if has_ended {
@@ -70,7 +71,7 @@ mod tests {
 
     #[cfg(unix)]
     #[tokio::test]
-    async fn a_socket_that_closes_while_it_is_asked_is_deserted() {
+    async fn a_socket_that_closes_while_it_is_probed_is_deserted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
         let address = Address::unix(path.to_str().unwrap());

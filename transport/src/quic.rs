@@ -1,4 +1,4 @@
-//! Sessions over QUIC: UDP, TLS 1.3 with both sides' certificates, ALPN `qmesh/1`.
+//! Sessions over QUIC, with mutual TLS 1.3 and the ALPN protocol `qmesh/1`.
 //!
 //! ```text
 //! dialer                                            acceptor
@@ -11,12 +11,10 @@
 //!   |    dial() resolves                              |
 //! ```
 //!
-//! The confirmation byte is our addition: without it, a dialer that the acceptor refuses would
-//! first see a working session. Channels are plain bidirectional QUIC streams. A session needs no
-//! task of ours.
+//! The confirmation byte is our addition: without it, a rejected dialer would briefly see a working session.
+//! Channels are plain bidirectional QUIC streams. This crate spawns no task for a session.
 //!
-//! A host that has no certificate yet comes by another protocol on the same port: see
-//! `tls/admission`.
+//! A joining host, which has no certificate yet, uses another protocol on the same port: see `tls/admission`.
 
 mod allowance;
 mod bound;
@@ -44,5 +42,5 @@ mod socket;
 pub(crate) use self::join_client::{Answered, ask_for_certificate};
 pub use self::{config::QuicConfig, congestion::CongestionControl, endpoint::QuicEndpoint};
 
-/// The byte by which an acceptor confirms a dialer.
+/// The byte that an acceptor sends to confirm that it has accepted the dialer.
 const CONFIRMED: u8 = 1;

@@ -1,9 +1,8 @@
-//! The interface of a session, whatever transport carries it.
+//! The [`Session`] trait, which every transport implements.
 //!
-//! A [`Session`] is an authenticated association of two nodes. It carries [`Channel`]s:
-//! ordered, flow-controlled, bidirectional streams of bytes. Either side can open them. Everything
-//! above this crate is written against these types; `tests/conformance.rs` runs one suite against
-//! every implementation.
+//! A [`Session`] is an authenticated connection between two nodes. It carries [`Channel`]s: ordered,
+//! flow-controlled, bidirectional byte streams that either side can open. The layers above this crate use
+//! only these types; `tests/conformance.rs` runs one suite against every implementation.
 
 use std::{fmt, time::Duration};
 
@@ -11,44 +10,45 @@ use async_trait::async_trait;
 
 use crate::{Address, Channel, PeerIdentity};
 
-/// The longest close reason that is sent to the peer, in bytes. Longer reasons are truncated.
+/// Maximum length of a close reason sent to the peer, in bytes. Longer reasons are truncated.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 
-/// An authenticated association with one peer, shared by everything that uses it.
+/// An authenticated connection to one peer, which carries channels and is shared by all its users.
 ///
 /// Dropping the last handle closes the session with [`CloseCode::DROPPED`].
 #[async_trait]
 pub trait Session: fmt::Debug + Send + Sync + 'static {
-    /// Opens a channel. Waits while the peer allows no further channel.
+    /// Opens a channel. Waits while the peer's channel limit is reached.
     ///
-    /// The peer learns of a channel when its first bytes arrive, so the side that opens a channel
-    /// writes first.
+    /// The peer sees a channel when its first bytes arrive, so the side that opens a channel must write
+    /// first.
     ///
     /// # Errors
-    /// The session has ended.
+    /// The session has closed.
     ///
     /// # Cancel safety
-    /// Cancelling opens no channel.
+    /// Cancel safe: a cancelled call opens no channel.
     async fn open(&self) -> Result<Channel, SessionClosed>;
 
-    /// Waits for the next channel that the peer opened. Channels come in the order of opening.
+    /// Waits for the next channel that the peer opened. Channels are returned in the order in which they were
+    /// opened.
     ///
     /// # Errors
-    /// The session has ended.
+    /// The session has closed.
     ///
     /// # Cancel safety
-    /// Cancelling loses no channel.
+    /// Cancel safe: no channel is lost.
     async fn accept(&self) -> Result<Channel, SessionClosed>;
 
-    /// Closes the session and all its channels at once. The peer receives `code` and the first 256
-    /// bytes of `reason`. A second call does nothing.
+    /// Closes the session and all its channels immediately. The peer receives `code` and the first 256 bytes
+    /// of `reason`. A second call does nothing.
     fn close(&self, code: CloseCode, reason: &str);
 
-    /// Resolves with the reason when the session has ended. Later calls return the same reason at
-    /// once.
+    /// Waits until the session is closed, and returns the reason. Later calls return the same reason
+    /// immediately.
     ///
     /// # Cancel safety
-    /// Cancelling changes nothing.
+    /// Cancel safe.
     async fn closed(&self) -> SessionClosed;
 
     /// The identity of the peer, proven by the handshake.
@@ -60,11 +60,11 @@ pub trait Session: fmt::Debug + Send + Sync + 'static {
     /// The address of the peer, as the transport sees it. It may change while the session is open.
     fn remote_address(&self) -> Address;
 
-    /// What the transport knows about the network path.
+    /// Returns statistics about the network path.
     fn stats(&self) -> SessionStats;
 }
 
-/// What a transport knows about the network path of a session.
+/// Statistics about the network path of a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SessionStats {
@@ -72,14 +72,14 @@ pub struct SessionStats {
     pub round_trip: Duration,
     /// Bytes sent on the path, overhead included.
     pub bytes_sent: u64,
-    /// Bytes received on the path, overhead included. It never shrinks, and grows only by what the peer's
-    /// process sends: acknowledgements of QUIC count, those of the peer's kernel for TCP do not.
+    /// Bytes received on the path, overhead included. This never decreases, and counts only bytes from the
+    /// peer's process: QUIC acknowledgements count, but TCP acknowledgements from the peer's kernel do not.
     pub bytes_received: u64,
     /// Packets declared lost.
     pub packets_lost: u64,
 }
 
-/// Why a side ended a session, as a number that is sent to the peer.
+/// A code that tells the peer why a session was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CloseCode(pub u32);
 
@@ -90,22 +90,22 @@ impl CloseCode {
     pub const SHUTDOWN: Self = Self(1);
     /// A newer session, or a newer incarnation of the peer, replaces this session.
     pub const REPLACED: Self = Self(2);
-    /// The peer broke the protocol; the reason says how.
+    /// The peer violated the protocol; the reason gives details.
     pub const PROTOCOL: Self = Self(3);
     /// The peer exceeded a limit.
     pub const LIMIT: Self = Self(4);
-    /// The peer is not the node that was expected. Only the layers above use this code: a dial with
-    /// an expected id fails in the handshake already.
+    /// The peer is not the expected node. Only the layers above use this code, because a dial with an
+    /// expected id already fails in the handshake.
     pub const UNEXPECTED_PEER: Self = Self(5);
     /// The certificate of the peer was revoked.
     pub const REVOKED: Self = Self(6);
 }
 
-/// Why a session ended. The session cannot be used any more; a new one may be dialled.
+/// The reason why a session closed. The session is no longer usable, but a new one may be dialled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionClosed {
-    /// This side closed it.
+    /// This side closed the session.
     #[error("closed here ({code}){}", after(reason))]
     Local {
         /// The code that we sent.
@@ -118,21 +118,21 @@ pub enum SessionClosed {
     Peer {
         /// The code that the peer sent.
         code: CloseCode,
-        /// The reason that the peer sent. Do not trust it.
+        /// The reason that the peer sent. This is untrusted input.
         reason: String,
     },
     /// Nothing was received for the idle timeout: the peer was killed, or the network path is
     /// broken.
     #[error("the peer fell silent")]
     Silent,
-    /// The byte stream ended without a last word from the peer: the peer was killed, or something
-    /// on the path has cut the stream.
+    /// The byte stream ended without a close frame: the peer was killed, or something on the path closed the
+    /// connection.
     #[error("the connection ended: the peer was killed, or the path was cut")]
     Cut,
     /// The peer has restarted and does not know this session.
     #[error("the peer restarted")]
     Restarted,
-    /// The peer refused our certificate after the handshake had begun.
+    /// The peer rejected our certificate after the handshake had started.
     #[error("the peer refused us: {0}")]
     Refused(String),
     /// The transport failed.
@@ -157,12 +157,12 @@ impl fmt::Display for CloseCode {
     }
 }
 
-/// The reason, as it follows the code in a sentence.
+/// Formats the reason to follow the code in a message.
 fn after(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
 
-/// Cuts a close reason to the length that is sent.
+/// Truncates a close reason to the maximum length that is sent.
 pub(crate) fn shorten_reason(reason: &str) -> &str {
     &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]
 }
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_code_of_a_close_is_told_in_words() {
+    fn a_close_code_is_displayed_in_words() {
         for (code, reason, told) in [
             (CloseCode::SHUTDOWN, "the node stops", "closed by the peer (shutdown): the node stops"),
             (CloseCode::DROPPED, "", "closed by the peer (not used any more)"),

@@ -1,14 +1,14 @@
-//! What comes to a port for byte streams, and who answers it.
+//! Protocol detection and dispatch for the connections on a byte stream port.
 //!
-//! Nodes speak TLS, either at once or inside WebSocket messages. Programs add protocols of their
-//! own. Everybody else gets a short answer that says what this port is. All this is settled before a
-//! connection counts as an incoming peer, in bounded time and memory.
+//! Nodes speak TLS, either directly or inside WebSocket messages. Programs can add their own protocols. Any
+//! other client gets a short response that explains what this port is for. Detection uses bounded time and
+//! memory, and completes before a connection counts as an incoming peer.
 //!
-//! - `first_bytes`: tells what a peer wants; `http` and `gopher_pipe` know what their protocols look
-//!   like, and answer
-//! - `protocols`: the protocols of programs
-//! - `dispatcher`: answers one connection
-//! - `byte_stream`: the type of all connections
+//! - `first_bytes`: detects the protocol; `http` and `gopher_pipe` recognize their protocols and respond to
+//!   them
+//! - `protocols`: the protocols that programs add
+//! - `dispatcher`: handles one connection
+//! - `byte_stream`: the trait that all connections implement
 
 mod byte_stream;
 mod dispatcher;
@@ -37,20 +37,21 @@ pub(crate) use self::{
 };
 use crate::stream::Ends;
 
-/// How many connections may be undecided, or get an answer, at a time. One more ends the oldest.
+/// Maximum number of connections that are in protocol detection or receiving a response. When it is exceeded,
+/// the oldest is closed.
 const UNDECIDED_MAX: usize = 1024;
 
-/// The connections of one listener until it is clear what they want. Nothing moves unless
+/// The connections of one listener whose protocol is still being detected. They only make progress while
 /// [`next`](Self::next) is polled.
 pub(crate) struct Acceptor {
     dispatcher: Arc<Dispatcher>,
     undecided: FuturesUnordered<Abortable<BoxFuture<'static, Received>>>,
-    /// How each of them is cut off, the oldest first.
-    cuts: BTreeMap<u64, AbortHandle>,
+    /// The abort handles of these connections, oldest first.
+    abort_handles: BTreeMap<u64, AbortHandle>,
     entered: u64,
 }
 
-/// A peer that wants a session: the next bytes are its complete offer of TLS.
+/// A peer that requests a session. The next bytes on its stream are a complete TLS ClientHello.
 pub(crate) struct Caller {
     pub(crate) stream: Box<dyn ByteStream>,
     pub(crate) ends: Ends,
@@ -65,39 +66,39 @@ struct Received {
 
 impl Acceptor {
     pub(crate) fn new(dispatcher: Arc<Dispatcher>) -> Self {
-        Self { dispatcher, undecided: FuturesUnordered::new(), cuts: BTreeMap::new(), entered: 0 }
+        Self { dispatcher, undecided: FuturesUnordered::new(), abort_handles: BTreeMap::new(), entered: 0 }
     }
 
-    /// Takes a connection that was just accepted.
+    /// Adds a newly accepted connection.
     pub(crate) fn enter(&mut self, stream: Box<dyn ByteStream>, ends: Ends) {
-        if self.cuts.len() >= UNDECIDED_MAX
-            && let Some((_, oldest)) = self.cuts.pop_first()
+        if self.abort_handles.len() >= UNDECIDED_MAX
+            && let Some((_, oldest)) = self.abort_handles.pop_first()
         {
             oldest.abort();
         }
         let (number, dispatcher) = (self.entered, Arc::clone(&self.dispatcher));
         let received: BoxFuture<'static, Received> =
             Box::pin(async move { Received { number, caller: dispatcher.receive(stream, ends).await } });
-        let (cut, registration) = AbortHandle::new_pair();
+        let (abort_handle, registration) = AbortHandle::new_pair();
         self.undecided.push(Abortable::new(received, registration));
-        self.cuts.insert(number, cut);
+        self.abort_handles.insert(number, abort_handle);
         self.entered += 1;
     }
 
-    /// Ends all connections that have not come through.
+    /// Closes all connections that are still pending.
     pub(crate) fn close(&mut self) {
         self.undecided.clear();
-        self.cuts.clear();
+        self.abort_handles.clear();
     }
 
-    /// Waits for the next peer that wants a session.
+    /// Waits for the next peer that requests a session.
     ///
     /// # Cancel safety
-    /// Cancelling loses nobody.
+    /// Cancel safe: no peer is lost.
     pub(crate) async fn next(&mut self) -> Caller {
         while let Some(received) = self.undecided.next().await {
             let Ok(Received { number, caller }) = received else { continue };
-            self.cuts.remove(&number);
+            self.abort_handles.remove(&number);
             if let Some(caller) = caller {
                 return caller;
             }
@@ -108,7 +109,7 @@ impl Acceptor {
 
 impl fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Acceptor").field("undecided", &self.cuts.len()).finish_non_exhaustive()
+        f.debug_struct("Acceptor").field("undecided", &self.abort_handles.len()).finish_non_exhaustive()
     }
 }
 

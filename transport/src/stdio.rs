@@ -1,7 +1,7 @@
 //! Sessions between a process and its child, over standard input and output.
 //!
-//! The parent dials, and the child listens. Both speak TLS as over any other path, so each knows who
-//! the other is. The session ends with either process.
+//! The parent dials, and the child listens. They use mutual TLS as on any other path, so both are
+//! authenticated. The session closes when either process exits.
 
 mod child;
 mod parent;
@@ -55,20 +55,20 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct StdioEndpoint(Arc<Process>);
 
-/// What the listener, the dialer and the session of one endpoint share.
+/// State shared by the listener, the dialer and the session of one endpoint.
 struct Process {
     sessions: Sessions,
     other: Mutex<Other>,
     closed: CancellationToken,
 }
 
-/// Who is at the other end.
+/// The process at the other end.
 enum Other {
-    /// A child that is started with each dial.
+    /// A child that is spawned for each dial.
     Command(Box<Command>),
-    /// Somebody who runs already.
+    /// A process that is already running.
     Running(Box<dyn ByteStream>),
-    /// Somebody with whom there is or was a session.
+    /// The stream has already been used for a session.
     Taken,
 }
 
@@ -81,11 +81,11 @@ struct StdioListener(Arc<Process>);
 // === impl StdioEndpoint ===
 
 impl StdioEndpoint {
-    /// The end of a parent. Each dial starts the command anew, with its standard input and output for
-    /// the session. Its standard error is as the command says.
+    /// Creates a parent endpoint. Each dial spawns `command`, and runs the session over its standard input
+    /// and output. Standard error stays as configured in `command`.
     ///
-    /// The child learns of the end of a session by the end of its input. With
-    /// [`kill_on_drop`](Command::kill_on_drop), it is killed then.
+    /// When the session closes, the child sees the end of its input. With
+    /// [`kill_on_drop`](Command::kill_on_drop), it is also killed.
     ///
     /// # Errors
     /// [`BindError::Config`] if a setting is invalid.
@@ -98,7 +98,7 @@ impl StdioEndpoint {
         Self::new(Other::Command(Box::new(command)), credentials, config)
     }
 
-    /// The end of a parent whose child runs already. It can be dialled once.
+    /// Creates a parent endpoint for a child that is already running. It can be dialled once.
     ///
     /// # Errors
     /// [`BindError`] if a setting is invalid, or the standard input and output of the child are not
@@ -111,18 +111,19 @@ impl StdioEndpoint {
         Self::new(Other::Running(Box::new(stream)), credentials, config)
     }
 
-    /// The end of a child: takes the standard input and output of this process, for one session with
-    /// its parent. From then on, what else the process prints goes to standard error.
+    /// Creates a child endpoint, which takes over this process's standard input and output for one session
+    /// with its parent. Anything that the process prints afterwards goes to standard error.
     ///
     /// # Errors
-    /// [`BindError`] if a setting is invalid, or no parent is there. Nothing has changed.
+    /// [`BindError`] if a setting is invalid, or standard input and output are not pipes to a parent. They
+    /// are then left unchanged.
     pub fn of_parent(credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         config.validate()?;
         Self::new(Other::Running(Box::new(parent::take().map_err(failed)?)), credentials, config)
     }
 
-    /// The end of any two streams, such as pipes that this process has inherited. It can be dialled
-    /// once, or listen to one peer.
+    /// Creates an endpoint over any two streams, such as pipes that this process has inherited. It can be
+    /// dialled once, or accept one peer.
     ///
     /// # Errors
     /// [`BindError::Config`] if a setting is invalid.
@@ -141,13 +142,13 @@ impl StdioEndpoint {
         Ok(Self(Arc::new(Process { sessions, other: Mutex::new(other), closed: CancellationToken::new() })))
     }
 
-    /// Accepts the parent. There is only one.
+    /// Returns a listener that accepts a single peer, the parent.
     #[must_use]
     pub fn listener(&self) -> Arc<dyn Listener> {
         Arc::new(StdioListener(Arc::clone(&self.0)))
     }
 
-    /// Dials the child, by the address [`Address::Stdio`].
+    /// Returns a dialer that reaches the child at [`Address::Stdio`].
     #[must_use]
     pub fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(StdioDialer(Arc::clone(&self.0)))
@@ -156,23 +157,24 @@ impl StdioEndpoint {
     /// Uses a renewed certificate from the next handshake on. Existing sessions stay open.
     ///
     /// # Errors
-    /// [`IdentityError::OtherKey`] if the certificate belongs to another key. Nothing has changed
-    /// then.
+    /// [`IdentityError::OtherKey`] if the certificate belongs to another key. The old certificate stays in
+    /// use.
     pub fn renew(&self, credentials: Credentials) -> Result<(), IdentityError> {
         self.0.sessions.renew(credentials)
     }
 
-    /// Ends the session with [`CloseCode::SHUTDOWN`](crate::CloseCode::SHUTDOWN) and accepts no more.
+    /// Closes the session with [`CloseCode::SHUTDOWN`](crate::CloseCode::SHUTDOWN) and stops accepting new
+    /// ones.
     pub fn close(&self) {
         self.0.closed.cancel();
         self.0.sessions.close();
     }
 
-    /// Resolves once the session has ended and the other side has been informed: at most a second
-    /// after [`close`](Self::close).
+    /// Waits until the session has closed and the peer has been notified, which takes at most a second after
+    /// [`close`](Self::close).
     ///
     /// # Cancel safety
-    /// Cancelling changes nothing.
+    /// Cancel safe.
     pub async fn wait_idle(&self) {
         self.0.sessions.wait_idle().await;
     }
@@ -189,7 +191,7 @@ fn ends() -> Ends {
 // === impl Process ===
 
 impl Process {
-    /// Takes the way to the other side, or starts the child.
+    /// Takes the stream to the other process, or spawns the child.
     fn reach(&self) -> Result<Box<dyn ByteStream>, String> {
         let mut other = self.other.lock();
         if let Other::Command(command) = &mut *other {
@@ -200,7 +202,9 @@ impl Process {
         }
         match std::mem::replace(&mut *other, Other::Taken) {
             Other::Running(stream) => Ok(stream),
-            Other::Command(_) | Other::Taken => Err("there is or was a session over these pipes".to_owned()),
+            Other::Command(_) | Other::Taken => {
+                Err("these pipes have already been used for a session".to_owned())
+            }
         }
     }
 }

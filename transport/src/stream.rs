@@ -1,4 +1,4 @@
-//! Sessions over byte streams: TCP, Unix sockets, and whatever else carries bytes in order.
+//! Sessions over byte streams: TCP, Unix sockets, and any other ordered transport.
 //!
 //! ```text
 //! dialer                                            acceptor
@@ -11,9 +11,9 @@
 //!   |    dial() resolves                                |
 //! ```
 //!
-//! A hello says what its sender allows (`mux`). After it, each side sends frames of the multiplexer.
-//! One task serves a session. A host that has no certificate yet speaks the same TLS with another
-//! protocol: see `join`. Who comes for something else than a session never gets here: see `sniff`.
+//! A hello carries the sender's limits (see `mux`). After that, both sides send multiplexer frames. Each
+//! session has one task. A joining host uses the same TLS with another protocol: see `join`. Connections for
+//! other protocols never reach this module: see `sniff`.
 
 mod config;
 mod connect;

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Read};
 /// A byte-order mark, as a UTF-16 unit.
 const BYTE_ORDER_MARK: u16 = 0xfeff;
 
-/// Reads a text in UTF-8 or UTF-16 as UTF-8, without its byte-order mark. Bytes that are neither are
-/// passed on unchanged. If a UTF-16 character is broken, reading fails once and then continues with
-/// the next character.
+/// A reader that converts UTF-8 or UTF-16 input to UTF-8, without a byte-order mark. Bytes in neither
+/// encoding are passed through unchanged. An invalid UTF-16 character causes one read error, after which
+/// reading continues with the next character.
 #[derive(Debug)]
 pub struct Utf8Reader<R> {
     from: R,
@@ -28,13 +28,13 @@ enum Encoding {
 // === impl Utf8Reader ===
 
 impl<R: Read> Utf8Reader<R> {
-    /// Reads the text in `from`.
+    /// Wraps the reader `from`.
     pub const fn new(from: R) -> Self {
         Self { from, encoding: None, pending: Vec::new(), next_unit: None }
     }
 
-    /// Finds the encoding from the first two bytes. They are enough, since text for people contains
-    /// no zeros.
+    /// Detects the encoding from the first two bytes. They are enough, since human-readable text contains no
+    /// NUL characters.
     fn detect(&mut self) -> io::Result<Encoding> {
         let mut start = self.bytes::<2>()?;
         let encoding = match start[..] {
@@ -56,14 +56,14 @@ impl<R: Read> Utf8Reader<R> {
         Ok(encoding)
     }
 
-    /// Reads the next bytes. There may be fewer at the end.
+    /// Reads `COUNT` bytes, or fewer at the end of the input.
     fn bytes<const COUNT: usize>(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(COUNT);
         self.from.by_ref().take(COUNT as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// Reads the next UTF-16 character, and returns it in UTF-8. Returns nothing at the end.
+    /// Reads the next UTF-16 character, and returns it as UTF-8. The result is empty at the end of the input.
     fn character(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
         let Some(first) = self.unit(unit)? else { return Ok(Vec::new()) };
         let second = if (0xd800..0xdc00).contains(&first) { self.unit(unit)? } else { None };

@@ -1,9 +1,9 @@
-//! TLS 1.3 with certificates from both sides, checked by the rules of the mesh instead of those of
-//! the web. Sessions over QUIC and over byte streams share it.
+//! Mutual TLS 1.3, verified by the mesh's rules instead of the Web PKI. Shared by sessions over QUIC and over
+//! byte streams.
 //!
-//! - `admission`: how a host that has no certificate yet proves its key
-//! - `join_verifier`: how that host knows a node of the mesh by its invitation
-//! - `visitor`: the peers of programs' own protocols, who need no certificate
+//! - `admission`: lets a joining host, which has no certificate yet, prove possession of its key
+//! - `join_verifier`: lets the joining host verify a node with its invitation
+//! - `visitor`: optional client certificates, for custom protocols
 
 mod admission;
 mod join_verifier;
@@ -42,11 +42,11 @@ use crate::{
 
 /// The protocol's name and version in the handshake (ALPN).
 pub(crate) const PROTOCOL: &[u8] = b"qmesh/1";
-/// The protocol of hosts that ask for a certificate.
+/// The ALPN name of the join protocol, with which hosts request a certificate.
 pub(crate) const JOIN_PROTOCOL: &[u8] = b"qmesh-join/1";
 
-/// Builds the TLS configuration for each handshake. Every handshake has its own configuration, so
-/// that its verdict cannot be confused with another one.
+/// Builds the TLS configuration for each handshake. Every handshake has its own configuration, so that the
+/// verdicts of different handshakes cannot be mixed up.
 pub(crate) struct Tls {
     /// Replaced when the certificate is renewed.
     credentials: RwLock<Credentials>,
@@ -64,7 +64,7 @@ struct MeshVerifier {
     verdict: Verdict,
 }
 
-/// The configuration for one handshake, and where its verdict will be.
+/// The configuration for one handshake, and the slot for its verdict.
 pub(crate) struct HandshakeSetup<C> {
     pub(crate) config: C,
     pub(crate) verdict: Verdict,
@@ -86,7 +86,7 @@ impl Tls {
         *self.credentials.write() = credentials;
     }
 
-    /// The configuration of a dialer for one handshake, and where its verdict will be.
+    /// Builds the dialer's configuration for one handshake.
     pub(crate) fn dialer(
         &self,
         protocol: &[u8],
@@ -107,8 +107,8 @@ impl Tls {
         Ok(HandshakeSetup { config, verdict })
     }
 
-    /// The configuration of an acceptor for one handshake, and where its verdict will be. With an
-    /// `admission`, the peer may also be a host that has no certificate yet.
+    /// Builds the acceptor's configuration for one handshake. With an `admission`, the peer may also be a
+    /// joining host.
     pub(crate) fn acceptor(
         &self,
         admission: Option<&Arc<Admission>>,
@@ -127,13 +127,13 @@ impl Tls {
         Ok(HandshakeSetup { config, verdict })
     }
 
-    /// The configuration for one visitor of a program's own protocol, and where the verdict will be.
-    /// There is none if the visitor presents no certificate.
+    /// Builds the acceptor's configuration for one connection of a custom protocol. The verdict stays empty
+    /// if the client presents no certificate.
     pub(crate) fn visitor_acceptor(&self, protocol: &[u8]) -> Result<HandshakeSetup<ServerConfig>, Error> {
         self.acceptor_with(presented(&self.credentials()), Some(protocol))
     }
 
-    /// As [`visitor_acceptor`](Self::visitor_acceptor), with any certificate on this side.
+    /// Like [`visitor_acceptor`](Self::visitor_acceptor), but this side presents the given certificate.
     pub(crate) fn acceptor_with(
         &self,
         presented: Arc<SingleCertAndKey>,
@@ -146,7 +146,8 @@ impl Tls {
         Ok(HandshakeSetup { config, verdict })
     }
 
-    /// The configuration for one client of HTTP. Without a certificate, this side presents that of the mesh.
+    /// Builds the acceptor's configuration for one HTTP client. If no certificate is given, this side
+    /// presents its mesh certificate.
     pub(crate) fn web_acceptor(
         &self,
         certificate: Option<Arc<SingleCertAndKey>>,
@@ -154,7 +155,8 @@ impl Tls {
         let credentials = self.credentials();
         let verifier = self.verifier(&credentials, None);
         let verdict = Arc::clone(&verifier.verdict);
-        // Without hints, a browser offers its user every certificate that it has, and the mesh refuses them.
+        // Without CA hints, a browser offers its user every certificate that it has, and the mesh would
+        // reject them.
         let anchors = credentials.authorities().iter().filter_map(|one| anchor_from_trusted_cert(one).ok());
         let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
         let certificate = certificate.unwrap_or_else(|| presented(&credentials));
@@ -195,7 +197,7 @@ impl MeshVerifier {
     fn record(&self, verdict: Result<PeerIdentity, Refusal>) -> Result<(), Error> {
         let answer =
             verdict.as_ref().map(|_peer| ()).map_err(|refusal| Error::InvalidCertificate(refusal.as_tls()));
-        // TLS asks once in a handshake, so the first verdict is the one that counted.
+        // TLS verifies the peer once per handshake, so the first verdict is the one that applied.
         self.verdict.get_or_init(|| verdict);
         answer
     }

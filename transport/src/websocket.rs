@@ -9,7 +9,7 @@
 //!   |=== binary messages: TLS of the mesh, with both certificates ==|
 //! ```
 //!
-//! This is the only module that names tungstenite.
+//! This is the only module that uses tungstenite.
 
 mod config;
 mod messages;
@@ -47,15 +47,14 @@ use crate::{
     stream::Ends,
 };
 
-/// How often each side sends a ping. Proxies close connections on which nothing has moved for a
-/// minute.
+/// The ping interval of each side. Proxies close connections that have been idle for a minute.
 const PING_EVERY: Duration = Duration::from_secs(25);
 
-/// What an endpoint needs to dial and to accept WebSocket connections.
+/// The configuration with which an endpoint dials and accepts WebSocket connections.
 pub(crate) struct Web {
     proxy: Option<HttpProxy>,
     dialing: Arc<ClientConfig>,
-    /// If the listener speaks `wss` by itself.
+    /// Set if the listener terminates the TLS of `wss` itself.
     accepting: Option<Arc<ServerConfig>>,
 }
 
@@ -73,17 +72,17 @@ impl Web {
         Ok(Self { proxy: config.proxy.clone(), dialing, accepting })
     }
 
-    /// Whether a listener can speak `wss` by itself.
+    /// Whether a listener can terminate the TLS of `wss` itself.
     pub(crate) const fn has_certificate(&self) -> bool {
         self.accepting.is_some()
     }
 
-    /// Where the TCP connection to a `ws` or `wss` address leads: to the proxy, if there is one.
+    /// Returns the TCP destination for a `ws` or `wss` address, which is the proxy if one is configured.
     pub(crate) fn next_hop(&self, address: &Address) -> Address {
         self.proxy.as_ref().map_or_else(|| address.clone(), HttpProxy::address)
     }
 
-    /// Makes a byte stream to `address` of a TCP connection to the [`next_hop`](Self::next_hop).
+    /// Turns a TCP connection to the [`next_hop`](Self::next_hop) into a byte stream to `address`.
     pub(crate) async fn dial(
         &self,
         connection: impl ByteStream,
@@ -118,7 +117,7 @@ impl Web {
     }
 }
 
-/// The address of the web at the host and port of another address.
+/// Builds a `ws` or `wss` address with the host and port of another address.
 pub(crate) fn address(place: &Address, path: &str, is_tls: bool) -> Address {
     let Some((host, port)) = place.host_and_port() else { return place.clone() };
     let (host, path) = (host.to_owned(), path.to_owned());
@@ -126,14 +125,14 @@ pub(crate) fn address(place: &Address, path: &str, is_tls: bool) -> Address {
 }
 
 impl Ends {
-    /// The ends of a stream inside of WebSocket messages.
+    /// Returns the ends of the stream that runs inside the WebSocket messages.
     pub(crate) fn over_websocket(&self, is_tls: bool) -> Self {
         let [local, remote] = [&self.local, &self.remote].map(|end| address(end, "/", is_tls));
         Self { local, remote, process: None }
     }
 }
 
-/// Accepts the upgrade of a node.
+/// Accepts a node's WebSocket upgrade.
 pub(crate) async fn accept(connection: impl ByteStream) -> io::Result<impl ByteStream> {
     #[expect(clippy::result_large_err, reason = "the library names the type, and nothing is refused")]
     let confirm = |_request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {

@@ -1,4 +1,4 @@
-//! One suite for every transport: what sessions and channels promise, whatever carries them.
+//! The conformance suite: the guarantees of sessions and channels, checked for every transport.
 //!
 //! Each test is a generic function over a [`Fixture`](conformance::Fixture). The lists below run
 //! every test against every transport. A new transport needs a fixture and one more line.
@@ -23,7 +23,7 @@ mod conformance {
 
     pub(crate) use self::{
         fixture::{Endpoint, Fixture, Pair, mesh, read_all, talk, within},
-        life::alive,
+        life::bind_in_runtime,
         memory::MemoryFixture,
         quic::QuicFixture,
         relayed::RelayedFixture,

@@ -1,4 +1,4 @@
-//! New hosts: what an invitation gives them, and how little a host without a certificate can do.
+//! Tests of joining hosts: what an invitation grants, and how little a host without a certificate can do.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what fails should panic where it fails")]
 
@@ -24,8 +24,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// The host that holds the authority of mesh `home`, with its node `cellar`.
-struct Office {
+/// The host that holds the CA of the mesh `home`, with its node `cellar`.
+struct CaHost {
     _dir: TempDir,
     issuer: Issuer,
     cellar: QuicEndpoint,
@@ -37,7 +37,7 @@ fn endpoint(credentials: Credentials) -> QuicEndpoint {
     QuicEndpoint::bind(&"quic://127.0.0.1:0".parse().unwrap(), credentials, config).unwrap()
 }
 
-impl Office {
+impl CaHost {
     fn open() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().join("authority");
@@ -51,7 +51,7 @@ impl Office {
         self.issuer.invite(name, Role::Node, vec![self.cellar.local_address()]).unwrap().token()
     }
 
-    /// Answers one new host as the authority decides.
+    /// Responds to one joining host with the issuer's decision.
     async fn answer_one(&self) {
         let arrived = self.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?} has a certificate") };
@@ -69,11 +69,11 @@ impl Office {
 
 #[tokio::test]
 async fn a_new_host_becomes_a_member_and_its_key_stays_there() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
-    let identity = office.join(&office.invite("attic"), attic.path()).await.unwrap();
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
+    let identity = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     assert_eq!((identity.mesh(), identity.owner()), ("home", Some(("attic", Role::Node))));
     let credentials = Identity::open(attic.path()).unwrap().credentials("attic").unwrap();
-    let judged = office.cellar_credentials().verify_peer(credentials.certificate_chain(), UnixTime::now());
+    let judged = ca_host.cellar_credentials().verify_peer(credentials.certificate_chain(), UnixTime::now());
     assert_eq!(judged.unwrap().name(), "attic");
     let refused = identity.credentials("hall").unwrap_err();
     assert!(matches!(&refused, IdentityError::NoCertificate { .. }), "{refused}");
@@ -89,31 +89,32 @@ async fn a_new_host_becomes_a_member_and_its_key_stays_there() {
 
 #[tokio::test]
 async fn a_lost_answer_costs_nothing_and_a_second_key_gets_nothing() {
-    let (office, attic, thief) = (Office::open(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let token = office.invite("attic");
+    let (ca_host, attic, thief) =
+        (CaHost::open(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let token = ca_host.invite("attic");
     let lose_one = async {
-        let arrived = office.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
+        let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
         let CertificateRequest::New(request) = newcomer.request() else { panic!("it was invited") };
-        office.issuer.admit(request).unwrap();
+        ca_host.issuer.admit(request).unwrap();
     };
     let (lost, ()) = tokio::join!(Identity::join(&token, attic.path()), lose_one);
     assert!(matches!(lost, Err(JoinError::Unreachable { .. })), "{lost:?}");
 
-    let refused = office.join(&token, thief.path()).await.unwrap_err();
+    let refused = ca_host.join(&token, thief.path()).await.unwrap_err();
     let JoinError::Refused(why) = &refused else { panic!("{refused}") };
     assert!(why.contains("another host has used the token") && why.contains("qmesh ca invite"), "{why}");
 
-    let first = office.join(&token, attic.path()).await.unwrap().credentials("attic").unwrap();
-    // From now on the host asks nobody: it has its certificate.
+    let first = ca_host.join(&token, attic.path()).await.unwrap().credentials("attic").unwrap();
+    // The host now has its certificate, so it contacts no node.
     let again = Identity::join(&token, attic.path()).await.unwrap().credentials("attic").unwrap();
     assert_eq!(again.certificate_chain(), first.certificate_chain());
 }
 
 #[tokio::test]
 async fn a_host_that_was_interrupted_while_it_joined_has_its_certificate_all_the_same() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
-    let joined = office.join(&office.invite("attic"), attic.path()).await.unwrap();
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
+    let joined = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     let id = joined.credentials("attic").unwrap().id();
     // As if the disk had been full after the certificate was written.
     let home = attic.path().join("nodes/attic");
@@ -126,11 +127,11 @@ async fn a_host_that_was_interrupted_while_it_joined_has_its_certificate_all_the
 
 #[tokio::test]
 async fn two_processes_of_one_host_may_use_a_token_at_once() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
-    let token = office.invite("attic");
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
+    let token = ca_host.invite("attic");
     let answering = async {
         loop {
-            office.answer_one().await;
+            ca_host.answer_one().await;
         }
     };
     let join = || Identity::join(&token, attic.path());
@@ -144,9 +145,9 @@ async fn two_processes_of_one_host_may_use_a_token_at_once() {
 
 #[tokio::test]
 async fn one_refusal_keeps_no_host_from_the_other_nodes_and_all_problems_are_told() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let second =
-        endpoint(office.issuer.authority().issue("loft", Role::Node).unwrap().credentials().unwrap());
+        endpoint(ca_host.issuer.authority().issue("loft", Role::Node).unwrap().credentials().unwrap());
     second.admit_newcomers(true);
     let refusing = |why: &'static str| {
         let listener = second.listener();
@@ -156,43 +157,43 @@ async fn one_refusal_keeps_no_host_from_the_other_nodes_and_all_problems_are_tol
             newcomer.answer(Err(why.to_owned())).await;
         }
     };
-    let addresses = vec![second.local_address(), office.cellar.local_address()];
-    let token = office.issuer.invite("attic", Role::Node, addresses).unwrap().token();
-    let (both, ()) = tokio::join!(office.join(&token, attic.path()), refusing("I know nothing of it"));
+    let addresses = vec![second.local_address(), ca_host.cellar.local_address()];
+    let token = ca_host.issuer.invite("attic", Role::Node, addresses).unwrap().token();
+    let (both, ()) = tokio::join!(ca_host.join(&token, attic.path()), refusing("I know nothing of it"));
     both.unwrap();
 
     let (used, thief) = (token, tempfile::tempdir().unwrap());
-    let (joined, ()) = tokio::join!(office.join(&used, thief.path()), refusing("I know nothing of it"));
+    let (joined, ()) = tokio::join!(ca_host.join(&used, thief.path()), refusing("I know nothing of it"));
     let told = joined.unwrap_err().to_string();
     assert!(told.contains("I know nothing of it") && told.contains("another host has used"), "{told}");
 }
 
 #[tokio::test]
-async fn a_host_that_is_put_off_asks_again() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
+async fn a_host_retries_after_a_temporary_failure() {
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let putting_off = async {
-        let arrived = office.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
+        let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
         newcomer.put_off("too many ask at once".to_owned()).await;
-        office.answer_one().await;
+        ca_host.answer_one().await;
     };
-    let (token, there) = (office.invite("attic"), attic.path());
+    let (token, there) = (ca_host.invite("attic"), attic.path());
     let (joined, ()) = tokio::join!(Identity::join(&token, there), putting_off);
     joined.unwrap();
 }
 
 #[tokio::test]
-async fn a_node_that_was_taken_out_comes_back_by_a_new_token_and_with_a_new_key() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
-    let (first, unused) = (office.invite("attic"), office.invite("attic"));
-    let former = office.join(&first, attic.path()).await.unwrap().credentials("attic").unwrap();
-    let list = office.issuer.authority().revoke("attic", Role::Node).unwrap();
-    let refused = office.join(&unused, attic.path()).await.unwrap_err().to_string();
-    assert!(refused.contains("was revoked after this token was made"), "{refused}");
+async fn a_revoked_node_rejoins_with_a_new_token_and_a_new_key() {
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
+    let (first, unused) = (ca_host.invite("attic"), ca_host.invite("attic"));
+    let former = ca_host.join(&first, attic.path()).await.unwrap().credentials("attic").unwrap();
+    let list = ca_host.issuer.authority().revoke("attic", Role::Node).unwrap();
+    let refused = ca_host.join(&unused, attic.path()).await.unwrap_err().to_string();
+    assert!(refused.contains("was revoked after this token was created"), "{refused}");
     let kept = Identity::open(attic.path()).unwrap().credentials("attic").unwrap();
     assert_eq!(kept.id(), former.id(), "a refusal changes nothing");
 
-    let identity = office.join(&office.invite("attic"), attic.path()).await.unwrap();
+    let identity = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     let renewed = identity.credentials("attic").unwrap();
     assert_ne!(renewed.id(), former.id());
     assert!(list.revokes(&former.peer_identity()) && !list.revokes(&renewed.peer_identity()));
@@ -200,21 +201,21 @@ async fn a_node_that_was_taken_out_comes_back_by_a_new_token_and_with_a_new_key(
 
 #[tokio::test]
 async fn a_token_is_read_as_a_whole_or_not_at_all() {
-    let (office, attic) = (Office::open(), tempfile::tempdir().unwrap());
-    let token = office.invite("attic");
+    let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
+    let token = ca_host.invite("attic");
     let join = async |token: &str| Identity::join(token, attic.path()).await.unwrap_err().to_string();
     assert!(join(&token[..token.len() - 3]).await.contains("copy it as a whole"));
-    assert!(join(&token.replace("qmesh_", "qmesh ")).await.contains("this is no token"));
+    assert!(join(&token.replace("qmesh_", "qmesh ")).await.contains("this is not a token"));
     assert!(join("").await.contains("qmesh ca invite"));
     let broken = format!(" {}\n  {}\n", &token[..40], &token[40..]);
-    office.join(&broken, attic.path()).await.unwrap();
+    ca_host.join(&broken, attic.path()).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_host_tells_nothing_to_a_node_of_another_mesh() {
-    let (office, other, attic) = (Office::open(), Office::open(), tempfile::tempdir().unwrap());
+    let (ca_host, other, attic) = (CaHost::open(), CaHost::open(), tempfile::tempdir().unwrap());
     let there = vec![other.cellar.local_address()];
-    let token = office.issuer.invite("attic", Role::Node, there).unwrap().token();
+    let token = ca_host.issuer.invite("attic", Role::Node, there).unwrap().token();
     let accepting = async { other.cellar.listener().accept().await.unwrap().arrival().await.unwrap_err() };
     let (joined, accepted) = tokio::join!(Identity::join(&token, attic.path()), accepting);
     let refused = joined.unwrap_err().to_string();
@@ -224,26 +225,26 @@ async fn a_host_tells_nothing_to_a_node_of_another_mesh() {
 
 #[tokio::test]
 async fn a_directory_belongs_to_one_mesh() {
-    let (office, other, attic) = (Office::open(), Office::open(), tempfile::tempdir().unwrap());
-    office.join(&office.invite("attic"), attic.path()).await.unwrap();
+    let (ca_host, other, attic) = (CaHost::open(), CaHost::open(), tempfile::tempdir().unwrap());
+    ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     let refused = Identity::join(&other.invite("attic"), attic.path()).await.unwrap_err();
     assert!(matches!(refused, JoinError::OtherMesh { .. }), "{refused}");
-    office.join(&office.invite("loft"), attic.path()).await.unwrap();
+    ca_host.join(&ca_host.invite("loft"), attic.path()).await.unwrap();
     let identity = Identity::open(attic.path()).unwrap();
     assert_eq!((identity.owner(), identity.joined_as(Role::Node).len()), (None, 2));
 }
 
 #[tokio::test]
-async fn an_authority_below_the_root_admits_and_renews_and_makes_no_further_one() {
-    let (office, dir) = (Office::open(), tempfile::tempdir().unwrap());
+async fn an_intermediate_authority_admits_and_renews_but_cannot_delegate() {
+    let (ca_host, dir) = (CaHost::open(), tempfile::tempdir().unwrap());
     let home = dir.path().join("authority");
-    let below = office.issuer.authority().delegate("attic", &home).unwrap();
+    let below = ca_host.issuer.authority().delegate("attic", &home).unwrap();
     assert!(below.intermediate_expires_at().unwrap() > SystemTime::now() + Duration::from_hours(24 * 364));
     let further = below.delegate("loft", &dir.path().join("loft")).unwrap_err();
     assert!(matches!(further, IdentityError::NotTheRoot), "{further}");
 
     let issued = below.issue("hall", Role::Node).unwrap().credentials().unwrap();
-    let judging = office.cellar_credentials();
+    let judging = ca_host.cellar_credentials();
     let peer = judging.verify_peer(issued.certificate_chain(), UnixTime::now()).unwrap();
     assert_eq!((peer.name(), issued.certificate_chain().len()), ("hall", 2));
     let renewed = Issuer::open(&home).unwrap().renew(&peer).unwrap();
@@ -253,22 +254,22 @@ async fn an_authority_below_the_root_admits_and_renews_and_makes_no_further_one(
 
 #[tokio::test]
 async fn a_node_whose_certificate_has_expired_asks_with_it_for_a_new_one() {
-    let office = Office::open();
+    let ca_host = CaHost::open();
     let (now, day) = (SystemTime::now(), Duration::from_hours(24));
-    let judging = office.cellar_credentials();
+    let judging = ca_host.cellar_credentials();
     for (days_ago, comes_back) in [(29, true), (31, false)] {
         let mut options = IssueOptions::new("attic", Role::Node);
         (options.not_before, options.not_after) = (now - 120 * day, now - days_ago * day);
-        let expired = office.issuer.authority().issue_with(&options).unwrap().credentials().unwrap();
+        let expired = ca_host.issuer.authority().issue_with(&options).unwrap().credentials().unwrap();
         let (attic, id) = (endpoint(expired.clone()), expired.id());
         let answering = async {
-            let arrived = accept(&office.cellar).await.unwrap();
+            let arrived = accept(&ca_host.cellar).await.unwrap();
             let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
             let CertificateRequest::Again(chain) = newcomer.request() else { panic!("{newcomer:?}") };
             let judged = judging.verify_returning(chain, now).map_err(|refused| refused.to_string());
-            newcomer.answer(judged.map(|peer| office.issuer.renew(&peer).unwrap().certificate)).await;
+            newcomer.answer(judged.map(|peer| ca_host.issuer.renew(&peer).unwrap().certificate)).await;
         };
-        let there = office.cellar.local_address();
+        let there = ca_host.cellar.local_address();
         let (answer, ()) = tokio::join!(attic.ask_for_renewal(&there), answering);
         let answer = answer.unwrap();
         assert_eq!(answer.is_ok(), comes_back, "{answer:?}");
@@ -283,49 +284,51 @@ async fn a_node_whose_certificate_has_expired_asks_with_it_for_a_new_one() {
 
 #[tokio::test]
 async fn without_a_certificate_there_is_no_session_whatever_protocol_is_offered() {
-    let office = Office::open();
+    let ca_host = CaHost::open();
     for protocols in [&["qmesh/1"][..], &["qmesh/1", "qmesh-join/1"], &["qmesh-join/1", "qmesh/1"]] {
-        let (dialled, arrived) = tokio::join!(knock(&office.cellar, protocols), accept(&office.cellar));
+        let (dialled, arrived) =
+            tokio::join!(dial_self_signed(&ca_host.cellar, protocols), accept(&ca_host.cellar));
         assert!(matches!(arrived, Err(HandshakeError::Refused { .. })), "{protocols:?}: {arrived:?}");
         assert!(ended(dialled).await, "{protocols:?}");
     }
 }
 
 #[tokio::test]
-async fn the_door_is_closed_unless_a_node_opens_it() {
-    let office = Office::open();
-    office.cellar.admit_newcomers(false);
-    let (dialled, arrived) = tokio::join!(knock(&office.cellar, &["qmesh-join/1"]), accept(&office.cellar));
+async fn joining_is_disabled_unless_a_node_enables_it() {
+    let ca_host = CaHost::open();
+    ca_host.cellar.admit_newcomers(false);
+    let (dialled, arrived) =
+        tokio::join!(dial_self_signed(&ca_host.cellar, &["qmesh-join/1"]), accept(&ca_host.cellar));
     assert!(dialled.is_err() && matches!(arrived, Err(HandshakeError::Transport { .. })), "{arrived:?}");
     let attic = tempfile::tempdir().unwrap();
-    let token = office.invite("attic");
-    let (joined, _refused) = tokio::join!(Identity::join(&token, attic.path()), accept(&office.cellar));
+    let token = ca_host.invite("attic");
+    let (joined, _refused) = tokio::join!(Identity::join(&token, attic.path()), accept(&ca_host.cellar));
     assert!(joined.unwrap_err().to_string().contains("it admits no new hosts"));
 }
 
 #[tokio::test]
-async fn behind_the_door_there_is_one_small_request_and_nothing_else() {
-    let office = Office::open();
+async fn a_joining_host_can_send_one_small_request_and_nothing_else() {
+    let ca_host = CaHost::open();
     for request in [&b"?"[..], b"give me everything", &[7; 10_000]] {
         let knocking = async {
-            let connection = knock(&office.cellar, &["qmesh-join/1"]).await.unwrap();
+            let connection = dial_self_signed(&ca_host.cellar, &["qmesh-join/1"]).await.unwrap();
             let (mut send, _recv) = connection.open_bi().await.unwrap();
-            // The node may have ended the connection before all is written.
+            // The node may close the connection before everything is written.
             let _ended = send.write_all(request).await;
             let _ended = send.finish();
             assert!(ended(Ok(connection)).await, "{} bytes", request.len());
         };
-        let ((), arrived) = tokio::join!(knocking, accept(&office.cellar));
+        let ((), arrived) = tokio::join!(knocking, accept(&ca_host.cellar));
         assert!(arrived.is_err(), "{arrived:?}");
     }
 }
 
 #[tokio::test]
 async fn a_stranger_cannot_fill_the_memory_of_a_node() {
-    let office = Office::open();
+    let ca_host = CaHost::open();
     let filling = async {
-        let connection = knock(&office.cellar, &["qmesh-join/1"]).await.unwrap();
-        // The first stream stays open, so that the node goes on waiting for the request.
+        let connection = dial_self_signed(&ca_host.cellar, &["qmesh-join/1"]).await.unwrap();
+        // The first stream stays open, so that the node keeps waiting for the request.
         let _request = connection.open_bi().await.unwrap();
         let (mut send, _recv) = connection.open_bi().await.unwrap();
         let written = timeout(Duration::from_secs(1), send.write_all(&[0; 4 << 20])).await;
@@ -334,11 +337,11 @@ async fn a_stranger_cannot_fill_the_memory_of_a_node() {
         connection.close(VarInt::from_u32(0), b"");
         sent
     };
-    let (sent, arrived) = tokio::join!(filling, accept(&office.cellar));
+    let (sent, arrived) = tokio::join!(filling, accept(&ca_host.cellar));
     assert!(arrived.is_err() && sent < 128 << 10, "{sent} bytes");
 }
 
-impl Office {
+impl CaHost {
     fn cellar_credentials(&self) -> Credentials {
         self.issuer.authority().issue("judge", Role::Node).unwrap().credentials().unwrap()
     }
@@ -348,8 +351,11 @@ async fn accept(endpoint: &QuicEndpoint) -> Result<Arrival, HandshakeError> {
     endpoint.listener().accept().await.unwrap().arrival().await
 }
 
-/// Dials with a certificate that nobody but its own key has signed.
-async fn knock(endpoint: &QuicEndpoint, protocols: &[&str]) -> Result<Connection, ConnectionError> {
+/// Dials with a self-signed certificate.
+async fn dial_self_signed(
+    endpoint: &QuicEndpoint,
+    protocols: &[&str],
+) -> Result<Connection, ConnectionError> {
     let key = rcgen::KeyPair::generate().unwrap();
     let own = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
@@ -357,7 +363,7 @@ async fn knock(endpoint: &QuicEndpoint, protocols: &[&str]) -> Result<Connection
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Gullible))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_client_auth_cert(vec![own.der().clone()], key)
         .unwrap();
     tls.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
@@ -367,7 +373,7 @@ async fn knock(endpoint: &QuicEndpoint, protocols: &[&str]) -> Result<Connection
     client.connect_with(config, (Ipv4Addr::LOCALHOST, port).into(), "stranger").unwrap().await
 }
 
-/// Whether the node ends the connection, or has refused it.
+/// Whether the node closes or has refused the connection.
 async fn ended(dialled: Result<Connection, ConnectionError>) -> bool {
     let Ok(connection) = dialled else { return true };
     timeout(Duration::from_secs(10), connection.closed()).await.is_ok()
@@ -375,9 +381,9 @@ async fn ended(dialled: Result<Connection, ConnectionError>) -> bool {
 
 /// Accepts every server certificate.
 #[derive(Debug)]
-struct Gullible;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Gullible {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

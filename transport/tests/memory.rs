@@ -1,5 +1,4 @@
-//! What the memory network promises beyond the conformance suite: links that behave as configured,
-//! in paused time.
+//! Guarantees of the memory network beyond the conformance suite: links behave as configured, in paused time.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what fails should panic where it fails")]
 
@@ -108,7 +107,7 @@ async fn losses_cost_time_and_no_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_seed_decides_the_course() {
+async fn the_seed_determines_the_run() {
     let course = |seed| async move {
         let world = World::new(seed);
         world.network.set_default_link(Link { delay: ms(5), jitter: ms(5), loss: 0.2 });
@@ -221,7 +220,7 @@ async fn sessions_outlive_their_endpoints() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_key_under_the_same_name_disowns_nothing() {
+async fn another_key_under_the_same_name_resets_no_session() {
     let pair = World::new(1).pair().await;
     pair.world.network.crash("b");
     let _other = pair.world.network.bind("b", pair.world.identity.credentials("c").unwrap()).unwrap();
@@ -264,7 +263,7 @@ async fn a_refusal_is_told_to_both_sides() {
     assert!(refused.contains("memory://a refused us: it does not trust our authority"), "{refused}");
 }
 
-/// A virtual minute must not take a real one: idle sessions run no timers, and messages run no
+/// Simulated time must pass much faster than real time: idle sessions run no timers, and messages run no
 /// tasks.
 #[tokio::test(start_paused = true)]
 async fn fifty_nodes_live_ten_minutes_in_seconds() {

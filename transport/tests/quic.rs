@@ -1,4 +1,4 @@
-//! What QUIC promises beyond the conformance suite.
+//! Guarantees of QUIC sessions beyond the conformance suite.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what fails should panic where it fails")]
 
@@ -28,7 +28,7 @@ fn identity() -> Identity {
     Identity::issued_by(&Authority::ephemeral("test").unwrap())
 }
 
-/// Timeouts so long that a machine that pauses for seconds loses no session.
+/// Timeouts long enough that no session is lost if the machine pauses for seconds.
 fn config() -> QuicConfig {
     let mut config = QuicConfig::local();
     config.idle_timeout = Duration::from_secs(20);
@@ -47,7 +47,7 @@ async fn accept(endpoint: &QuicEndpoint) -> Result<Arc<dyn Session>, HandshakeEr
     endpoint.listener().accept().await.unwrap().handshake().await
 }
 
-/// A session that `a` dialled to `address`, on which `b` listens.
+/// Opens a session from `a` to `b`, which listens on `address`.
 async fn meet(a: &QuicEndpoint, b: &QuicEndpoint, address: &Address) -> (Arc<dyn Session>, Arc<dyn Session>) {
     let dialer = a.dialer();
     let (dialed, accepted) = tokio::join!(dialer.dial(address, None), accept(b));
@@ -109,7 +109,7 @@ async fn an_unspecified_address_serves_both_families_and_shows_real_addresses() 
 }
 
 #[tokio::test]
-async fn closing_an_endpoint_ends_its_sessions_in_order() {
+async fn closing_an_endpoint_closes_its_sessions_gracefully() {
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
     let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
@@ -153,7 +153,7 @@ async fn a_session_knows_its_path() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_cannot_be_says_why() {
+async fn a_failed_bind_reports_the_reason() {
     let credentials = identity().credentials("a").unwrap();
     let bind = |address: &str, config: QuicConfig| {
         QuicEndpoint::bind(&address.parse().unwrap(), credentials.clone(), config).unwrap_err()
@@ -172,13 +172,13 @@ async fn an_endpoint_that_cannot_be_says_why() {
 
 // === a QUIC client from outside the mesh ===
 
-/// Dials `endpoint` without a certificate, and returns the reason why the connection ended.
+/// Dials `endpoint` without a certificate, and returns the connection's close reason.
 async fn stranger(endpoint: &QuicEndpoint, protocol: &[u8]) -> ConnectionError {
     let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Gullible))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_no_client_auth();
     tls.alpn_protocols = vec![protocol.to_vec()];
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
@@ -199,9 +199,9 @@ fn alert(error: &ConnectionError) -> Option<AlertDescription> {
 
 /// Accepts every server certificate.
 #[derive(Debug)]
-struct Gullible;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Gullible {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! What sessions over TCP and Unix sockets promise beyond the conformance suite.
+//! Guarantees of TCP and Unix socket sessions beyond the conformance suite.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what fails should panic where it fails")]
 
@@ -33,7 +33,7 @@ fn identity() -> Identity {
     Identity::issued_by(&Authority::ephemeral("test").unwrap())
 }
 
-/// Timeouts so long that a machine that pauses for seconds loses no session.
+/// Timeouts long enough that no session is lost if the machine pauses for seconds.
 fn config() -> StreamConfig {
     let mut config = StreamConfig::local();
     config.idle_timeout = Duration::from_secs(20);
@@ -52,7 +52,7 @@ async fn accept(endpoint: &StreamEndpoint) -> Result<Arc<dyn Session>, Handshake
     endpoint.listener().accept().await.unwrap().handshake().await
 }
 
-/// A session that `a` dialled to `address`, on which `b` listens.
+/// Opens a session from `a` to `b`, which listens on `address`.
 async fn meet(
     a: &StreamEndpoint,
     b: &StreamEndpoint,
@@ -65,7 +65,7 @@ async fn meet(
 
 // === sessions ===
 
-/// Passes everything on, until it is told to keep silent. The connections stay open.
+/// Forwards all bytes until `silence` is cancelled. The connections then stay open.
 async fn relay(listener: TcpListener, target: Address, silence: CancellationToken) {
     let (mut near, _) = listener.accept().await.unwrap();
     let mut far = TcpStream::connect(target.socket().unwrap()).await.unwrap();
@@ -142,12 +142,12 @@ async fn bulk_in_one_channel_delays_no_small_call_in_another() {
         each = calling => each,
         ((), (), ()) = async { tokio::join!(sending, receiving, echoing) } => panic!("the session ended"),
     };
-    // The whole window of the bulk would take several times as long.
+    // Waiting behind the bulk channel's whole window would take several times as long.
     assert!(each < Duration::from_millis(20), "{each:?} for each call");
 }
 
 #[tokio::test]
-async fn closing_an_endpoint_ends_its_sessions_in_order() {
+async fn closing_an_endpoint_closes_its_sessions_gracefully() {
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
     let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
@@ -200,7 +200,7 @@ async fn an_endpoint_renews_its_certificate_and_keeps_its_sessions() {
     assert!(matches!(other, Err(IdentityError::OtherKey)));
 }
 
-/// Where UDP is blocked, a new host has no other way.
+/// If UDP is blocked, this is the only way for a host to join.
 #[tokio::test]
 async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
     let dir = tempfile::tempdir().unwrap();
@@ -242,7 +242,7 @@ async fn arrival(endpoint: &StreamEndpoint) -> Arrival {
     endpoint.listener().accept().await.unwrap().arrival().await.unwrap()
 }
 
-// === peers that are none ===
+// === invalid peers ===
 
 #[tokio::test]
 async fn a_peer_without_a_certificate_or_of_another_protocol_is_refused_and_learns_why() {
@@ -259,13 +259,13 @@ async fn a_peer_without_a_certificate_or_of_another_protocol_is_refused_and_lear
     assert!(matches!(accepted.unwrap_err(), HandshakeError::Transport { .. }));
 }
 
-/// Dials `endpoint` without a certificate, and returns the alert that ends the connection.
+/// Dials `endpoint` without a certificate, and returns the alert that closes the connection.
 async fn stranger(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDescription {
     let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Gullible))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_no_client_auth();
     tls.alpn_protocols = vec![protocol.to_vec()];
     let target = endpoint.local_address().socket().unwrap();
@@ -282,9 +282,9 @@ async fn stranger(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDescriptio
 
 /// Accepts every server certificate.
 #[derive(Debug)]
-struct Gullible;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Gullible {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -330,7 +330,7 @@ async fn an_endpoint_that_only_dials_is_dialled_by_nobody() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_cannot_be_says_why() {
+async fn a_failed_bind_reports_the_reason() {
     let credentials = identity().credentials("a").unwrap();
     let bind = |address: &str, config: StreamConfig| {
         StreamEndpoint::bind(&address.parse().unwrap(), credentials.clone(), config).unwrap_err()

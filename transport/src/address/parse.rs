@@ -1,10 +1,10 @@
-//! Reads addresses as people type them, and says what is wrong with a text that is none.
+//! Lenient address parsing, with errors that suggest a correction.
 
 use std::{net::Ipv6Addr, str::FromStr};
 
 use super::{Address, WS_PORT, WSS_PORT};
 
-/// The text is not an address. The message names the problem and suggests the closest valid
+/// An error from parsing an address. The message describes the problem and suggests the closest valid
 /// address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not an address: {problem}; write for example {example}")]
@@ -14,7 +14,7 @@ pub struct ParseAddressError {
     pub(super) example: Address,
 }
 
-/// The schemes of addresses that begin with a host.
+/// The schemes whose addresses start with a host.
 #[derive(Clone, Copy)]
 enum HostScheme {
     Quic,
@@ -29,24 +29,24 @@ const HOST_SCHEMES: [(&str, HostScheme); 4] = [
     ("ws:", HostScheme::Ws),
     ("wss:", HostScheme::Wss),
 ];
-/// The port in suggested addresses, where the text has none.
+/// The port used in a suggested address if the input has none.
 const EXAMPLE_PORT: u16 = 4433;
-/// The path in suggested addresses, where the text has none.
+/// The path used in a suggested address if the input has none.
 const EXAMPLE_PATH: &str = "/run/qmesh.sock";
 
-/// The scheme of an address, and what follows it.
+/// An address split into its scheme and the remainder.
 struct SchemeAndPlace<'a> {
     scheme: HostScheme,
     place: &'a str,
 }
 
-/// What is wrong with the path of a Unix socket, and an address that would do.
+/// The problem with a Unix socket path, and a valid address to suggest.
 struct BadSocketPath {
     problem: &'static str,
     example: Address,
 }
 
-/// A host, and its port as it was typed.
+/// A host and its unparsed port.
 struct HostAndPort<'a> {
     host: &'a str,
     port: Option<&'a str>,
@@ -92,8 +92,7 @@ impl FromStr for Address {
 // === impl HostScheme ===
 
 impl HostScheme {
-    /// The scheme of an address, and what follows it. Without a scheme, it is QUIC. `None` if the
-    /// scheme is unknown.
+    /// Splits off the scheme, which defaults to QUIC. Returns `None` if the scheme is unknown.
     fn of(typed: &str) -> Option<SchemeAndPlace<'_>> {
         for (name, scheme) in HOST_SCHEMES {
             let Some(rest) = strip_prefix(typed, name) else { continue };
@@ -124,7 +123,7 @@ impl HostScheme {
         Ok(self.address(host, port, path))
     }
 
-    /// The port that an address of this scheme need not name.
+    /// The default port of this scheme, if it has one.
     const fn own_port(self) -> Option<u16> {
         match self {
             Self::Quic | Self::Tcp => None,
@@ -176,7 +175,7 @@ fn strip_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     head.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
-/// Reads what follows `unix:`, with two slashes in front of the path or without them.
+/// Parses the text after `unix:`. The two slashes before the path are optional.
 fn unix(rest: &str) -> Result<Address, BadSocketPath> {
     let path = rest.strip_prefix("//").unwrap_or(rest);
     let path = path.trim_end_matches(|c: char| c == '/' || c.is_whitespace());

@@ -1,9 +1,9 @@
-//! How addresses are written and read.
+//! Tests of address parsing and formatting.
 
 use super::*;
 
 #[test]
-fn addresses_survive_their_text() {
+fn addresses_round_trip_through_strings() {
     for (text, scheme) in [
         ("quic://10.0.0.5:4433", "quic"),
         ("quic://[::1]:0", "quic"),
@@ -23,7 +23,7 @@ fn addresses_survive_their_text() {
 }
 
 #[test]
-fn what_people_type_is_read() {
+fn common_spellings_are_accepted() {
     for (typed, read) in [
         ("10.0.0.5:4433", "quic://10.0.0.5:4433"),
         ("localhost:4433", "quic://localhost:4433"),
@@ -51,7 +51,7 @@ fn what_people_type_is_read() {
 }
 
 #[test]
-fn a_text_that_is_no_address_is_refused_with_what_is_wrong_and_what_is_right() {
+fn an_invalid_address_is_rejected_with_the_problem_and_a_suggestion() {
     for (text, problem, example) in [
         ("", "no host", "quic://127.0.0.1:4433"),
         ("10.0.0.1", "no port", "quic://10.0.0.1:4433"),
@@ -118,7 +118,7 @@ fn wildcards_are_unspecified() {
 
 proptest::proptest! {
     #[test]
-    fn any_socket_and_any_name_survive_their_text(
+    fn any_socket_and_any_name_round_trip_through_strings(
         ip: std::net::IpAddr,
         port: u16,
         host in "[a-zA-Z0-9._%-]{1,30}",
@@ -137,7 +137,7 @@ proptest::proptest! {
     }
 
     #[test]
-    fn any_text_is_an_address_or_says_what_is_wrong(scheme in "(quic|memory|tcp|unix|wss?|stdio|h)?(:|://)?", rest in r"[\]\[:./%0-9a-f]{0,20}|.{0,30}") {
+    fn any_string_parses_or_reports_the_problem(scheme in "(quic|memory|tcp|unix|wss?|stdio|h)?(:|://)?", rest in r"[\]\[:./%0-9a-f]{0,20}|.{0,30}") {
         let text = format!("{scheme}{rest}");
         match text.parse::<Address>() {
             Ok(address) => assert_eq!(address.to_string().parse(), Ok(address)),

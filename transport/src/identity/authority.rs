@@ -1,4 +1,4 @@
-//! The certificate authority of a mesh: its key decides who belongs to the mesh.
+//! The certificate authority (CA) of a mesh, whose key controls membership.
 
 use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
@@ -25,50 +25,51 @@ use super::{
 };
 use crate::NodeId;
 
-/// The certificate of the mesh's root, which every member trusts.
+/// The root CA certificate, which every member trusts.
 pub(super) const CERTIFICATE_FILE: &str = "authority.pem";
 const KEY_FILE: &str = "authority.key.pem";
-/// The certificate and the key of an authority below the root. They stand beside the certificate of
-/// the root, and take the place of its key.
+/// The certificate and key of an intermediate CA. They are stored next to the root certificate, in place of
+/// the root key.
 pub(super) const INTERMEDIATE_FILE: &str = "intermediate.pem";
 pub(super) const INTERMEDIATE_KEY_FILE: &str = "intermediate.key.pem";
 
-/// The certificate authority of one mesh. Anyone who has its key can add members to the mesh. Cheap
-/// to clone; `Debug` does not show the key.
+/// The certificate authority (CA) of one mesh. Anyone who has its key can add members to the mesh. Cheap to
+/// clone; `Debug` does not show the key.
 #[derive(Clone)]
+#[doc(alias("CA", "CertificateAuthority"))]
 pub struct Authority(Arc<Inner>);
 
 struct Inner {
     mesh: String,
-    /// The certificate of the root.
+    /// The root certificate.
     certificate_pem: String,
     certificate: CertificateDer<'static>,
     id: NodeId,
     issuer: Issuer<'static, KeyPair>,
-    /// The certificate of this authority, if it is below the root.
+    /// This CA's own certificate, if it is an intermediate CA.
     intermediate: Option<Intermediate>,
     revoked: StoredRevocations,
 }
 
-/// The certificate of an authority, and the id of its key.
+/// A CA certificate and the id of its key.
 pub(super) struct TrustedAuthority<'a> {
     pub(super) certificate: &'a CertificateDer<'static>,
     pub(super) id: NodeId,
 }
 
-/// The certificate of an authority below the root.
+/// The certificate of an intermediate CA.
 pub(super) struct Intermediate {
-    /// The node to which this authority belongs.
+    /// The node that owns this CA.
     pub(super) host: Option<IssuingHost>,
     pub(super) certificate_pem: String,
     pub(super) certificate: CertificateDer<'static>,
     pub(super) validity: Validity,
 }
 
-/// What a directory holds of an authority.
+/// The CA files found in a directory.
 pub(super) enum AuthorityFiles {
     Missing,
-    /// Only the certificate of the root: the host has joined a mesh whose authority is elsewhere.
+    /// Only the root certificate: the host has joined a mesh whose CA is elsewhere.
     Certificate {
         mesh: String,
         certificate_pem: String,
@@ -76,7 +77,7 @@ pub(super) enum AuthorityFiles {
     Complete(Authority),
 }
 
-/// A new authority, and its key for the caller to store.
+/// A new CA, and its key for the caller to store.
 struct GeneratedAuthority {
     authority: Authority,
     key_pem: String,
@@ -85,7 +86,7 @@ struct GeneratedAuthority {
 // === impl Authority ===
 
 impl Authority {
-    /// Makes an authority in memory, for tests.
+    /// Creates an in-memory CA, for tests.
     ///
     /// # Errors
     /// [`IdentityError::Name`] if `mesh` is not a valid name.
@@ -94,12 +95,11 @@ impl Authority {
         Self::generate(mesh, revoked).map(|generated| generated.authority)
     }
 
-    /// Makes an authority in `dir`: `authority.pem` and `authority.key.pem`, both with mode 0600.
-    /// If `dir` is missing, it is created with mode 0700.
+    /// Creates a CA in `dir`: `authority.pem` and `authority.key.pem`, both with mode 0600. If `dir` is
+    /// missing, it is created with mode 0700.
     ///
     /// # Errors
-    /// [`IdentityError::AuthorityExists`] if `dir` already has an authority. Its key is never
-    /// overwritten.
+    /// [`IdentityError::AuthorityExists`] if `dir` already has a CA. Its key is never overwritten.
     pub fn init(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         check_name(mesh)?;
         let _lock = files::lock(dir)?;
@@ -109,11 +109,11 @@ impl Authority {
         }
     }
 
-    /// Reads the authority in `dir`.
+    /// Loads the CA from `dir`.
     ///
     /// # Errors
-    /// [`IdentityError::NoAuthority`] if `dir` has no authority, [`IdentityError::NoAuthorityKey`]
-    /// if it has only the certificate of one.
+    /// [`IdentityError::NoAuthority`] if `dir` has no CA, [`IdentityError::NoAuthorityKey`] if it has a CA
+    /// certificate but no key.
     pub fn open(dir: &Path) -> Result<Self, IdentityError> {
         match AuthorityFiles::read(dir)? {
             AuthorityFiles::Complete(authority) => Ok(authority),
@@ -122,14 +122,13 @@ impl Authority {
         }
     }
 
-    /// Reads the authority in `dir`, or makes one. Processes that do this at the same time get the
-    /// same authority.
+    /// Loads the CA from `dir`, or creates one. Processes that call this concurrently get the same CA.
     ///
     /// # Errors
-    /// [`IdentityError::OtherMesh`] if the existing authority belongs to another mesh.
+    /// [`IdentityError::OtherMesh`] if the existing CA belongs to another mesh.
     pub fn open_or_init(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         check_name(mesh)?;
-        // An existing authority is complete, so this works without write access to the directory.
+        // An existing CA is always complete, so this works without write access to the directory.
         let authority = match Self::open(dir) {
             Err(IdentityError::NoAuthority(_)) => Self::make_first(dir, mesh)?,
             opened => opened?,
@@ -141,7 +140,7 @@ impl Authority {
         }
     }
 
-    /// Makes an authority in `dir`, unless another process has made one meanwhile.
+    /// Creates a CA in `dir`, unless another process has just created one.
     pub(super) fn make_first(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         let _lock = files::lock(dir)?;
         match Self::open(dir) {
@@ -150,32 +149,32 @@ impl Authority {
         }
     }
 
-    /// The mesh of this authority.
+    /// The name of this CA's mesh.
     #[must_use]
     pub fn mesh(&self) -> &str {
         &self.0.mesh
     }
 
-    /// The certificate of the mesh's authority as PEM. Every member needs it.
+    /// The root CA certificate as PEM. Every member needs it.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.0.certificate_pem
     }
 
-    /// When this authority ends, if it is [below another one](Self::delegate). Nothing that it
-    /// issues is valid for longer.
+    /// The expiry time of this CA, if it is an [intermediate CA](Self::delegate). No certificate that it
+    /// issues is valid past this time.
     #[must_use]
     pub fn intermediate_expires_at(&self) -> Option<SystemTime> {
         self.0.intermediate.as_ref().map(|intermediate| intermediate.validity.not_after)
     }
 
-    /// The node to which this authority belongs, if it is [below another one](Self::delegate).
+    /// The node that owns this CA, if it is an [intermediate CA](Self::delegate).
     pub(super) fn owner(&self) -> Option<&str> {
         Some(&self.0.intermediate.as_ref()?.host.as_ref()?.name)
     }
 
-    /// The id of the key with which this authority signs certificates:
-    /// [`PeerIdentity::signer`](super::PeerIdentity::signer) of those that it has issued.
+    /// The id of this CA's signing key. Certificates that it issues report this id as their
+    /// [`PeerIdentity::signer`](super::PeerIdentity::signer).
     #[must_use]
     pub fn signer(&self) -> NodeId {
         NodeId::of_public_key(&self.0.issuer.key().subject_public_key_info())
@@ -190,7 +189,7 @@ impl Authority {
         self.issue_with(&IssueOptions::new(name, role))
     }
 
-    /// Issues a certificate with other times, or for an existing key.
+    /// Issues a certificate with a custom validity period, or for an existing key.
     ///
     /// # Errors
     /// [`IdentityError::Name`] or [`IdentityError::Validity`] if the options are invalid.
@@ -201,8 +200,8 @@ impl Authority {
         Ok(Issued { name: options.name.clone(), certificate_pem, authority_pem, key })
     }
 
-    /// Issues a certificate for the owner of a public key. Returns the certificate as PEM, followed
-    /// by that of this authority if it is below the root.
+    /// Issues a certificate for the owner of a public key. Returns it as PEM, followed by this CA's
+    /// certificate if this is an intermediate CA.
     pub(super) fn certify(
         &self,
         options: &IssueOptions,
@@ -225,7 +224,7 @@ impl Authority {
         options.lineage.write(&mut params, issuer);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // SPIFFE requires both purposes in every certificate. The role prevents that a client is
+        // SPIFFE requires both purposes in every certificate. The role is what stops a client from being
         // dialled.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
@@ -242,7 +241,7 @@ impl Authority {
         &self.0.issuer
     }
 
-    /// The directory of the authority, unless it is in memory.
+    /// The CA directory, or `None` for an in-memory CA.
     pub(super) fn dir(&self) -> Option<&Path> {
         match &self.0.revoked {
             StoredRevocations::In(dir) => Some(dir),
@@ -250,12 +249,12 @@ impl Authority {
         }
     }
 
-    /// Whether this authority is below the root, and has ended.
+    /// Whether this is an intermediate CA that has expired.
     pub(super) fn has_ended(&self, now: SystemTime) -> bool {
         self.intermediate_expires_at().is_some_and(|end| end <= now)
     }
 
-    /// The error that this authority has ended.
+    /// The error to return when this CA has expired.
     pub(super) fn ended(&self) -> IdentityError {
         let dir = self.dir().unwrap_or_else(|| Path::new(".")).to_owned();
         IdentityError::AuthorityEnded { dir, owner: self.owner().unwrap_or("NAME").to_owned() }
@@ -266,12 +265,12 @@ impl Authority {
         TrustedAuthority { certificate: &self.0.certificate, id: self.0.id }
     }
 
-    /// Where the newest list of revoked certificates is.
+    /// The storage of the latest revocation list.
     pub(super) fn stored_revocations(&self) -> &StoredRevocations {
         &self.0.revoked
     }
 
-    /// Signs a text. It must not begin like a certificate.
+    /// Signs `text`, which must not start like a certificate.
     pub(super) fn sign(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
         Ok(self.0.issuer.key().sign(text)?)
     }
@@ -279,13 +278,13 @@ impl Authority {
     fn create(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         let GeneratedAuthority { authority, key_pem } =
             Self::generate(mesh, StoredRevocations::In(dir.to_owned()))?;
-        // Write the certificate last: if it exists, the authority is complete.
+        // Write the certificate last: if it exists, the CA is complete.
         files::write(&dir.join(KEY_FILE), &key_pem)?;
         files::write(&dir.join(CERTIFICATE_FILE), &authority.0.certificate_pem)?;
         Ok(authority)
     }
 
-    /// Makes an authority, and returns it with its key as PEM.
+    /// Generates a CA, and returns it with its key as PEM.
     fn generate(mesh: &str, revoked: StoredRevocations) -> Result<GeneratedAuthority, IdentityError> {
         check_name(mesh)?;
         let now = SystemTime::now();
@@ -341,14 +340,14 @@ impl AuthorityFiles {
 
 // === helpers ===
 
-/// Makes a template that of an authority, below which there may be `below` further ones.
+/// Turns `params` into a CA template that allows up to `below` levels of intermediate CAs.
 pub(super) fn sign_others(params: &mut CertificateParams, below: u8) {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 }
 
-/// Names the newest list of revoked certificates in the subject. Later lists decide by it whether the
-/// certificate was issued before a revocation or after it.
+/// Records the sequence number of the latest revocation list in the subject. Later lists use it to decide
+/// whether the certificate was issued before or after a revocation.
 pub(super) fn name_list(params: &mut CertificateParams, number: u64) -> Result<(), IdentityError> {
     if number > 0 {
         let number = DnValue::PrintableString(number.to_string().as_str().try_into()?);
@@ -361,7 +360,8 @@ pub(super) fn first_certificate(text: &str) -> Result<CertificateDer<'static>, I
     pem::certificates(text).into_iter().next().ok_or(IdentityError::Pem("authority's certificate"))
 }
 
-/// Reads the key of an authority. Certificates that another key had signed would be worth nothing.
+/// Parses a CA key and checks that it matches the CA certificate. Certificates signed with any other key
+/// would not verify.
 fn issuer_of(
     text: &str,
     certificate: &CertificateDer<'_>,
@@ -380,7 +380,7 @@ fn issuer_of(
     Ok(Issuer::new(params, key))
 }
 
-/// The mesh that the certificate of an authority names.
+/// Returns the mesh named in a CA certificate.
 fn mesh_of(certificate: &CertificateDer<'_>) -> Option<String> {
     let parsed = EndEntityCert::try_from(certificate).ok()?;
     let mut uris = parsed.valid_uri_names();

@@ -1,4 +1,4 @@
-//! What a certificate says, before an authority signs it.
+//! The template for the certificates that a CA signs.
 
 use std::time::SystemTime;
 
@@ -10,8 +10,8 @@ use super::{IdentityError, credentials::Validity};
 /// The longest common name that X.509 allows (RFC 5280, `ub-common-name`). Longer names are shortened.
 const COMMON_NAME_CHARS_MAX: usize = 64;
 
-/// A certificate for `subject`, whose SPIFFE id is `uri`. The subject is for people, and is cut to
-/// the length that X.509 allows.
+/// Builds a certificate template for `subject`, whose SPIFFE id is `uri`. The subject is only a
+/// human-readable label, and is truncated to the length that X.509 allows.
 pub(super) fn template(
     subject: &str,
     uri: &str,
@@ -19,14 +19,14 @@ pub(super) fn template(
 ) -> Result<CertificateParams, IdentityError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    // Names are ASCII, so any cut is valid, and the URI contains the whole name.
+    // Names are ASCII, so they can be truncated at any byte. The URI contains the full name.
     params
         .distinguished_name
         .push(DnType::CommonName, &subject[..subject.floor_char_boundary(COMMON_NAME_CHARS_MAX)]);
     params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
-    // The default serial number derives from the key, which a renewed certificate keeps, so it
-    // would repeat. The highest bit is 0, since the number must not be negative. The next bit is 1,
-    // so that all serial numbers have the same length.
+    // The default serial number is derived from the key, so it would repeat on renewal. The top bit is 0
+    // because the number must not be negative. The next bit is 1 so that all serial numbers have the same
+    // length.
     let serial = rand::random::<u128>() >> 1 | 1 << 126;
     params.serial_number = Some(SerialNumber::from_slice(&serial.to_be_bytes()));
     params.not_before = date(validity.not_before)?;

@@ -1,4 +1,4 @@
-//! What a node presents to its peers, and how it verifies what they present.
+//! A node's credentials, and verification of the certificates that its peers present.
 
 use std::{
     fmt,
@@ -20,15 +20,15 @@ use crate::{
     crypto::{any_supported_type, hmac},
 };
 
-/// The signature schemes of the keys that a node may have.
+/// The signature schemes supported for node keys.
 const SCHEMES: [SignatureScheme; 3] = [
     SignatureScheme::ED25519,
     SignatureScheme::ECDSA_NISTP256_SHA256,
     SignatureScheme::ECDSA_NISTP384_SHA384,
 ];
 
-/// A certificate, its private key, and the authorities by which peers are verified. Cheap to clone;
-/// `Debug` does not show the key.
+/// A certificate, its private key, and the CAs used to verify peers. Cheap to clone; `Debug` does not show
+/// the key.
 #[derive(Clone)]
 pub struct Credentials {
     inner: Arc<Inner>,
@@ -41,13 +41,13 @@ struct Inner {
     trust: Trust,
     validity: Validity,
     authority_not_after: SystemTime,
-    /// The certificates of the authorities that we trust.
+    /// The trusted CA certificates.
     authorities: Vec<CertificateDer<'static>>,
     /// Derives further secrets from the private key.
     derive: hmac::Key,
 }
 
-/// The time in which a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Validity {
     pub(super) not_before: SystemTime,
@@ -55,20 +55,19 @@ pub(super) struct Validity {
 }
 
 impl Credentials {
-    /// Reads credentials from PEM texts: a certificate (followed by any intermediate certificates),
-    /// its private key, and the certificate of the authority (or several, while one authority
-    /// replaces another).
+    /// Parses credentials from PEM strings: a certificate (followed by any intermediate certificates), its
+    /// private key, and the CA certificate (or several, during a CA rotation).
     ///
     /// # Errors
-    /// The texts do not belong together. This does not check whether the certificate is valid
-    /// *now*: the peers check that.
+    /// The inputs do not match each other. Whether the certificate is valid *now* is not checked here: peers
+    /// check that.
     pub fn from_pem(certificate: &str, key: &str, authority: &str) -> Result<Self, IdentityError> {
         let chain = certificates(certificate, "certificate")?;
         let key = pem::private_key(key).ok_or(IdentityError::Pem("private key"))?;
         Self::new(chain, &key, certificates(authority, "authority's certificate")?)
     }
 
-    /// Reads credentials from the files of a certificate, its key and its authority.
+    /// Loads credentials from a certificate file, a key file and a CA file.
     pub(super) fn from_files(paths: &[PathBuf; 3]) -> Result<Self, IdentityError> {
         let [certificate, key, authority] = paths.each_ref().map(|path| files::read_existing(path));
         Self::from_pem(&certificate?, &key?, &authority?)
@@ -98,36 +97,36 @@ impl Credentials {
         Ok(Self { inner, revocations: Revocations::default() })
     }
 
-    /// The same credentials, which refuse peers whose certificates `revocations` revoke: now, and
-    /// after each change of `revocations`.
+    /// Makes these credentials reject peers whose certificates are revoked in `revocations`. Later changes to
+    /// `revocations` apply too.
     #[must_use]
     pub fn with_revocations(mut self, revocations: &Revocations) -> Self {
         self.revocations = revocations.clone();
         self
     }
 
-    /// The revoked certificates that these credentials refuse.
+    /// The revocations that these credentials enforce.
     #[must_use]
     pub fn revocations(&self) -> &Revocations {
         &self.revocations
     }
 
-    /// The ids of the keys of our authorities.
+    /// The key ids of the trusted CAs.
     #[must_use]
     pub fn authority_ids(&self) -> Vec<NodeId> {
         self.inner.trust.authority_ids().collect()
     }
 
-    /// Reads a list of revoked certificates, and verifies that one of our authorities has signed it.
+    /// Parses a revocation list, and verifies that a trusted CA signed it.
     ///
     /// # Errors
-    /// [`RevocationError`] says what is wrong with the list.
+    /// [`RevocationError`] describes what is wrong with the list.
     pub fn read_revocations(&self, text: &str) -> Result<RevocationList, RevocationError> {
         self.inner.trust.read_revocations(text)
     }
 
-    /// Writes a list of revoked certificates to `dir`, unless what it revokes is there already. A damaged
-    /// list is set aside. If `dir` is missing, it is created with mode 0700.
+    /// Writes a revocation list to `dir`, unless the stored list already covers its revocations. A corrupt
+    /// stored list is moved aside. If `dir` is missing, it is created with mode 0700.
     ///
     /// # Errors
     /// The file cannot be read or written.
@@ -135,8 +134,8 @@ impl Credentials {
         list.store(dir, |text| self.read_revocations(text))
     }
 
-    /// Reads the lists of our authorities that are stored in `dir`. Each is read by itself, so that a
-    /// damaged one does not hide the others.
+    /// Loads the revocation lists of the trusted CAs from `dir`. Each list has its own result, so a corrupt
+    /// list does not hide the others.
     pub fn stored_revocations(&self, dir: &Path) -> Vec<Result<RevocationList, IdentityError>> {
         let read = |text: &str| self.read_revocations(text);
         let authorities = self.inner.trust.authority_ids();
@@ -173,9 +172,8 @@ impl Credentials {
         self.inner.peer.clone()
     }
 
-    /// Distinguishes our mesh from others with the same name: the name, combined with the id of
-    /// each authority that we trust. Nodes of one mesh have at least one of these texts in
-    /// common.
+    /// Returns strings that distinguish our mesh from other meshes with the same name: the name combined with
+    /// the id of each trusted CA. Nodes of one mesh have at least one of these strings in common.
     #[must_use]
     pub fn realms(&self) -> Vec<String> {
         self.inner.trust.realms()
@@ -187,27 +185,27 @@ impl Credentials {
         &self.inner.certified.cert
     }
 
-    /// Whether we trust what this authority issues.
+    /// Whether we trust certificates issued by `authority`.
     #[must_use]
     pub fn trusts(&self, authority: &Authority) -> bool {
         let root = pem::certificates(authority.certificate_pem());
         root.first().is_some_and(|root| self.inner.authorities.contains(root))
     }
 
-    /// When our certificate begins. Peers refuse it before.
+    /// The start of our certificate's validity period. Peers reject the certificate before this time.
     #[must_use]
     pub fn begins_at(&self) -> SystemTime {
         self.inner.validity.not_before
     }
 
-    /// When our certificate expires. Peers refuse it from then on.
+    /// The expiry time of our certificate. Peers reject the certificate from then on.
     #[must_use]
     pub fn expires_at(&self) -> SystemTime {
         self.inner.validity.not_after
     }
 
-    /// When the last of our trusted authorities expires. Peers still accept the certificates that
-    /// it has issued, but it can issue none that are valid for longer.
+    /// The latest expiry time among the trusted CAs. After it, peers still accept certificates that the CA
+    /// has issued, but the CA cannot issue any that are valid for longer.
     #[must_use]
     pub fn authority_expires_at(&self) -> SystemTime {
         self.inner.authority_not_after
@@ -218,7 +216,7 @@ impl Credentials {
     /// The signature also covers a fixed context, so it cannot be used for any other purpose.
     ///
     /// # Panics
-    /// If the system provides no random numbers, which ECDSA keys need.
+    /// If the OS provides no random numbers, which ECDSA signing needs.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Vec<u8> {
         let signer =
@@ -228,11 +226,11 @@ impl Credentials {
             .expect("signing fails only without random numbers")
     }
 
-    /// Verifies the peer that presents `chain`, which begins with the peer's own certificate, at
-    /// the time `now`.
+    /// Verifies a peer's certificate `chain` at the time `now`. The chain starts with the peer's own
+    /// certificate.
     ///
     /// # Errors
-    /// [`CertificateRefused`] says why we refuse the peer.
+    /// [`CertificateRefused`] gives the reason for rejecting the peer.
     pub fn verify_peer(
         &self,
         chain: &[CertificateDer<'_>],
@@ -242,11 +240,11 @@ impl Credentials {
         if self.revocations.revoke(&peer) { Err(CertificateRefused::Revoked) } else { Ok(peer) }
     }
 
-    /// As [`verify_peer`](Self::verify_peer), for a peer that wants a new certificate: its own may
-    /// have expired, at most [`RETURN_LIFETIME`] ago. The certificates are DER.
+    /// Like [`verify_peer`](Self::verify_peer), for a peer that requests a renewal: its certificate may have
+    /// expired up to [`RETURN_LIFETIME`] ago. The certificates are DER-encoded.
     ///
     /// # Errors
-    /// As [`verify_peer`](Self::verify_peer).
+    /// See [`verify_peer`](Self::verify_peer).
     pub fn verify_returning(
         &self,
         certificates: &[Vec<u8>],
@@ -264,11 +262,10 @@ impl Credentials {
         }
     }
 
-    /// Checks a certificate that somebody has handed over: it has to be for the key in the request, and
-    /// valid now.
+    /// Checks a newly issued certificate: it must be for the key in the request, and valid now.
     ///
     /// # Errors
-    /// The certificate is of no use for the one who has asked.
+    /// The requester could not use the certificate.
     pub fn check_issued(
         &self,
         certificate: &str,
@@ -286,14 +283,14 @@ impl Credentials {
         if issued.id() == wanted { Ok(()) } else { Err(IdentityError::OtherKey) }
     }
 
-    /// What our node presents when it asks for a new certificate for the same key.
+    /// Builds the request with which our node asks for a new certificate for the same key.
     #[must_use]
     pub fn renewal_request(&self) -> CertificateRequest {
         CertificateRequest::Again(self.certificate_chain().iter().map(|der| der.to_vec()).collect())
     }
 
-    /// Whether no more than a third of the certificate's life is left. From then on any authority of the
-    /// mesh [renews](super::Issuer::renews) it.
+    /// Whether at most a third of the certificate's lifetime is left. From then on, any CA of the mesh
+    /// [renews](super::Issuer::renews) it.
     #[must_use]
     pub fn is_near_end(&self, now: SystemTime) -> bool {
         self.inner.validity.is_near_end(now)
@@ -304,13 +301,13 @@ impl Credentials {
         &self.inner.certified
     }
 
-    /// The certificates of the authorities that we trust.
+    /// The trusted CA certificates.
     pub(crate) fn authorities(&self) -> &[CertificateDer<'static>] {
         &self.inner.authorities
     }
 
-    /// Derives a secret for one purpose. It is the same after a restart, and nobody else can
-    /// compute it.
+    /// Derives a secret for one purpose from the private key. The secret is stable across restarts, and
+    /// cannot be computed without the key.
     pub(crate) fn secret(&self, purpose: &str) -> [u8; 32] {
         let mut secret = [0; 32];
         secret.copy_from_slice(hmac::sign(&self.inner.derive, purpose.as_bytes()).as_ref());
@@ -334,13 +331,13 @@ impl fmt::Debug for Credentials {
 // === impl Validity ===
 
 impl Validity {
-    /// Whether half of the time has passed, or the time has not begun.
+    /// Whether half of the period has passed, or the period has not started.
     pub(super) fn is_half_over(&self, now: SystemTime) -> bool {
         let half = self.not_after.duration_since(self.not_before).unwrap_or_default() / 2;
         now < self.not_before || now > self.not_before + half
     }
 
-    /// Whether no more than a third of the time is left.
+    /// Whether at most a third of the period is left.
     pub(super) fn is_near_end(&self, now: SystemTime) -> bool {
         let third = self.not_after.duration_since(self.not_before).unwrap_or_default() / 3;
         now + third >= self.not_after

@@ -1,4 +1,4 @@
-//! Authorities below the mesh's: how they are made, and how they live on.
+//! Creating and renewing intermediate CAs.
 
 use std::{path::Path, time::SystemTime};
 
@@ -23,16 +23,16 @@ use super::{
 };
 
 impl Authority {
-    /// Makes an authority below this one, for a host whose nodes issue certificates while the key
-    /// of this authority stays offline. The files in `dir` belong into the folder `authority` of
-    /// that host's data directory.
+    /// Creates an intermediate CA, so that a host's nodes can issue certificates while the root key stays
+    /// offline. Copy the files in `dir` to the `authority` subdirectory of that host's data directory.
     ///
-    /// The new authority is for the same mesh, is valid for [`INTERMEDIATE_LIFETIME`], and cannot
-    /// make further authorities. It belongs to the node `owner`.
+    /// The new CA is for the same mesh, is valid for [`INTERMEDIATE_LIFETIME`], and cannot create further
+    /// CAs. It belongs to the node `owner`.
     ///
     /// # Errors
-    /// [`IdentityError::NotTheRoot`] if this authority is itself below another one, and
-    /// [`IdentityError::AuthorityExists`] if `dir` already has an authority.
+    /// [`IdentityError::NotTheRoot`] if this CA is itself an intermediate, and
+    /// [`IdentityError::AuthorityExists`] if `dir` already has a CA.
+    #[doc(alias = "intermediate")]
     pub fn delegate(&self, owner: &str, dir: &Path) -> Result<Self, IdentityError> {
         self.delegate_at(owner, dir, SystemTime::now())
     }
@@ -55,21 +55,20 @@ impl Authority {
         if let Some(list) = self.revocations()? {
             files::write(&revocation::path(dir, self.trusted().id), list.text())?;
         }
-        // The certificate of the root is written last: if it exists, the authority is complete. In the
-        // directory of a host that has joined, it exists already, and the key makes the authority.
+        // Write the root certificate last: if it exists, the CA is complete. On a host that has joined the
+        // mesh it already exists, and writing the key completes the CA.
         files::write(&dir.join(INTERMEDIATE_FILE), &certificate_pem)?;
         files::write(&dir.join(INTERMEDIATE_KEY_FILE), &key.serialize_pem())?;
         files::write(&dir.join(CERTIFICATE_FILE), self.certificate_pem())?;
         Self::open(dir)
     }
 
-    /// Issues a new certificate to an authority below this one, for the same key: from now for
-    /// [`INTERMEDIATE_LIFETIME`]. `certificate` is the present one as PEM, and `owner` the node to which
-    /// that authority belongs. Returns the new one as PEM.
+    /// Renews the certificate of an intermediate CA for the same key, valid for [`INTERMEDIATE_LIFETIME`]
+    /// from now. `certificate` is the current certificate as PEM, and `owner` is the node that owns the
+    /// intermediate CA. Returns the new certificate as PEM.
     ///
     /// # Errors
-    /// This authority has not made the other one, has revoked its owner since, or is itself below another
-    /// one.
+    /// This CA did not create the intermediate CA, has since revoked its owner, or is itself an intermediate.
     pub fn extend(&self, certificate: &str, owner: &str, now: SystemTime) -> Result<String, IdentityError> {
         let certificate = first_certificate(certificate)?;
         let not_after = Validity::of(&certificate)?.not_after;
@@ -87,19 +86,19 @@ impl Authority {
         self.certify_authority(owner, &key, Some(host.issued_under), now)
     }
 
-    /// The certificate of this authority as PEM, if it is [below the mesh's](Self::delegate) and should
-    /// be [extended](Self::extend): half of its life has passed.
+    /// Returns this CA's certificate as PEM if it is an [intermediate CA](Self::delegate) that has passed
+    /// half of its lifetime, and should be [extended](Self::extend).
     #[must_use]
     pub fn due_for_extension(&self, now: SystemTime) -> Option<&str> {
         let intermediate = self.intermediate()?;
         intermediate.validity.is_half_over(now).then_some(&intermediate.certificate_pem)
     }
 
-    /// Takes the certificate by which the mesh's authority has [extended](Self::extend) this one, unless
-    /// the present one ends later. Its directory has it from then on.
+    /// Stores the certificate with which the root CA [extended](Self::extend) this CA in its directory,
+    /// unless the current certificate expires later.
     ///
     /// # Errors
-    /// The certificate belongs to another authority, or cannot be stored. Then the old one stays.
+    /// The certificate belongs to another CA, or cannot be stored. The old certificate is then kept.
     pub fn take_extension(&self, certificate_pem: &str) -> Result<(), IdentityError> {
         let (Some(own), Some(dir)) = (self.intermediate(), self.dir()) else {
             return Err(IdentityError::Certificate(CertificateRefused::Purpose));
@@ -122,13 +121,13 @@ impl Authority {
         files::write(&dir.join(INTERMEDIATE_FILE), certificate_pem)
     }
 
-    /// This authority as its directory has it now: its files may have been replaced.
+    /// Reloads this CA from its directory, since the files may have been replaced.
     #[must_use]
     pub fn current(&self) -> Self {
         let (Some(_), Some(dir)) = (self.intermediate(), self.dir()) else { return self.clone() };
         match AuthorityFiles::read(dir) {
             Ok(AuthorityFiles::Complete(now)) if now.trusted().id == self.trusted().id => now,
-            // Somebody is replacing the files.
+            // The files are being replaced.
             _ => self.clone(),
         }
     }
@@ -159,7 +158,7 @@ impl Authority {
     }
 }
 
-/// Whether this is the certificate of an authority, and `root` has signed it.
+/// Whether `certificate` is a CA certificate signed by `root`.
 fn is_signed_authority(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
     CertificateFields::of(certificate)
         .is_some_and(|fields| fields.is_authority() && is_signed_by(root, fields.signed, fields.signature))

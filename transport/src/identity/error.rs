@@ -1,59 +1,59 @@
-//! Errors of making, reading and writing identities.
+//! Errors from creating, loading and storing identities.
 
 use std::{io, path::PathBuf};
 
 use super::{CertificateRefused, RevocationError, Role, name::is_name};
 
-/// Why an identity could not be made, read or written. Existing files have not changed, and trying
-/// again is safe.
+/// An error from creating, loading or storing an identity. Existing files are unchanged, so it is safe to
+/// retry.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// The text is not a valid name.
+    /// The string is not a valid name.
     #[error(
         "`{0}` is not a valid name: use 1 to 63 characters of a-z, 0-9, `-`, `_` and `.`, beginning with a letter or digit"
     )]
     Name(String),
-    /// The directory already has an authority, whose key must not be lost.
+    /// The directory already has a CA, whose key must not be overwritten.
     #[error("{} already has an authority", .0.display())]
     AuthorityExists(PathBuf),
-    /// The directory has no authority.
-    #[error("{} has no authority; make one with `qmesh ca init`", .0.display())]
+    /// The directory has no CA.
+    #[error("{} has no authority; create one with `qmesh ca init`", .0.display())]
     NoAuthority(PathBuf),
-    /// The directory has only the certificate of an authority.
+    /// The directory has a CA certificate, but not its key.
     #[error(
         "{} has no key of an authority, so nothing can be issued here; use the host on which the authority was made",
         .0.display()
     )]
     NoAuthorityKey(PathBuf),
-    /// An authority below another one cannot make further authorities, nor revoke certificates.
+    /// An intermediate CA cannot create CAs or revoke certificates.
     #[error(
-        "this authority is itself below another one; only the root of the mesh can make authorities and revoke certificates"
+        "this authority is an intermediate; only the root of the mesh can create authorities and revoke certificates"
     )]
     NotTheRoot,
-    /// The data directory belongs to no mesh yet.
-    #[error("{} belongs to no mesh: join one with `qmesh join TOKEN`, or make one with `qmesh ca init`", .0.display())]
+    /// The data directory does not belong to a mesh yet.
+    #[error("{} belongs to no mesh: join one with `qmesh join TOKEN`, or create one with `qmesh ca init`", .0.display())]
     NoMesh(PathBuf),
-    /// The host has joined a mesh, and was given no certificate for this name.
+    /// The host has joined a mesh, but has no certificate for this name.
     #[error(
         "{} has no certificate for {role} `{name}`, and no authority: get one with `qmesh ca invite {name}{}` \
-         on a host that has, and `qmesh join TOKEN` here",
+         on a host with an authority, then run `qmesh join TOKEN` here",
         dir.display(), if *role == Role::Client { " --client" } else { "" }
     )]
     NoCertificate {
-        /// The name that was asked for.
+        /// The requested name.
         name: String,
-        /// The role that was asked for.
+        /// The requested role.
         role: Role,
         /// The data directory.
         dir: PathBuf,
     },
-    /// The authority belongs to another mesh.
+    /// The CA belongs to another mesh.
     #[error("the authority belongs to mesh `{found}`, not to `{expected}`")]
     OtherMesh {
-        /// The mesh that was asked for.
+        /// The requested mesh.
         expected: String,
-        /// The mesh of the authority.
+        /// The CA's mesh.
         found: String,
     },
     /// Writing would overwrite another private key, and a node would lose its id.
@@ -64,10 +64,10 @@ pub enum IdentityError {
     File {
         /// The path of the file.
         path: PathBuf,
-        /// The error of the system.
+        /// The OS error.
         source: io::Error,
     },
-    /// A file does not contain what it should.
+    /// A file has invalid contents.
     #[deprecated(note = "never returned: the problem itself is returned, for example `Pem` or `KeyMismatch`")]
     #[error("{}: {problem}", path.display())]
     InFile {
@@ -76,19 +76,19 @@ pub enum IdentityError {
         /// What is wrong with the file.
         problem: Box<Self>,
     },
-    /// The given authority did not issue the certificate.
+    /// The given CA did not issue the certificate.
     #[deprecated(note = "never returned: `Certificate` is returned, with `UnknownAuthority`")]
     #[error("{} does not come from the authority in {}", certificate.display(), authority.display())]
     NotIssuedBy {
-        /// The certificate's file.
+        /// The certificate file.
         certificate: PathBuf,
-        /// The authority's file.
+        /// The CA certificate file.
         authority: PathBuf,
     },
-    /// A text is not PEM, or does not contain what it should.
+    /// The input is not PEM, or lacks the expected item.
     #[error("the {0} is not readable PEM")]
     Pem(&'static str),
-    /// The certificate of the authority names no mesh.
+    /// The CA certificate does not name a mesh.
     #[error("the authority's certificate has no `spiffe://<mesh>`")]
     NotAnAuthority,
     /// The key is neither Ed25519 nor ECDSA on P-256 or P-384.
@@ -102,24 +102,22 @@ pub enum IdentityError {
         "the renewed certificate belongs to another key, and therefore to another node, which needs its own endpoint"
     )]
     OtherKey,
-    /// The given authority did not issue the certificate, or the certificate is unusable for
-    /// another reason.
+    /// The given CA did not issue the certificate, or the certificate is unusable for another reason.
     #[error("the certificate is unusable: {0}")]
     Certificate(#[from] CertificateRefused),
     /// The certificate was issued to another owner.
     #[error("the certificate belongs to {found_role} `{found}`, not to {expected_role} `{expected}`")]
     OtherName {
-        /// The name that was asked for.
+        /// The requested name.
         expected: String,
-        /// The role that was asked for.
+        /// The requested role.
         expected_role: Role,
         /// The name in the certificate.
         found: String,
         /// The role in the certificate.
         found_role: Role,
     },
-    /// The certificate that the identity has for this owner was revoked, so its key gets no further
-    /// one.
+    /// This owner's certificate was revoked, so no further certificates are issued for its key.
     #[error(
         "the certificates of {role} `{name}` were revoked: issue one with a new key, `qmesh ca issue {name}`"
     )]
@@ -129,8 +127,8 @@ pub enum IdentityError {
         /// The name of the owner.
         name: String,
     },
-    /// The certificate descends from authorities that could not be revoked afterwards, so it is not
-    /// renewed here.
+    /// This CA will not renew the certificate, because it could not later revoke the CAs in the certificate's
+    /// lineage.
     #[error(
         "the certificate of {role} `{name}` comes from an authority that this one cannot revoke: renew it there, \
          or let the host join again, with a token of `qmesh ca invite {name}`"
@@ -141,21 +139,21 @@ pub enum IdentityError {
         /// The name of the owner.
         name: String,
     },
-    /// The authority of this host, below the mesh's, has ended.
+    /// This host's intermediate CA has expired.
     #[error(
-        "the authority in {} has ended, and can issue nothing: make a new one where the mesh's authority is, \
-         `qmesh ca delegate {owner}`, and copy its files there",
+        "the authority in {} has expired and cannot issue certificates: on the host with the root \
+         authority, run `qmesh ca delegate {owner}`, and copy the new files to that directory",
         dir.display()
     )]
     AuthorityEnded {
-        /// The directory of the authority.
+        /// The CA directory.
         dir: PathBuf,
-        /// The node to which the authority belongs.
+        /// The node that owns the CA.
         owner: String,
     },
-    /// A stored list of revoked certificates is not valid, so nobody knows what it revokes.
+    /// A stored revocation list is invalid, so it is unknown which certificates are revoked.
     #[error(
-        "{}: {problem}; `qmesh ca revoke --node HOST:PORT` takes the list from a node of the mesh",
+        "{}: {problem}; `qmesh ca revoke --node HOST:PORT` fetches the list from a node of the mesh",
         path.display()
     )]
     Revocations {
@@ -164,14 +162,14 @@ pub enum IdentityError {
         /// What is wrong with the list.
         problem: RevocationError,
     },
-    /// No further certificate can be revoked.
+    /// No more certificates can be revoked.
     #[error(transparent)]
     Revoke(RevocationError),
-    /// The times of a certificate are out of range, or in the wrong order.
+    /// The validity period of a certificate is out of range, or ends before it starts.
     #[error("a certificate must begin before it ends, between the years 1970 and 9999")]
     Validity,
-    /// A key or certificate could not be made.
-    #[error("cannot make a key or certificate: {0}")]
+    /// A key or certificate could not be generated.
+    #[error("cannot generate a key or certificate: {0}")]
     Issue(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 

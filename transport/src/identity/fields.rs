@@ -1,8 +1,8 @@
-//! Reads the fields of a certificate (RFC 5280, section 4.1) that webpki does not show.
+//! Parses the certificate fields (RFC 5280, section 4.1) that webpki does not expose.
 //!
-//! This module verifies nothing: webpki does. The crate `der` splits the bytes into values, and this
-//! module knows the order of the fields. A library for all of X.509 would add a tenth to the build of a
-//! small program.
+//! This module verifies nothing; webpki does that. The `der` crate splits the bytes into values, and this
+//! module maps them to fields by position. A full X.509 library would add a tenth to the build of a small
+//! program.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,35 +20,35 @@ use super::{IdentityError, credentials::Validity};
 
 const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
-/// The tag of a `UniversalString`, which `der` does not know.
+/// The tag of a `UniversalString`, which `der` does not support.
 const UNIVERSAL_STRING: u8 = 0x1C;
 
-/// The longest number in an object identifier: 63 bits, which fit into the `u64` that rcgen takes. A CA whose
-/// subject has a longer one fails to open.
+/// Maximum encoded length of one arc of an object identifier: 63 bits, which fit in the `u64` that rcgen
+/// uses. A CA whose subject has a longer arc fails to open.
 const NUMBER_BYTES_MAX: usize = 9;
 
 const KEY_IDENTIFIER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.14");
 const KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.15");
 const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
 
-/// `keyCertSign` and `cRLSign`, as places among the bits of a key's usage.
+/// The bit positions of `keyCertSign` and `cRLSign` in the key usage extension.
 const USAGES_OF_AUTHORITIES: [usize; 2] = [5, 6];
 
 static KEYS_OF_MEMBERS: &[&SignatureAlgorithm] =
     &[&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384];
-/// The further keys that an authority may have. A public key names no hash, so any hash will do.
+/// Additional key algorithms allowed for a CA. A public key does not specify a hash, so any hash will do.
 static KEYS_OF_AUTHORITIES: &[&SignatureAlgorithm] = &[
     &PKCS_RSA_SHA256,
     #[cfg(feature = "aws-lc")]
     &rcgen::PKCS_ECDSA_P521_SHA512,
 ];
 
-/// The fields of a certificate, as parts of its bytes.
+/// The fields of a certificate, borrowed from its DER encoding.
 pub(super) struct CertificateFields<'a> {
-    /// The bytes that the issuer has signed.
+    /// The bytes that the issuer signed.
     pub(super) signed: &'a [u8],
     pub(super) signature: &'a [u8],
-    /// The public key, without the name of its algorithm.
+    /// The public key, without its algorithm identifier.
     pub(super) key: &'a [u8],
     validity: &'a [u8],
     subject: &'a [u8],
@@ -64,14 +64,14 @@ struct Entry<'a> {
     value: &'a [u8],
 }
 
-/// A public key for which an authority can issue a certificate.
+/// A public key that a CA can certify.
 pub(super) struct CertifiableKey {
     algorithm: &'static SignatureAlgorithm,
     key: Vec<u8>,
 }
 
 impl<'a> CertificateFields<'a> {
-    /// Finds the fields. Returns `None` if the bytes are no certificate.
+    /// Locates the fields. Returns `None` if the bytes are not a certificate.
     pub(super) fn of(certificate: &'a [u8]) -> Option<Self> {
         let [signed, _algorithm, signature] = parts(certificate, Tag::Sequence)?[..] else { return None };
         let fields = parts(signed, Tag::Sequence)?;
@@ -89,14 +89,14 @@ impl<'a> CertificateFields<'a> {
         Some(Self { signed, signature: bits(signature)?, key: key_in(key)?, validity, subject, extensions })
     }
 
-    /// When the certificate is valid. Returns `None` for dates before 1970, too.
+    /// Returns the validity period, or `None` if a date is malformed or before 1970.
     pub(super) fn validity(&self) -> Option<Validity> {
         let [from, to] = parts(self.validity, Tag::Sequence)?[..] else { return None };
         let moment = |time| SystemTime::UNIX_EPOCH.checked_add(since_1970(time)?);
         Some(Validity { not_before: moment(from)?, not_after: moment(to)? })
     }
 
-    /// The text of the first attribute of this kind in the subject.
+    /// Returns the value of the first subject attribute of this kind.
     pub(super) fn attribute(&self, kind: &[u64]) -> Option<&'a str> {
         for set in parts(self.subject, Tag::Sequence)? {
             for attribute in parts(set, Tag::Set)? {
@@ -109,7 +109,7 @@ impl<'a> CertificateFields<'a> {
         None
     }
 
-    /// The subject, as the certificates name it that this one's key signs.
+    /// Returns the subject, in the form used as the issuer name of certificates signed with this key.
     pub(super) fn subject(&self) -> Option<DistinguishedName> {
         let mut name = DistinguishedName::new();
         for set in parts(self.subject, Tag::Sequence)? {
@@ -129,10 +129,10 @@ impl<'a> CertificateFields<'a> {
         constraints.and_then(|all| bool::from_der(all.first()?).ok()).unwrap_or(false)
     }
 
-    /// Whether the usage of the key says that it may sign certificates or lists of them.
+    /// Whether the key usage allows signing certificates or revocation lists.
     ///
-    /// An unreadable usage counts as missing. This is safe: webpki accepts an issuer only if its basic
-    /// constraints make it an authority.
+    /// An unparsable key usage counts as absent. This is safe, because webpki accepts an issuer only if its
+    /// basic constraints mark it as a CA.
     pub(super) fn signs_certificates(&self) -> bool {
         let usage = self.extension(&KEY_USAGE).and_then(|value| SliceReader::new(value).ok());
         let Some(Ok(usage)) = usage.map(|mut reader| BitStringRef::decode(&mut reader)) else { return false };
@@ -150,7 +150,7 @@ impl<'a> Entry<'a> {
     fn of(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = SliceReader::new(content(bytes, Tag::Sequence)?).ok()?;
         let kind = content(reader.tlv_bytes().ok()?, Tag::ObjectIdentifier)?;
-        // Before its value, an extension may say that it is critical.
+        // An extension may have a `critical` flag before its value.
         if matches!(Tag::peek(&reader), Ok(Tag::Boolean)) {
             reader.tlv_bytes().ok()?;
         }
@@ -163,8 +163,8 @@ impl<'a> Entry<'a> {
         reader.is_finished().then_some(Self { kind, tag, value })
     }
 
-    /// The numbers of the object identifier (X.690, section 8.19). `der` reads only short identifiers,
-    /// with numbers of 32 bits.
+    /// Decodes the arcs of the object identifier (X.690, section 8.19). `der` only handles short identifiers
+    /// with 32-bit arcs.
     fn numbers(&self) -> Option<Vec<u64>> {
         let mut numbers = Vec::new();
         for bytes in self.kind.split_inclusive(|byte| *byte < 0x80) {
@@ -174,7 +174,7 @@ impl<'a> Entry<'a> {
             }
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 7) | u64::from(*byte & 0x7F));
             if numbers.is_empty() {
-                // The first two numbers are written as one.
+                // The first two arcs are encoded as one number.
                 let first = (number / 40).min(2);
                 numbers.extend([first, number - 40 * first]);
             } else {
@@ -209,12 +209,12 @@ impl<'a> Entry<'a> {
 // === impl CertifiableKey ===
 
 impl CertifiableKey {
-    /// Reads the key of a member from a DER `SubjectPublicKeyInfo`.
+    /// Parses a member's key from a DER `SubjectPublicKeyInfo`.
     pub(super) fn of(info: &[u8]) -> Result<Self, IdentityError> {
         Self::among(KEYS_OF_MEMBERS, info)
     }
 
-    /// Reads the key of an authority, which another tool may have made.
+    /// Parses a CA key, which another tool may have generated.
     pub(super) fn of_authority(info: &[u8]) -> Result<Self, IdentityError> {
         Self::of(info).or_else(|_unsupported| Self::among(KEYS_OF_AUTHORITIES, info))
     }
@@ -241,9 +241,9 @@ impl PublicKeyData for CertifiableKey {
     }
 }
 
-// === values of DER ===
+// === DER values ===
 
-/// What a value with this tag contains.
+/// Returns the contents of `value` if it has this tag.
 fn content(value: &[u8], tag: Tag) -> Option<&[u8]> {
     let value = AnyRef::from_der(value).ok()?;
     (value.tag() == tag).then_some(value.value())
@@ -268,7 +268,7 @@ fn key_in(info: &[u8]) -> Option<&[u8]> {
     bits(key)
 }
 
-/// A date has two digits for the year until 2049, and four after that.
+/// Converts a certificate time to Unix time. The year has two digits until 2049, and four after that.
 fn since_1970(time: &[u8]) -> Option<Duration> {
     match UtcTime::from_der(time) {
         Ok(time) => Some(time.to_unix_duration()),

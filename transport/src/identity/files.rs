@@ -1,9 +1,9 @@
-//! Reads and writes files with secrets. They are private, written completely or not at all, and
-//! protected by a lock between processes.
+//! Reads and writes files that contain secrets. The files are private to their owner, written atomically, and
+//! protected by an inter-process lock.
 //!
-//! What root writes belongs to the owner of its folder: a command of the administrator must leave
-//! nothing that the node, which runs as another user, cannot read. So that this user cannot direct root
-//! elsewhere, new files are never opened through a link.
+//! A file written by root is handed to the owner of its directory, so an administrator's command never leaves
+//! files that a node running as another user cannot read. New files are never opened through a symlink, so
+//! that user cannot redirect root's writes.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -13,12 +13,12 @@ use std::{
 
 use super::{IdentityError, pem};
 
-/// Locks a directory for this process until it is dropped.
+/// An inter-process lock on a directory, released on drop.
 #[must_use]
 pub(super) struct Lock(#[expect(dead_code, reason = "closing the file releases the lock")] File);
 
-/// Locks `dir`, and waits while another process has locked it. If `dir` is missing, it is created
-/// with mode 0700.
+/// Locks `dir`, blocking while another process holds the lock. If `dir` is missing, it is created with mode
+/// 0700.
 pub(super) fn lock(dir: &Path) -> Result<Lock, IdentityError> {
     make_dir(dir)?;
     let path = dir.join("lock");
@@ -27,7 +27,7 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, IdentityError> {
     Ok(Lock(file))
 }
 
-/// Reads the text of a file. Returns `None` if there is no such file.
+/// Reads a file into a string. Returns `None` if the file does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(pem::text(&bytes))),
@@ -36,18 +36,17 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     }
 }
 
-/// Reads the text of a file that must exist.
+/// Reads a file that must exist into a string.
 pub(super) fn read_existing(path: &Path) -> Result<String, IdentityError> {
     fs::read(path).map(|bytes| pem::text(&bytes)).map_err(|source| failed(path, source))
 }
 
-/// Writes a file with mode 0600. Others see the old content or the new one, never a part.
+/// Writes a file atomically with mode 0600. Readers see either the old or the new contents.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), IdentityError> {
     let draft = path.with_extension(format!("{}.draft", std::process::id()));
     let written = write_new(&draft, text).and_then(|()| fs::rename(&draft, path));
     written.map_err(|source| {
-        // The draft may contain a secret. If it cannot be removed either, the first error is still
-        // the one to report.
+        // The temporary file may contain a secret. If removing it also fails, report the original error.
         drop(fs::remove_file(&draft));
         failed(path, source)
     })
@@ -61,7 +60,7 @@ pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// Whether [`write`] could replace this file. A link is left alone: it is how secrets are mounted.
+/// Whether [`write`] could replace this file. Symlinks are left alone, because mounted secrets use them.
 pub(super) fn is_replaceable(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
     let draft = path.with_extension(format!("{}.try", std::process::id()));
@@ -69,7 +68,7 @@ pub(super) fn is_replaceable(path: &Path) -> bool {
     is_file && may_write()
 }
 
-/// Creates a directory with mode 0700, and those above it that are missing.
+/// Creates a directory and any missing parents with mode 0700.
 pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
     if dir.as_os_str().is_empty() || dir.is_dir() {
         return Ok(());
@@ -82,7 +81,7 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     match builder.create(dir) {
         Ok(()) => warn_of_owner(dir, owner::hand_over_dir(dir)),
-        // Another process was faster.
+        // Another process created it first.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
         Err(source) => return Err(failed(dir, source)),
     }
@@ -92,7 +91,7 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
 // === helpers ===
 
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    // A process with the same number may have ended in the middle of this.
+    // An earlier process with the same pid may have exited during a write and left this file.
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -103,7 +102,8 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// A container may keep root from giving files away. They are of use all the same.
+/// Logs a warning if changing the owner failed. A container may forbid `chown` even for root, but the file is
+/// still usable.
 fn warn_of_owner(path: &Path, given: io::Result<()>) {
     if let Err(error) = given {
         let path = path.display();
@@ -118,11 +118,11 @@ fn create_new(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Opens the file of a lock, or creates it.
+/// Opens or creates a lock file.
 fn open_lock(path: &Path) -> io::Result<File> {
     match OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => match create_new(path) {
-            // Another process was faster.
+            // Another process created it first.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 OpenOptions::new().write(true).open(path)
             }
@@ -138,7 +138,7 @@ fn private(options: &mut OpenOptions) -> &mut OpenOptions {
     options
 }
 
-/// Gives what root has made to the owner of its folder.
+/// Hands files created by root to the owner of their directory.
 #[cfg(unix)]
 mod owner {
     use std::{
@@ -157,24 +157,25 @@ mod owner {
     }
 
     pub(super) fn hand_over(file: &File, path: &Path) -> io::Result<()> {
-        match heir(file.metadata()?.uid(), path)? {
+        match intended_owner(file.metadata()?.uid(), path)? {
             Some(FileOwner { user, group }) => fchown(file, Some(user), Some(group)),
             None => Ok(()),
         }
     }
 
     pub(super) fn hand_over_dir(dir: &Path) -> io::Result<()> {
-        match heir(fs::symlink_metadata(dir)?.uid(), dir)? {
+        match intended_owner(fs::symlink_metadata(dir)?.uid(), dir)? {
             Some(FileOwner { user, group }) => lchown(dir, Some(user), Some(group)),
             None => Ok(()),
         }
     }
 
-    /// The user and group of the folder, if root has made something in the folder of another user.
-    fn heir(maker: u32, path: &Path) -> io::Result<Option<FileOwner>> {
+    /// Returns the user and group of the parent directory, if root created `path` in another user's
+    /// directory.
+    fn intended_owner(creator: u32, path: &Path) -> io::Result<Option<FileOwner>> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let folder = fs::metadata(folder.unwrap_or_else(|| Path::new(".")))?;
-        Ok((maker == ROOT && folder.uid() != ROOT)
+        Ok((creator == ROOT && folder.uid() != ROOT)
             .then(|| FileOwner { user: folder.uid(), group: folder.gid() }))
     }
 }
@@ -206,7 +207,7 @@ mod tests {
     fn what_root_writes_belongs_to_the_owner_of_its_folder() {
         let dir = tempfile::tempdir().unwrap();
         if fs::metadata(dir.path()).unwrap().uid() != 0 {
-            // Only root can give files away. Others own what they write.
+            // Only root can change a file's owner. Other users own the files that they write.
             return;
         }
         let (data, user, group) = (dir.path().join("data"), 61_234, 61_235);

@@ -15,7 +15,7 @@ use super::{
     peer::DN_QUALIFIER,
 };
 
-/// The URI in a certificate.
+/// Fuzzes the parser of the SPIFFE URI in a certificate.
 pub fn transport_spiffe(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     if let Some(id) = SpiffeId::parse(text) {
@@ -23,7 +23,7 @@ pub fn transport_spiffe(bytes: &[u8]) {
     }
 }
 
-/// Certificates that a peer presents, each after its length (u16, big-endian).
+/// Fuzzes verification of a peer's certificate chain. Each certificate has a big-endian `u16` length prefix.
 pub fn transport_certificates(mut bytes: &[u8]) {
     let mut chain = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<2>() {
@@ -38,7 +38,7 @@ pub fn transport_certificates(mut bytes: &[u8]) {
     }
 }
 
-/// Reads all fields, although no authority may have signed them.
+/// Parses all fields, whether or not a CA signed them.
 fn read_fields(certificate: &[u8]) {
     drop(CertifiableKey::of_authority(certificate));
     let Some(fields) = CertificateFields::of(certificate) else { return };
@@ -47,7 +47,7 @@ fn read_fields(certificate: &[u8]) {
     black_box((fields.key_identifier(), fields.is_authority(), fields.signs_certificates()));
 }
 
-/// The texts of credentials: certificate, key and authority, with a zero byte between them.
+/// Fuzzes PEM credentials: a certificate, a key and a CA certificate, separated by zero bytes.
 pub fn transport_pem(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let mut texts = text.splitn(3, '\0').map(str::to_owned);
@@ -55,7 +55,8 @@ pub fn transport_pem(bytes: &[u8]) {
     drop(Credentials::from_pem(&certificate, &key, &authority));
 }
 
-/// The token of an invitation: what it contains, or the text itself if it is one.
+/// Fuzzes invitation tokens. The input is used as the decoded contents, and as the token itself if it is a
+/// string.
 pub fn transport_invitation(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     for invitation in [text.parse::<Invitation>().ok(), Invitation::of_content(bytes)].into_iter().flatten() {
@@ -63,14 +64,14 @@ pub fn transport_invitation(bytes: &[u8]) {
     }
 }
 
-/// The request of a new host.
+/// Fuzzes the join request decoder.
 pub fn transport_join_request(bytes: &[u8]) {
     if let Some(request) = JoinRequest::decode(bytes) {
         assert_eq!(request.encode(), bytes);
     }
 }
 
-/// The answer to it.
+/// Fuzzes the join response decoder.
 pub fn transport_join_answer(bytes: &[u8]) {
     if let Some(answer) = JoinAnswer::decode(bytes) {
         let again = answer.encode();
@@ -78,8 +79,8 @@ pub fn transport_join_answer(bytes: &[u8]) {
     }
 }
 
-/// A list of revoked certificates: first as it comes, then as the lines of a list that our authority
-/// has signed, which are read only after the signature was verified.
+/// Fuzzes revocation lists: first the raw input, then the input as the body of a list signed by our CA,
+/// because the body is only parsed after the signature is verified.
 pub fn transport_revocations(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     assert!(credentials().read_revocations(text).is_err(), "our authority has signed no such text");

@@ -1,7 +1,7 @@
-//! The identities that a host keeps in its data directory.
+//! The identities stored in a host's data directory.
 //!
-//! A host that holds the authority of its mesh issues certificates for all its nodes. A host that
-//! has joined a mesh holds only the certificates that it was given.
+//! A host that holds its mesh's CA issues certificates for all its nodes. A host that has joined a mesh holds
+//! only the certificates issued to it.
 
 use std::{
     fs, io,
@@ -16,31 +16,31 @@ use super::{
 };
 use crate::Address;
 
-/// The folder of the authority in a data directory.
+/// The subdirectory of a data directory that holds the CA.
 const AUTHORITY: &str = "authority";
-/// The files of a node or client in its own folder.
+/// The files in the subdirectory of a node or client.
 const KEY_FILE: &str = "key.pem";
 const CERTIFICATE_FILE: &str = "certificate.pem";
-/// Which invitation has given the certificate. This does not tell its secret.
+/// Records which invitation the certificate came from, without revealing its secret.
 const INVITATION_FILE: &str = "invitation";
-/// The addresses of nodes on other hosts, one a line.
+/// The addresses of nodes on other hosts, one per line.
 const SEEDS_FILE: &str = "seeds";
 
 /// The data directory of a host.
 pub(super) struct Host {
     pub(super) dir: PathBuf,
     pub(super) mesh: String,
-    /// The certificate of the mesh's authority.
+    /// The root CA certificate.
     trusted_pem: String,
-    /// None on a host that has joined the mesh by an invitation.
+    /// `None` on a host that joined the mesh with an invitation.
     authority: Option<Authority>,
-    /// The name of the host's node: the only one that has a certificate here, or the one to which the
-    /// host's authority belongs. None if the authority is the mesh's, and makes nodes of any name.
+    /// The name of the host's node: the only node with a certificate here, or the owner of the host's
+    /// intermediate CA. `None` if the host has the root CA, which issues certificates for any name.
     pub(super) only_node: Option<String>,
 }
 
 impl Host {
-    /// Reads what the host keeps. Returns `None` if the directory belongs to no mesh yet.
+    /// Loads the data directory. Returns `None` if it does not belong to a mesh yet.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let (mesh, trusted_pem) = match AuthorityFiles::read(&dir.join(AUTHORITY))? {
             AuthorityFiles::Missing => return Ok(None),
@@ -55,8 +55,7 @@ impl Host {
         Ok(Some(host))
     }
 
-    /// Reads what the host keeps. Makes an authority for `mesh` if the directory belongs to no mesh
-    /// yet.
+    /// Loads the data directory. Creates a CA for `mesh` if the directory does not belong to a mesh yet.
     pub(super) fn read_or_init(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         if let Some(host) = Self::read(dir)? {
             return Ok(host);
@@ -74,7 +73,7 @@ impl Host {
         }
     }
 
-    /// The SHA-256 of the certificate of the mesh's authority.
+    /// The SHA-256 fingerprint of the root CA certificate.
     pub(super) fn fingerprint(&self) -> Option<[u8; 32]> {
         pem::certificates(&self.trusted_pem).first().map(fingerprint)
     }
@@ -84,7 +83,7 @@ impl Host {
         self.authority.is_some()
     }
 
-    /// Whether the host can issue certificates now: its authority may have ended.
+    /// Whether the host has a CA that has not expired.
     pub(super) fn can_issue(&self) -> bool {
         let authority = self.authority.as_ref().map(Authority::current);
         authority.is_some_and(|authority| !authority.has_ended(SystemTime::now()))
@@ -103,7 +102,7 @@ impl Host {
         match (self.authority.as_ref().map(Authority::current), role) {
             (Some(authority), Role::Node) => read_or_issue(&self.home(role, name), &authority, name),
             (Some(authority), Role::Client) => match authority.issue(name, role) {
-                // The mesh may have given a certificate to this client.
+                // The mesh may have issued a certificate to this client.
                 Err(ended @ IdentityError::AuthorityEnded { .. }) => {
                     self.read_given(role, name)?.ok_or(ended)
                 }
@@ -117,8 +116,8 @@ impl Host {
         }
     }
 
-    /// Whether the mesh has to renew the certificate of the node `name`: this host has no authority, or
-    /// one that ends no later than the certificate.
+    /// Whether the mesh has to renew the certificate of the node `name`, because this host has no CA or its
+    /// CA expires no later than the certificate.
     pub(super) fn is_renewed_by_mesh(&self, name: &str) -> bool {
         let given = self.read_given(Role::Node, name).ok().flatten();
         let end = self.authority.as_ref().map(|authority| authority.current().intermediate_expires_at());
@@ -128,15 +127,15 @@ impl Host {
         })
     }
 
-    /// The credentials that the host was given, if it has them.
+    /// Loads credentials that were issued to this host, if there are any.
     fn read_given(&self, role: Role, name: &str) -> Result<Option<Credentials>, IdentityError> {
         let home = self.home(role, name);
         let Some(certificate) = files::read(&home.join(CERTIFICATE_FILE))? else { return Ok(None) };
         self.with_key(&home, &certificate).and_then(|given| check_owner(given, role, name)).map(Some)
     }
 
-    /// The credentials of this certificate, with its key in `home`. If the host was interrupted while it
-    /// joined, that is still the key with which it has asked.
+    /// Combines `certificate` with its key from `home`. If a join was interrupted, the key is still in the
+    /// file used for the join request.
     fn with_key(&self, home: &Path, certificate: &str) -> Result<Credentials, IdentityError> {
         let read = |path: &Path| {
             let key = files::read_existing(path)?;
@@ -150,8 +149,8 @@ impl Host {
         })
     }
 
-    /// Replaces the certificate of a node or client, whose key stays, unless the stored one ends
-    /// later.
+    /// Replaces the certificate of a node or client, unless the stored certificate expires later. The key is
+    /// unchanged.
     pub(super) fn replace_certificate(
         &self,
         role: Role,
@@ -169,13 +168,13 @@ impl Host {
         }
     }
 
-    /// Whether the host has its certificate for this owner from this invitation.
+    /// Whether the host's certificate for the invited name came from this invitation.
     pub(super) fn has_used(&self, invitation: &Invitation) -> bool {
         let used = files::read(&self.home(invitation.role, &invitation.name).join(INVITATION_FILE));
         used.is_ok_and(|used| used == Some(invitation.file_name()))
     }
 
-    /// Stores what an invitation has given to this host.
+    /// Stores the credentials obtained with an invitation.
     pub(super) fn store_invited(
         &self,
         invitation: &Invitation,
@@ -184,7 +183,7 @@ impl Host {
     ) -> Result<(), IdentityError> {
         let home = self.home(invitation.role, &invitation.name);
         let _lock = files::lock(&home)?;
-        // The key with which the host asked is removed last. Until then it can ask again.
+        // Remove the join request's key file last. Until then, the host can retry the request.
         files::write(&home.join(CERTIFICATE_FILE), certificate_pem)?;
         files::write(&home.join(KEY_FILE), &key.to_pem())?;
         files::write(&home.join(INVITATION_FILE), &invitation.file_name())?;
@@ -198,9 +197,9 @@ impl Host {
 
 // === a host that joins a mesh ===
 
-/// The key for which a host asks for a certificate. Each invitation has its own, which is kept until
-/// the certificate is stored: so a host that asks again asks for the same key, and a host that was
-/// taken out of the mesh comes back with another one.
+/// Loads or generates the key for a join request. Each invitation has its own key, which is kept until the
+/// certificate is stored. A retry therefore uses the same key, while a host that was removed from the mesh
+/// rejoins with a new key.
 pub(super) fn asking_key(dir: &Path, invitation: &Invitation) -> Result<PrivateKey, IdentityError> {
     check_name(&invitation.name)?;
     let home = home(dir, invitation.role, &invitation.name);
@@ -212,7 +211,7 @@ fn asking_key_file(invitation: &Invitation) -> String {
     format!("{}.{KEY_FILE}", invitation.file_name())
 }
 
-/// Stores the certificate of the mesh's authority, by which this directory belongs to the mesh.
+/// Stores the root CA certificate, which makes this directory part of the mesh.
 pub(super) fn trust(dir: &Path, authority_pem: &str) -> Result<Host, IdentityError> {
     let authority = dir.join(AUTHORITY);
     {
@@ -225,13 +224,13 @@ pub(super) fn trust(dir: &Path, authority_pem: &str) -> Result<Host, IdentityErr
     Host::read(dir)?.ok_or_else(|| IdentityError::NoMesh(dir.to_owned()))
 }
 
-/// Stores addresses of the mesh, so that the nodes of this host find it.
+/// Stores seed addresses, so that this host's nodes can find the mesh.
 pub(super) fn remember_seeds(dir: &Path, addresses: &[Address]) -> Result<(), IdentityError> {
     let lines: String = addresses.iter().map(|address| format!("{address}\n")).collect();
     files::write(&dir.join(SEEDS_FILE), &lines)
 }
 
-/// Creates a `.gitignore` file, so that nobody commits the keys.
+/// Creates a `.gitignore` file, so that the keys are not committed by accident.
 pub(super) fn keep_out_of_git(dir: &Path) -> Result<(), IdentityError> {
     let ignore = dir.join(".gitignore");
     if files::read(&ignore)?.is_some() {
@@ -242,7 +241,7 @@ pub(super) fn keep_out_of_git(dir: &Path) -> Result<(), IdentityError> {
         None => files::write(&ignore, "*\n"),
     });
     match written {
-        // Clients with read access only do not need the file.
+        // Clients with read-only access do not need the file.
         Err(IdentityError::File { source, .. }) if may_not_write(&source) => Ok(()),
         written => written,
     }
@@ -274,14 +273,13 @@ fn read_or_make_key(path: &Path) -> Result<PrivateKey, IdentityError> {
     Ok(key)
 }
 
-/// Reads the credentials of a node from its directory. Makes a key or a certificate if it is
-/// missing, or if the certificate should be renewed.
+/// Loads a node's credentials from its directory. Generates a missing key, and issues a certificate if there
+/// is none or it is due for renewal.
 fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Credentials, IdentityError> {
     let _lock = files::lock(dir)?;
     let key = read_or_make_key(&dir.join(KEY_FILE))?;
     let certificate_path = dir.join(CERTIFICATE_FILE);
-    // If the certificate is damaged or comes from an older authority, issue a new one. Only the
-    // key has to be kept.
+    // If the certificate is corrupt or comes from an older CA, issue a new one. Only the key has to be kept.
     let kept = files::read(&certificate_path)?.and_then(|certificate| {
         Credentials::from_pem(&certificate, &key.to_pem(), authority.certificate_pem()).ok()
     });
@@ -290,7 +288,7 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
         if !needs_another(&kept, authority, name)? {
             return Ok(kept);
         }
-        // This authority answers for the nodes of its own host, whoever has issued the old certificate.
+        // This CA vouches for the nodes on its own host, regardless of which CA issued the old certificate.
         options.lineage = IssuerLineage::since(kept.peer_identity().issued_under());
     }
     let issued = authority.issue_with(&options)?;
@@ -298,14 +296,14 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
     issued.credentials()
 }
 
-/// Whether the authority should issue a new certificate in place of the one that a node has.
+/// Whether the CA should issue a new certificate to replace the node's current one.
 ///
 /// # Errors
-/// The node gets none: its certificate was revoked, or nobody knows whether it was.
+/// The node cannot get a certificate: the current one was revoked, or its revocation status is unknown.
 fn needs_another(kept: &Credentials, authority: &Authority, name: &str) -> Result<bool, IdentityError> {
     let now = SystemTime::now();
     let is_revoked = match authority.has_revoked(&kept.peer_identity()) {
-        // The certificate is good as long as it lasts: its peers judge it.
+        // Keep using the certificate until it expires. Peers check it for revocation themselves.
         Err(error) if kept.expires_at() > now => {
             tracing::warn!(target: "qmesh::transport", %error, "the certificate of {name} is not renewed");
             return Ok(false);
@@ -315,7 +313,8 @@ fn needs_another(kept: &Credentials, authority: &Authority, name: &str) -> Resul
     if is_revoked {
         return Err(IdentityError::Revoked { role: Role::Node, name: name.to_owned() });
     }
-    // An authority that has ended, or ends as soon, has nothing better to give. The mesh may have.
+    // A CA that has expired, or expires no later than the certificate, cannot issue a longer-lived one.
+    // Another CA in the mesh may be able to.
     let end = authority.intermediate_expires_at();
     let is_longer = end.is_none_or(|end| end > kept.expires_at() && end > now);
     Ok(kept.is_due_for_renewal(now) && is_longer)

@@ -1,4 +1,4 @@
-//! An invitation to a mesh: with its token, a new host gets its certificate.
+//! Invitations to a mesh. A joining host exchanges an invitation token for its certificate.
 //!
 //! ```text
 //! token   = "qmesh_" base64url(content, first 4 bytes of SHA-256(content)), without padding
@@ -6,8 +6,8 @@
 //!           end in seconds since 1970 (8, big-endian), addresses
 //! ```
 //!
-//! The name, the mesh and each address follow a byte with their length. The fingerprint is the
-//! SHA-256 of the authority's certificate.
+//! The name, the mesh and each address have a one-byte length prefix. The fingerprint is the SHA-256 of the
+//! CA certificate.
 
 use std::{
     fmt,
@@ -27,44 +27,44 @@ use crate::{
     },
 };
 
-/// How many addresses a token names at most.
+/// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 8;
 
 const PREFIX: &str = "qmesh_";
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
-/// Precede what the secret is used for, so that no result serves two purposes.
+/// Domain separation prefixes, so that a value derived from the secret is valid for only one purpose.
 const ID_CONTEXT: &[u8] = b"qmesh invitation 1\0";
 const PROOF_CONTEXT: &[u8] = b"qmesh join 1\0";
 
-/// An invitation for one new node or client, made by [`Issuer::invite`](super::Issuer::invite).
-/// Whoever has its [`token`](Self::token) may use the name, once and for a short time; `Debug` does
-/// not show the secret in it.
+/// An invitation for one new node or client, created by [`Issuer::invite`](super::Issuer::invite). Anyone who
+/// has its [`token`](Self::token) can claim the name, once and for a short time. `Debug` does not show the
+/// secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
     pub(super) name: String,
     pub(super) role: Role,
     pub(super) mesh: String,
-    /// The SHA-256 of the certificate of the mesh's authority.
+    /// The SHA-256 fingerprint of the root CA certificate.
     pub(super) fingerprint: [u8; 32],
     pub(super) secret: [u8; 16],
-    /// In seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub(super) expires: u64,
     pub(super) addresses: Vec<Address>,
 }
 
-/// Why a text is not the token of an invitation.
+/// An error from parsing an invitation token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvitationError {
-    /// The text is something else.
-    #[error("this is no token: it begins with `qmesh_`, and `qmesh ca invite NAME` prints one")]
+    /// The string is not a token.
+    #[error("this is not a token: a token starts with `qmesh_`, and `qmesh ca invite NAME` prints one")]
     NotAToken,
-    /// A part is missing or was changed.
+    /// The token is truncated or was modified.
     #[error("the token is incomplete or was changed: copy it as a whole")]
     Damaged,
-    /// A newer version of qmesh has made the token.
-    #[error("a newer version of qmesh has made this token: update this host first")]
+    /// The token was created by a newer version of qmesh.
+    #[error("a newer version of qmesh created this token: update this host first")]
     Newer,
 }
 
@@ -75,7 +75,7 @@ impl Invitation {
         &self.name
     }
 
-    /// Whether the certificate will be that of a node or of a client.
+    /// Whether the invitation is for a node or a client.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role
@@ -87,19 +87,20 @@ impl Invitation {
         &self.mesh
     }
 
-    /// The nodes that the new host asks.
+    /// The addresses of the nodes that the joining host contacts.
     #[must_use]
     pub fn addresses(&self) -> &[Address] {
         &self.addresses
     }
 
-    /// When the invitation ends.
+    /// The expiry time of the invitation.
     #[must_use]
     pub fn expires_at(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(self.expires)
     }
 
-    /// The invitation as a text for [`from_str`](str::parse). Keep it secret until it is used.
+    /// Encodes the invitation as a token that [`from_str`](str::parse) can parse. Keep it secret until it is
+    /// used.
     #[must_use]
     pub fn token(&self) -> String {
         let mut bytes = vec![VERSION, u8::from(self.role == Role::Client)];
@@ -116,8 +117,8 @@ impl Invitation {
         format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
 
-    /// Chooses the addresses that a token has room for. Hosts of older versions cannot read a token with
-    /// other addresses than `quic` ones, so those are left out if there is a `quic` one.
+    /// Selects the addresses to put in a token. Older versions can only parse tokens with `quic` addresses,
+    /// so other schemes are omitted if there is a `quic` address.
     pub(super) fn fitting(addresses: Vec<Address>) -> Vec<Address> {
         let is_quic = |address: &Address| matches!(address, Address::Quic { .. });
         let has_quic = addresses.iter().any(is_quic);
@@ -127,33 +128,33 @@ impl Invitation {
         addresses.into_iter().filter(fits).take(ADDRESSES_MAX).collect()
     }
 
-    /// The invitation that the content of a token describes.
+    /// Decodes an invitation from the binary contents of a token.
     #[cfg(any(test, feature = "__fuzzing"))]
     pub(super) fn of_content(content: &[u8]) -> Option<Self> {
         read(content)
     }
 
-    /// The number by which the issuer finds the invitation. It does not tell the secret.
+    /// The id by which the issuer looks up the invitation. It does not reveal the secret.
     pub(super) fn id(&self) -> [u8; 16] {
         let mut id = [0; 16];
         id.copy_from_slice(&digest(&SHA256, &[ID_CONTEXT, &self.secret].concat()).as_ref()[..16]);
         id
     }
 
-    /// That number as the name of a file.
+    /// The id, formatted as a file name.
     pub(super) fn file_name(&self) -> String {
         HEXLOWER.encode(&self.id())
     }
 
-    /// Asks for a certificate for this public key. Only who knows the secret can make the request,
-    /// and nobody on the way can put another key into it.
+    /// Builds a join request for `public_key`. Only a holder of the secret can build the request, and an
+    /// intermediary cannot substitute another key.
     pub(crate) fn request(&self, public_key: &[u8]) -> JoinRequest {
         let mut proof = [0; 32];
         proof.copy_from_slice(hmac::sign(&self.proof_key(), &proven(public_key)).as_ref());
         JoinRequest { invitation: self.id(), proof, public_key: public_key.to_vec() }
     }
 
-    /// Whether somebody who knows the secret made this request.
+    /// Whether `request` was built with this invitation's secret.
     pub(super) fn has_made(&self, request: &JoinRequest) -> bool {
         hmac::verify(&self.proof_key(), &proven(&request.public_key), &request.proof).is_ok()
     }
@@ -162,9 +163,8 @@ impl Invitation {
         hmac::Key::new(hmac::HMAC_SHA256, &self.secret)
     }
 
-    /// Checks that a node belongs to the mesh of this invitation. `chain` is what the node presents
-    /// to a host that does not know the authority yet: its certificates, and then the authority's.
-    /// Returns the latter.
+    /// Verifies that a node belongs to this invitation's mesh, and returns the CA certificate. `chain` is the
+    /// chain that a node presents to joining hosts: its own certificates, followed by the CA certificate.
     pub(crate) fn verify_node(
         &self,
         chain: &[CertificateDer<'_>],
@@ -195,7 +195,7 @@ pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
 impl FromStr for Invitation {
     type Err = InvitationError;
 
-    /// Reads a token. White space is ignored, since a terminal or a mail may have broken the line.
+    /// Parses a token. Whitespace is ignored, since a terminal or an email client may have wrapped the line.
     fn from_str(text: &str) -> Result<Self, InvitationError> {
         let text: String = text.split_whitespace().collect();
         let encoded = text.strip_prefix(PREFIX).ok_or(InvitationError::NotAToken)?;
@@ -248,10 +248,10 @@ fn read(content: &[u8]) -> Option<Invitation> {
             break;
         }
         let address = take_text(&mut rest)?;
-        // Newer versions may know other kinds.
+        // Skip addresses that this version cannot parse: newer versions may add schemes.
         addresses.extend(address.parse().ok().filter(|read: &Address| read.to_string() == address));
     }
-    // A later date has no place in a `SystemTime` of every system.
+    // Later dates do not fit in a `SystemTime` on every platform.
     let expires = Some(u64::from_be_bytes(*expires)).filter(|end| *end <= u32::MAX.into())?;
     let is_whole = rest.is_empty() && is_name(name) && is_name(mesh);
     is_whole.then(|| Invitation {
@@ -265,13 +265,13 @@ fn read(content: &[u8]) -> Option<Invitation> {
     })
 }
 
-/// Writes a text after a byte with its length. Longer texts are in no invitation.
+/// Appends a string with a one-byte length prefix. All strings in an invitation are short enough for that.
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.push(u8::try_from(text.len()).unwrap_or(u8::MAX));
     bytes.extend_from_slice(text.as_bytes());
 }
 
-/// Takes a text, after a byte with its length, off the front of `bytes`.
+/// Takes a string with a one-byte length prefix from the front of `bytes`.
 fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
     let (length, rest) = bytes.split_first()?;
     let (text, rest) = rest.split_at_checked((*length).into())?;

@@ -1,4 +1,4 @@
-//! A certificate that was issued, and what it was ordered to say.
+//! Issued certificates, and the options for issuing them.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,7 +10,7 @@ use super::{
     authority::CERTIFICATE_FILE, files, lineage::IssuerLineage,
 };
 
-/// The content of a certificate to issue.
+/// Options for issuing a certificate.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct IssueOptions {
@@ -22,13 +22,13 @@ pub struct IssueOptions {
     pub not_before: SystemTime,
     /// When the certificate expires. Default: [`CERTIFICATE_LIFETIME`] from now.
     pub not_after: SystemTime,
-    /// The key of the owner. With an existing key, the owner keeps its id. Default: a new key.
+    /// The owner's key. Reusing an existing key keeps the owner's id. Default: a new key.
     pub key: Option<PrivateKey>,
-    /// What the certificate falls with that this one replaces.
+    /// The lineage inherited from the certificate that this one replaces.
     pub(super) lineage: IssuerLineage,
 }
 
-/// A new certificate, with its key and the certificate of the authority.
+/// A newly issued certificate, with its key and the CA certificate.
 #[derive(Clone, Debug)]
 pub struct Issued {
     pub(super) name: String,
@@ -55,12 +55,12 @@ impl IssueOptions {
         }
     }
 
-    /// Options for a certificate that replaces an older one: for the same owner, with the default
-    /// lifetime. Set [`key`](Self::key) to the old key, so that the owner keeps its id. The new certificate
-    /// falls with all that the old one falls with, also if another authority issues it.
+    /// Options for renewing a certificate: the same owner, and the default lifetime. Set [`key`](Self::key)
+    /// to the old key, so that the owner keeps its id. Any revocation that applies to the old certificate
+    /// also applies to the new one, even if a different CA issues it.
     ///
     /// # Errors
-    /// [`IdentityError::Origin`] if that cannot be.
+    /// [`IdentityError::Origin`] if that guarantee cannot be kept.
     pub fn renewal_of(peer: &PeerIdentity) -> Result<Self, IdentityError> {
         Ok(Self { lineage: IssuerLineage::of_renewed(peer)?, ..Self::new(peer.name(), peer.role()) })
     }
@@ -75,7 +75,7 @@ impl Issued {
         &self.certificate_pem
     }
 
-    /// The certificate of the authority as PEM.
+    /// The CA certificate as PEM.
     #[must_use]
     pub fn authority_pem(&self) -> &str {
         &self.authority_pem
@@ -90,7 +90,7 @@ impl Issued {
     /// The credentials of the owner.
     ///
     /// # Errors
-    /// Certificates from an authority of this crate cause no error.
+    /// Never fails for a certificate issued by this crate's [`Authority`](super::Authority).
     pub fn credentials(&self) -> Result<Credentials, IdentityError> {
         Credentials::from_pem(&self.certificate_pem, &self.key.to_pem(), &self.authority_pem)
     }
@@ -112,7 +112,7 @@ impl Issued {
         if files::read(key)?.is_some_and(|existing| !is_ours(existing)) {
             return Err(IdentityError::KeyExists(key.clone()));
         }
-        // The key comes last: otherwise one without its certificate would keep the next attempt out.
+        // Write the key last: a key left without its certificate would block the next attempt.
         files::write(certificate, &self.certificate_pem)?;
         files::write(authority, &self.authority_pem)?;
         files::write(key, &key_pem)?;

@@ -1,8 +1,9 @@
-//! Issues certificates for keys that stay with their owners: to new hosts that were invited, and to
-//! nodes whose certificates should be renewed.
+//! Issues certificates to invited hosts, and renews the certificates of nodes. Private keys stay with their
+//! owners.
 //!
-//! Each invitation is a file beside the authority, `invitations/<id>`: the token with the number of
-//! the list of revoked certificates at that time, and below them the id of the first key that used it.
+//! Each invitation is stored in the CA directory as `invitations/<id>`. The file holds the token, the
+//! sequence number of the revocation list when the invitation was created, and the id of the first key that
+//! used it.
 
 use std::{
     fs,
@@ -18,14 +19,15 @@ use super::{
 };
 use crate::{Address, NodeId};
 
-/// An authority with its directory. Cheap to clone; `Debug` does not show the key.
+/// Issues certificates and invitations with a CA stored in a directory. Cheap to clone; `Debug` does not show
+/// the key.
 #[derive(Clone, Debug)]
 pub struct Issuer {
     authority: Authority,
     invitations: PathBuf,
 }
 
-/// A certificate for the owner of a key.
+/// A certificate issued for a key that stays with its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Certified {
@@ -37,63 +39,63 @@ pub struct Certified {
     pub certificate: String,
 }
 
-/// Why a new host gets no certificate.
+/// The reason why a joining host was denied a certificate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdmitError {
-    /// This issuer has not made the invitation. Another one may have.
+    /// This issuer did not create the invitation. Another issuer may have.
     #[error(
-        "no authority in the mesh knows this token: make one with `qmesh ca invite NAME`, where a node runs"
+        "no authority in the mesh knows this token: create one with `qmesh ca invite NAME`, where a node runs"
     )]
     Unknown,
-    /// The invitation has ended.
-    #[error("the token for `{0}` has ended: make a new one with `qmesh ca invite {0}`")]
+    /// The invitation has expired.
+    #[error("the token for `{0}` has expired: create a new one with `qmesh ca invite {0}`")]
     Expired(String),
-    /// Another key has used the invitation.
+    /// The invitation was already used with another key.
     #[error(
-        "another host has used the token for `{0}`: make one for this host with `qmesh ca invite NAME`; \
-         if nobody should have used it, take `{0}` out with `qmesh ca revoke {0}`"
+        "another host has used the token for `{0}`: create one for this host with `qmesh ca invite NAME`; \
+         if that use was not expected, revoke `{0}` with `qmesh ca revoke {0}`"
     )]
     Taken(String),
-    /// The certificates of the new host were revoked after it was invited.
-    #[error("`{0}` was revoked after this token was made: make a new one with `qmesh ca invite {0}`")]
+    /// The invited name was revoked after the invitation was created.
+    #[error("`{0}` was revoked after this token was created: create a new one with `qmesh ca invite {0}`")]
     Revoked(String),
-    /// The certificate cannot be made.
+    /// The certificate could not be issued.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
 impl Issuer {
-    /// Opens the authority in `dir`, the folder `authority` of a data directory.
+    /// Opens the CA in `dir`, the `authority` subdirectory of a data directory.
     ///
     /// # Errors
-    /// As [`Authority::open`].
+    /// See [`Authority::open`].
     pub fn open(dir: &Path) -> Result<Self, IdentityError> {
         Ok(Self { authority: Authority::open(dir)?, invitations: dir.join("invitations") })
     }
 
-    /// The authority that signs, as it was when it was opened.
+    /// The signing CA, as loaded when the issuer was opened.
     #[must_use]
     pub const fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// Whether it is up to this issuer to renew the certificate of this peer: its own authority has
-    /// issued it. Another authority's it renews only when no more than a third of its life is left, since
-    /// the other one seems to be gone. So a host that is revoked takes no others with it than those that
-    /// it has brought in.
+    /// Whether this issuer should renew the peer's certificate. It renews certificates from its own CA at any
+    /// time. It renews those from another CA only in the last third of their lifetime, when that CA appears
+    /// to be gone. Revoking a host therefore normally affects only the members that this host admitted.
     #[must_use]
     pub fn renews(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
         let authority = self.authority.current();
         let owner = authority.owner();
         peer.signer() == Some(authority.signer())
-            // The host has a new key for its authority.
+            // The same host has replaced its CA key.
             || owner.is_some() && owner == peer.signing_host()
             || Validity::of(peer.certificate()).is_ok_and(|validity| validity.is_near_end(now))
     }
 
-    /// Invites a new node or client, for [`INVITATION_LIFETIME`]. `addresses` are the nodes that it
-    /// asks, at most eight. One of them, or another node of their mesh, has to hold this directory.
+    /// Creates an invitation for a new node or client, valid for [`INVITATION_LIFETIME`]. `addresses` lists
+    /// up to eight nodes for the joining host to contact. One of them, or another node of their mesh, must
+    /// hold this directory.
     ///
     /// # Errors
     /// [`IdentityError::Name`] if `name` is not valid.
@@ -124,14 +126,14 @@ impl Issuer {
         Ok(invitation)
     }
 
-    /// Issues a certificate to a new host that was invited. The first key that asks has the
-    /// invitation, and may ask again until it ends.
+    /// Issues a certificate to an invited host. The invitation is bound to the first key that uses it, and
+    /// that key may repeat the request until the invitation expires.
     ///
     /// # Errors
-    /// [`AdmitError`] says why not, for the people at the new host.
+    /// [`AdmitError`] gives the reason, worded for the operator of the joining host.
     pub fn admit(&self, request: &JoinRequest) -> Result<Certified, AdmitError> {
         let path = self.path(request.invitation);
-        // Strangers make no files and no locks.
+        // An unauthenticated request must not create files or take locks.
         if files::read(&path)?.is_none() {
             return Err(AdmitError::Unknown);
         }
@@ -148,7 +150,7 @@ impl Issuer {
         if now_secs() >= invitation.expires {
             return Err(AdmitError::Expired(name.to_owned()));
         }
-        // Otherwise the host that was taken out could come back by the same token.
+        // Otherwise a revoked host could rejoin with the same token.
         if self.authority.has_revoked_since(role, name, made_under.parse().unwrap_or(0))? {
             return Err(AdmitError::Revoked(name.to_owned()));
         }
@@ -162,11 +164,11 @@ impl Issuer {
         Ok(Certified { name: name.to_owned(), role, certificate })
     }
 
-    /// Issues a new certificate to a peer, for the same name, role and key. It falls with every authority
-    /// with which the old one falls.
+    /// Renews a peer's certificate for the same name, role and key. Revoking any CA that the old certificate
+    /// depends on also revokes the new one.
     ///
     /// # Errors
-    /// The peer was revoked, or the certificate cannot be made.
+    /// The peer was revoked, or the certificate could not be issued.
     pub fn renew(&self, peer: &PeerIdentity) -> Result<Certified, IdentityError> {
         if self.authority.has_revoked(peer)? {
             return Err(IdentityError::Revoked { role: peer.role(), name: peer.name().to_owned() });
@@ -183,7 +185,8 @@ impl Issuer {
         self.invitations.join(HEXLOWER.encode(&id))
     }
 
-    /// Removes the invitations that ended long ago. Who uses one that ended lately is told so.
+    /// Removes invitations that expired long ago. Recently expired ones are kept, so that the error can say
+    /// that the token has expired.
     fn forget_expired(&self) {
         let day = Duration::from_hours(24);
         for entry in fs::read_dir(&self.invitations).into_iter().flatten().filter_map(Result::ok) {
@@ -192,7 +195,7 @@ impl Issuer {
                 .and_then(|file| file.modified())
                 .is_ok_and(|made| made.elapsed().is_ok_and(|age| age > day) && entry.file_name() != "lock");
             if is_old {
-                // What stays is looked at again by the next invitation.
+                // If the removal fails, the next invitation retries it.
                 drop(fs::remove_file(entry.path()));
             }
         }
@@ -211,7 +214,7 @@ mod tests {
     use crate::PrivateKey;
 
     #[test]
-    fn a_token_ends_and_one_that_is_guessed_is_unknown() {
+    fn a_token_expires_and_a_guessed_token_is_unknown() {
         let dir = tempfile::tempdir().unwrap();
         Authority::init(dir.path(), "home").unwrap();
         let issuer = Issuer::open(dir.path()).unwrap();
@@ -229,7 +232,7 @@ mod tests {
         let late = issuer.admit(&invitation.request(&key)).unwrap_err();
         assert_eq!(
             late.to_string(),
-            "the token for `attic` has ended: make a new one with `qmesh ca invite attic`"
+            "the token for `attic` has expired: create a new one with `qmesh ca invite attic`"
         );
     }
 

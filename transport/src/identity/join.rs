@@ -1,4 +1,4 @@
-//! How a new host joins a mesh with an invitation. Its key never leaves the host.
+//! Joining a mesh with an invitation. The private key never leaves the joining host.
 
 use std::{
     collections::BTreeSet,
@@ -19,51 +19,50 @@ use crate::{
     stream,
 };
 
-/// How long a host waits before it asks again, if a node says that it may help.
-const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
-/// How long one node is asked before the next one is asked as well.
+/// Backoff before each retry, if a retry may succeed.
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
+/// Delay before the next node is contacted in parallel.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// Why a host has not joined a mesh. Its new key is kept, so that it can ask again with the same
-/// token.
+/// An error from joining a mesh. The new key is kept, so the host can retry with the same token.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// The text is not a token.
+    /// The string is not a valid token.
     #[error(transparent)]
     Token(#[from] InvitationError),
-    /// The data directory belongs to another mesh already.
+    /// The data directory already belongs to another mesh.
     #[error("{} belongs to another mesh, `{mesh}`: choose another data directory", dir.display())]
     OtherMesh {
         /// The data directory.
         dir: PathBuf,
-        /// The mesh to which it belongs. It may have the same name, with another authority.
+        /// The mesh that the directory belongs to. It may have the same name but a different CA.
         mesh: String,
     },
-    /// The mesh refused the token. If the token names several nodes, this is what all of them said.
+    /// The mesh rejected the token. If the token lists several nodes, this contains all their reasons.
     #[error("{0}")]
     Refused(String),
-    /// No node of the mesh answered.
+    /// No node of the mesh responded.
     #[error("no node of mesh `{mesh}` has answered: {}", tried.join("; "))]
     Unreachable {
         /// The mesh to join.
         mesh: String,
-        /// What came of each address.
+        /// The result for each address.
         tried: Vec<String>,
     },
-    /// The files cannot be read or written, or the certificate does not fit.
+    /// The files cannot be read or written, or the received certificate does not match the request.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
 impl Identity {
-    /// Joins a mesh with a token of `qmesh ca invite`, or of [`Issuer::invite`](super::Issuer::invite).
+    /// Joins a mesh with a token from `qmesh ca invite` or [`Issuer::invite`](super::Issuer::invite).
     ///
-    /// Makes a key in `dir`, which never leaves this host, and asks the nodes that the token names
-    /// for a certificate. Later starts find both by [`Identity::open`]. The token is for the first
-    /// key that uses it: after a lost answer, call this again. If the host has joined by this token, or
-    /// the token has ended, this returns the identity that the host has and asks nobody. So a program
-    /// may call it at each start. A new token gives the host a new key.
+    /// Generates a key in `dir`, and requests a certificate from the nodes listed in the token. The key never
+    /// leaves this host. On later starts, [`Identity::open`] finds both. The token is bound to the first key
+    /// that uses it, so call this again if a response was lost. If the host has already joined with this
+    /// token, or the token has expired, this returns the host's existing identity without contacting any
+    /// node, so a program may call it on every start. A new token gives the host a new key.
     ///
     /// ```no_run
     /// # async fn start(token: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -76,31 +75,31 @@ impl Identity {
     /// ```
     ///
     /// # Errors
-    /// [`JoinError`] says what to do.
+    /// [`JoinError`] describes the problem and how to fix it.
     ///
     /// # Cancel safety
-    /// Call it again after a cancellation.
+    /// If cancelled, call it again.
     pub async fn join(token: &str, dir: impl AsRef<Path>) -> Result<Self, JoinError> {
         let (invitation, dir) = (token.parse::<Invitation>()?, dir.as_ref());
         if has_joined(&invitation, dir)? {
             return Ok(Self::open(dir)?);
         }
         let key = host::asking_key(dir, &invitation)?;
-        let Given { certificate, authority } = match ask_patiently(&invitation, &key).await {
-            // Another process of this host has used the token meanwhile.
+        let IssuedPems { certificate, authority } = match request_with_retries(&invitation, &key).await {
+            // Another process on this host has just used the token.
             Err(_refused) if has_joined(&invitation, dir)? => return Ok(Self::open(dir)?),
             answered => answered?,
         };
         let host = host::trust(dir, &authority)?;
-        // The certificate comes last: without the addresses, the host would never find the mesh.
+        // Store the certificate last: without the seed addresses, the host could never find the mesh.
         host::remember_seeds(dir, &invitation.addresses)?;
         host.store_invited(&invitation, &key, &certificate)?;
         Ok(Self::open(dir)?)
     }
 }
 
-/// Whether the host has a certificate for this name, or an authority that makes one. A new invitation
-/// replaces a certificate that the host has from an older one, since it may have been revoked.
+/// Whether the host has a certificate for the invited name, or a CA that can issue one. A new invitation
+/// replaces a certificate from an older invitation, since that certificate may have been revoked.
 fn has_joined(invitation: &Invitation, dir: &Path) -> Result<bool, JoinError> {
     let Some(host) = Host::read(dir)? else { return Ok(false) };
     if host.fingerprint() != Some(invitation.fingerprint) {
@@ -108,36 +107,36 @@ fn has_joined(invitation: &Invitation, dir: &Path) -> Result<bool, JoinError> {
     }
     let now = SystemTime::now();
     let is_old = host.has_used(invitation) || invitation.expires_at() <= now;
-    // The mesh renews a certificate that has expired not long ago.
+    // The mesh still renews a recently expired certificate.
     let is_valid = |known: Credentials| is_old && known.expires_at() + RETURN_LIFETIME > now;
     Ok(host.can_issue() || host.credentials(invitation.role, &invitation.name).is_ok_and(is_valid))
 }
 
-/// What a node of the mesh has given to the new host, as PEM. It fits together.
-struct Given {
+/// The verified PEM certificates that a node returned to the joining host.
+struct IssuedPems {
     certificate: String,
     authority: String,
 }
 
-/// What came of asking all nodes once.
+/// The failures from one round of requests to all nodes.
 #[derive(Default)]
-struct Tried {
-    /// What the nodes said that have refused the host, or could not be asked.
+struct Failures {
+    /// The rejections and connection errors.
     problems: BTreeSet<String>,
     was_refused: bool,
-    /// Whether asking again may help.
-    may_ask_again: bool,
+    /// Whether a retry may succeed.
+    is_retryable: bool,
 }
 
-/// Asks all nodes of the invitation, again for a while if that may help.
-async fn ask_patiently(invitation: &Invitation, key: &PrivateKey) -> Result<Given, JoinError> {
-    let mut pauses = PAUSES.into_iter();
+/// Requests a certificate from the invitation's nodes, retrying with backoff while a retry may succeed.
+async fn request_with_retries(invitation: &Invitation, key: &PrivateKey) -> Result<IssuedPems, JoinError> {
+    let mut pauses = RETRY_DELAYS.into_iter();
     loop {
-        let Tried { problems, was_refused, may_ask_again } = match ask_all(invitation, key).await {
+        let Failures { problems, was_refused, is_retryable } = match ask_all(invitation, key).await {
             Ok(given) => return Ok(given),
             Err(tried) => tried,
         };
-        match pauses.next().filter(|_| may_ask_again) {
+        match pauses.next().filter(|_| is_retryable) {
             Some(pause) => sleep(pause).await,
             None if was_refused => {
                 return Err(JoinError::Refused(problems.into_iter().collect::<Vec<_>>().join("; ")));
@@ -150,22 +149,22 @@ async fn ask_patiently(invitation: &Invitation, key: &PrivateKey) -> Result<Give
     }
 }
 
-/// Asks all nodes of the invitation, one after the other, until one gives a certificate.
-async fn ask_all(invitation: &Invitation, key: &PrivateKey) -> Result<Given, Tried> {
+/// Contacts the invitation's nodes one after another, until one returns a certificate.
+async fn ask_all(invitation: &Invitation, key: &PrivateKey) -> Result<IssuedPems, Failures> {
     let ask =
         |(rank, address)| async move { (address, ask(address, HEAD_START * rank, invitation, key).await) };
-    // Where UDP is blocked, the nodes are asked by TCP.
+    // Fall back to TCP in case UDP is blocked.
     let over_tcp: Vec<_> = invitation.addresses.iter().filter_map(Address::over_tcp).collect();
     let addresses = invitation.addresses.iter().chain(&over_tcp);
     let mut asked: FuturesUnordered<_> = (0..).zip(addresses).map(ask).collect();
-    let mut tried = Tried::default();
+    let mut tried = Failures::default();
     while let Some((address, answered)) = asked.next().await {
         let problem = match answered {
             Ok(Answered { answer: JoinAnswer::Certificate(certificate), authority }) => {
-                let given = Given { certificate, authority: pem::encode(&authority) };
+                let given = IssuedPems { certificate, authority: pem::encode(&authority) };
                 match given.check(invitation, key) {
                     Ok(()) => return Ok(given),
-                    Err(error) => format!("{address} gave a certificate that is of no use: {error}"),
+                    Err(error) => format!("{address} returned an unusable certificate: {error}"),
                 }
             }
             Ok(Answered { answer: JoinAnswer::Refused(why), .. }) => {
@@ -173,10 +172,10 @@ async fn ask_all(invitation: &Invitation, key: &PrivateKey) -> Result<Given, Tri
                 why
             }
             Ok(Answered { answer: JoinAnswer::NotNow(why), .. }) => {
-                (tried.was_refused, tried.may_ask_again) = (true, true);
+                (tried.was_refused, tried.is_retryable) = (true, true);
                 why
             }
-            // A node that is silent now was asked for seconds.
+            // An unresponsive node has already been tried for several seconds, so it is not retried.
             Err(error) => error.to_string(),
         };
         tried.problems.insert(problem);
@@ -187,17 +186,17 @@ async fn ask_all(invitation: &Invitation, key: &PrivateKey) -> Result<Given, Tri
     Err(tried)
 }
 
-// === impl Given ===
+// === impl IssuedPems ===
 
-impl Given {
-    /// Checks that the certificate belongs to the key, to the invited owner and to the authority.
+impl IssuedPems {
+    /// Checks that the certificate matches the key, the invited owner and the CA.
     fn check(&self, invitation: &Invitation, key: &PrivateKey) -> Result<(), IdentityError> {
         let credentials = Credentials::from_pem(&self.certificate, &key.to_pem(), &self.authority)?;
         check_owner(credentials, invitation.role, &invitation.name).map(drop)
     }
 }
 
-/// Asks one node after a pause, by the transport of its address.
+/// Sends the request to one node after a delay, over the transport for its address.
 async fn ask(
     address: &Address,
     pause: Duration,

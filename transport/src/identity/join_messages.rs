@@ -1,4 +1,4 @@
-//! The messages by which a new host gets its certificate: one request, and one answer.
+//! The messages of the join protocol: one request and one response.
 //!
 //! ```text
 //! request = id of the invitation (16), proof (32), public key (SubjectPublicKeyInfo, DER)
@@ -8,8 +8,8 @@
 //!         | 01, why there is none: a sentence for people; then 0a if asking again may help
 //! ```
 
-/// The largest public key that may ask for a certificate, in bytes of DER. One on P-384 has 120. A larger key
-/// closes the connection.
+/// Maximum size of the DER public key in a request, in bytes. A P-384 key has 120. A larger key closes the
+/// connection.
 const PUBLIC_KEY_BYTES_MAX: usize = 160;
 /// Maximum size of a join request. A larger one closes the connection.
 pub(crate) const REQUEST_BYTES_MAX: usize = 208;
@@ -20,11 +20,11 @@ const REFUSAL_BYTES_MAX: usize = 512;
 
 const CERTIFICATE: u8 = 0;
 const REFUSED: u8 = 1;
-/// Ends a refusal after which asking again may help. A host of an older version shows white space.
+/// The suffix that marks a rejection as retryable. Older versions display it as whitespace.
 const NOT_NOW: u8 = b'\n';
 
-/// The request of a new host for its certificate. It proves that the host was invited, without
-/// telling the secret of the invitation to the nodes on its way.
+/// A joining host's request for a certificate. It proves that the host was invited, without revealing the
+/// invitation's secret to the nodes that forward it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     pub(super) invitation: [u8; 16],
@@ -32,21 +32,21 @@ pub struct JoinRequest {
     pub(super) public_key: Vec<u8>,
 }
 
-/// The answer to a [`JoinRequest`].
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JoinAnswer {
     /// The certificate as PEM, followed by any intermediate certificates.
     Certificate(String),
-    /// Why there is none.
+    /// The request was rejected, for this reason.
     Refused(String),
-    /// Why there is none now. Asking again may help.
+    /// The request failed temporarily, for this reason. A retry may succeed.
     NotNow(String),
 }
 
 // === impl JoinRequest ===
 
 impl JoinRequest {
-    /// Encodes the request, for the node that can issue the certificate.
+    /// Encodes the request, to forward it to the node that can issue the certificate.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         [&self.invitation[..], &self.proof, &self.public_key].concat()
@@ -83,7 +83,8 @@ impl JoinAnswer {
         let text = str::from_utf8(text).ok()?;
         match *kind {
             CERTIFICATE => Some(Self::Certificate(text.to_owned())),
-            // The node is proven, and yet its text is shown on a terminal.
+            // The node is authenticated, but its message is printed to a terminal, so replace control
+            // characters.
             REFUSED => Some(match text.strip_suffix(char::from(NOT_NOW)) {
                 Some(why) => Self::NotNow(why.replace(char::is_control, " ")),
                 None => Self::Refused(text.replace(char::is_control, " ")),

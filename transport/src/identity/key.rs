@@ -12,23 +12,23 @@ use crate::{
     crypto::{any_supported_type, default_provider},
 };
 
-/// The private key of a node or client. Its id derives from this key. Cheap to clone; `Debug` shows
-/// only the id.
+/// The private key of a node or client, from which its id is derived. Cheap to clone; `Debug` shows only the
+/// id.
 #[derive(Clone)]
 pub struct PrivateKey(Arc<KeyPair>);
 
 impl PrivateKey {
-    /// Makes a new Ed25519 key.
+    /// Generates a new Ed25519 key.
     ///
     /// # Errors
-    /// [`IdentityError::Issue`] if the system provides no random numbers.
+    /// [`IdentityError::Issue`] if the OS provides no random numbers.
     pub fn generate() -> Result<Self, IdentityError> {
         let mut secret = [0; 32];
         default_provider().secure_random.fill(&mut secret).map_err(rustls::Error::from)?;
         Self::of_secret(&secret)
     }
 
-    /// Derives an Ed25519 key from `seed`: the key is the SHA-256 of the text.
+    /// Derives an Ed25519 key from `seed`: the key is the SHA-256 of the string.
     #[cfg(feature = "testing")]
     pub(super) fn seeded(seed: &str) -> Result<Self, IdentityError> {
         use crate::crypto::digest;
@@ -36,7 +36,7 @@ impl PrivateKey {
         Self::of_secret(digest::digest(&digest::SHA256, seed.as_bytes()).as_ref())
     }
 
-    /// The Ed25519 key of these 32 bytes, in version 1 of PKCS #8. OpenSSL 3.0 does not read version 2.
+    /// Builds an Ed25519 key from 32 secret bytes, as PKCS #8 version 1. OpenSSL 3.0 cannot read version 2.
     fn of_secret(secret: &[u8]) -> Result<Self, IdentityError> {
         /// The part of a PKCS #8 Ed25519 key (version 1) that precedes its 32 bytes (RFC 8410,
         /// section 7).
@@ -45,16 +45,16 @@ impl PrivateKey {
         Ok(Self(Arc::new(KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519)?)))
     }
 
-    /// Reads a key from PEM: Ed25519, or ECDSA on P-256 or P-384.
+    /// Parses a key from PEM: Ed25519, or ECDSA on P-256 or P-384.
     ///
     /// # Errors
-    /// [`IdentityError::Pem`] if the text contains no such key.
+    /// [`IdentityError::Pem`] if the input contains no such key.
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
         let pair = pem::private_key(pem).and_then(|key| KeyPair::try_from(&key).ok());
         pair.map(|pair| Self(Arc::new(pair))).ok_or(IdentityError::Pem("private key"))
     }
 
-    /// The key as PKCS #8 PEM. Keep this text secret.
+    /// Encodes the key as PKCS #8 PEM. Keep the result secret.
     #[must_use]
     pub fn to_pem(&self) -> String {
         self.0.serialize_pem()
@@ -71,8 +71,7 @@ impl PrivateKey {
         self.0.subject_public_key_info()
     }
 
-    /// A certificate that the key has signed itself. It proves that its owner has the key, and
-    /// nothing else.
+    /// Creates a self-signed certificate, which proves only possession of the key.
     pub(crate) fn self_signed(&self) -> Result<CertifiedKey, IdentityError> {
         let certificate = CertificateParams::default().self_signed(self.pair())?;
         let signing = any_supported_type(&PrivatePkcs8KeyDer::from(self.0.serialize_der()).into())?;

@@ -1,12 +1,13 @@
-//! What a renewed certificate falls with: all that the first certificate of its key falls with.
+//! Certificate lineage: any revocation that applies to a key's first certificate also applies to its
+//! renewals.
 //!
-//! It keeps the number of the list under which the first one was issued. So a revocation ends it also if
-//! the authority that has renewed it had not heard of that revocation yet.
+//! A renewed certificate keeps the revocation list number under which the first certificate was issued. A
+//! revocation therefore applies even if the renewing CA had not received it yet.
 //!
-//! The authorities that have signed a certificate are in its chain. A node may renew its certificate
-//! at another authority when the first one is gone; then the new certificate names the hosts of the old
-//! chain in the attribute `description` of its subject (RFC 4519): `from attic 1766419200123`. The
-//! number is that of the list of revoked certificates under which the host got its authority.
+//! The CAs that signed a certificate are in its chain. If the original CA is gone, a node may renew its
+//! certificate with another CA. The new certificate then lists the hosts of the old chain in the
+//! `description` attribute of its subject (RFC 4519), for example `from attic 1766419200123`. The number
+//! identifies the revocation list under which that host's CA was issued.
 
 use std::collections::BTreeMap;
 
@@ -21,33 +22,33 @@ use super::{
     peer::issued_under,
 };
 
-/// How many hosts a renewed certificate names at most. The attribute has room for 1024 characters. Beyond it,
-/// the certificate is not renewed, and the host needs an invitation.
+/// Maximum number of hosts listed in a renewed certificate. The attribute holds up to 1024 characters. Beyond
+/// that number, the certificate is not renewed, and the host needs an invitation.
 const ORIGINS_MAX: usize = 8;
 const DESCRIPTION: [u64; 4] = [2, 5, 4, 13];
 const FROM: &str = "from ";
 
-/// A node that issues certificates, as its own certificate for doing so names it.
+/// A node with an intermediate CA, as named in that CA's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct IssuingHost {
     pub(super) name: String,
     pub(super) issued_under: u64,
 }
 
-/// The origin of a certificate.
+/// The lineage of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct IssuerLineage {
-    /// The number of the list under which the first certificate of the key was issued. `None` for that
+    /// The revocation list number under which the key's first certificate was issued. `None` for the first
     /// certificate itself.
     pub(super) issued_under: Option<u64>,
-    /// The hosts by whose authorities the certificate exists, beside those in its chain.
+    /// The hosts whose CAs the certificate depends on, in addition to those in its chain.
     hosts: Vec<IssuingHost>,
 }
 
 // === impl IssuingHost ===
 
 impl IssuingHost {
-    /// The host that an intermediate certificate names, if it names one.
+    /// Returns the host named in an intermediate certificate, if any.
     pub(super) fn named_by(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         let host = parsed.valid_uri_names().find_map(SpiffeId::parse).filter(|id| id.role == Role::Node)?;
@@ -59,7 +60,7 @@ impl IssuingHost {
 // === impl IssuerLineage ===
 
 impl IssuerLineage {
-    /// What a certificate says of its origin.
+    /// Parses the lineage recorded in a certificate.
     pub(super) fn named_by(fields: &CertificateFields<'_>) -> Self {
         let text = fields.attribute(&DESCRIPTION).unwrap_or_default();
         let host = |words: &str| {
@@ -71,16 +72,16 @@ impl IssuerLineage {
         Self { issued_under: None, hosts: hosts.filter_map(host).collect() }
     }
 
-    /// The origin of a certificate whose key got its first one under the list of that number.
+    /// The lineage of a key whose first certificate was issued under the revocation list `issued_under`.
     pub(super) fn since(issued_under: u64) -> Self {
         Self { issued_under: Some(issued_under), hosts: Vec::new() }
     }
 
-    /// The origin of a certificate that takes the place of this peer's.
+    /// The lineage for a certificate that replaces this peer's certificate.
     ///
     /// # Errors
-    /// [`IdentityError::Origin`] if the certificate would not fall with all that the old one falls
-    /// with.
+    /// [`IdentityError::Origin`] if the new certificate could escape a revocation that applies to the old
+    /// one.
     pub(super) fn of_renewed(peer: &PeerIdentity) -> Result<Self, IdentityError> {
         let mut hosts = BTreeMap::<&str, u64>::new();
         for IssuingHost { name, issued_under } in peer.issuing_hosts() {
@@ -94,7 +95,7 @@ impl IssuerLineage {
         Ok(Self { issued_under: Some(peer.issued_under()), hosts: hosts.into_iter().map(host).collect() })
     }
 
-    /// Writes the hosts into a certificate. `issuer` is in its chain anyway.
+    /// Writes the hosts into a certificate, except for `issuer`, which is already in its chain.
     pub(super) fn write(&self, params: &mut CertificateParams, issuer: Option<&IssuingHost>) {
         let is_in_chain = |host: &IssuingHost| {
             issuer.is_some_and(|issuer| issuer.name == host.name && issuer.issued_under <= host.issued_under)

@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-/// The longest name of a node, client or mesh, in characters. Longer names are rejected.
+/// Maximum length of a node, client or mesh name, in characters. Longer names are rejected.
 pub const NAME_CHARS_MAX: usize = 63;
 
 /// The role of a certificate's owner in the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Role {
-    /// A member of the mesh, which others dial.
+    /// A member of the mesh, which peers can dial.
     Node,
-    /// A guest, such as the command line. It dials nodes, but cannot be dialled.
+    /// A control client, such as the CLI. It dials nodes, but cannot be dialled.
     Client,
 }
 
@@ -58,18 +58,18 @@ impl fmt::Display for SpiffeId {
 
 // === the grammar ===
 
-/// The id in the certificate of an authority.
+/// Returns the SPIFFE id for a mesh's CA certificate.
 pub(super) fn mesh_uri(mesh: &str) -> String {
     format!("spiffe://{mesh}")
 }
 
-/// The mesh in the id of an authority.
+/// Extracts the mesh name from a CA's SPIFFE id.
 pub(super) fn mesh_of_uri(uri: &str) -> Option<&str> {
     uri.strip_prefix("spiffe://").filter(|mesh| is_name(mesh))
 }
 
-/// Whether a text is a valid name. Names are also used as directories and in URIs, so `..` is not
-/// allowed, and no character needs to be escaped.
+/// Whether `text` is a valid name. Names are also used as directory names and in URIs, so `..` and characters
+/// that need escaping are not allowed.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     let legal =
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_survive_their_text() {
+    fn ids_round_trip_through_strings() {
         for text in ["spiffe://dev/node/lobby", "spiffe://a.example/client/cli-1", "spiffe://m/node/a_b.c"] {
             assert_eq!(SpiffeId::parse(text).unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn other_uris_are_no_ids() {
+    fn other_uris_are_rejected() {
         for text in [
             "https://dev/node/lobby",
             "spiffe://dev",

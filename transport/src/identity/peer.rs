@@ -1,4 +1,4 @@
-//! The identity of a peer, as its certificate proves it.
+//! The identity of a peer, as proven by its certificate.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{NodeId, crypto::signatures};
 
-/// Precedes every message that a node signs outside of TLS, so that no signature can be used for
-/// two purposes.
+/// The prefix of every message that a node signs outside of TLS, so that a signature cannot be reused for
+/// another purpose.
 pub(super) const SIGNATURE_CONTEXT: &[u8] = b"qmesh signed message v1\0";
 
 /// The identity of a peer, from its verified certificate. Cheap to clone.
@@ -31,24 +31,23 @@ struct Inner {
     proof: Proof,
 }
 
-/// The verified chain behind a certificate.
+/// Facts about a certificate's verified chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Proof {
-    /// The id of the authority's key at the top.
+    /// The id of the root CA's key.
     pub(super) authority: Option<NodeId>,
-    /// The id of the key that has signed the certificate itself.
+    /// The id of the key that signed the leaf certificate.
     pub(super) signer: Option<NodeId>,
-    /// The host of the authority that has signed the certificate itself, if that authority is an
-    /// intermediate one.
+    /// The host of the CA that signed the leaf certificate, if that CA is an intermediate.
     pub(super) host: Option<String>,
-    /// The hosts of the intermediate authorities.
+    /// The hosts of the intermediate CAs.
     pub(super) issuers: Vec<IssuingHost>,
-    /// Whether an intermediate authority names no host, so that nobody can revoke it.
+    /// Whether an intermediate CA names no host, and therefore cannot be revoked.
     pub(super) is_nameless: bool,
 }
 
-/// The attribute of a certificate's subject that has the number of a list of revoked certificates:
-/// `dnQualifier` (RFC 5280, section 4.1.2.4), which tells owners of the same name apart.
+/// The subject attribute that holds the revocation list number: `dnQualifier` (RFC 5280, section 4.1.2.4),
+/// which is meant to distinguish owners with the same name.
 pub(super) const DN_QUALIFIER: [u64; 4] = [2, 5, 4, 46];
 
 impl PeerIdentity {
@@ -64,7 +63,7 @@ impl PeerIdentity {
         &self.0.spiffe.mesh
     }
 
-    /// The name of the peer in the mesh. It is unique only if the authority issues each name once.
+    /// The name of the peer in the mesh. It is unique only if the CA issues each name once.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.spiffe.name
@@ -82,44 +81,43 @@ impl PeerIdentity {
         &self.0.certificate
     }
 
-    /// When the peer's certificate expires. `None` if its dates cannot be read.
+    /// The expiry time of the peer's certificate, or `None` if its dates cannot be parsed.
     #[must_use]
     pub fn valid_until(&self) -> Option<SystemTime> {
         Some(CertificateFields::of(&self.0.certificate)?.validity()?.not_after)
     }
 
-    /// The verified chain behind the certificate.
+    /// Facts about the certificate's verified chain.
     pub(super) fn proof(&self) -> &Proof {
         &self.0.proof
     }
 
-    /// The id of the key that has signed the certificate: that of the mesh's authority, or of one
-    /// [below it](super::Authority::delegate). `None` if the certificate was not verified.
+    /// The id of the key that signed the certificate, which belongs to the root CA or an [intermediate
+    /// CA](super::Authority::delegate). `None` if the certificate was not verified.
     #[must_use]
     pub fn signer(&self) -> Option<NodeId> {
         self.0.proof.signer
     }
 
-    /// The node whose authority has signed the certificate, if that authority is [below the
-    /// mesh's](super::Authority::delegate).
+    /// The node whose [intermediate CA](super::Authority::delegate) signed the certificate, if any.
     #[must_use]
     pub fn signing_host(&self) -> Option<&str> {
         self.0.proof.host.as_deref()
     }
 
-    /// The nodes by whose authorities the certificate exists: if one of them is revoked, the
-    /// certificate is worth nothing any more. None if the mesh's own authority has issued it.
+    /// The nodes whose intermediate CAs this certificate depends on. Revoking any of them also revokes the
+    /// certificate. Empty if the certificate depends only on the root CA.
     pub fn depends_on(&self) -> impl Iterator<Item = &str> {
         self.issuing_hosts().map(|host| &*host.name)
     }
 
-    /// The hosts whose authorities are in the chain of the certificate, or of one that it has replaced.
+    /// The hosts whose CAs are in the chain of this certificate, or of a certificate that it replaced.
     pub(super) fn issuing_hosts(&self) -> impl Iterator<Item = &IssuingHost> {
         self.0.proof.issuers.iter().chain(self.0.lineage.hosts())
     }
 
-    /// The number of the authority's newest [`RevocationList`](super::RevocationList) when it
-    /// issued the certificate; 0 if there was none.
+    /// The number of the CA's latest [`RevocationList`](super::RevocationList) when it issued the
+    /// certificate; 0 if there was none.
     pub(super) fn issued_under(&self) -> u64 {
         self.0.issued_under
     }
@@ -136,13 +134,13 @@ impl PeerIdentity {
         public_key(&self.0.certificate)
     }
 
-    /// Reads the identity that a certificate claims. It is proven only after the chain is verified.
+    /// Parses the identity that a certificate claims. The claim is unproven until the chain is verified.
     pub(super) fn claimed_by(certificate: &CertificateDer<'_>) -> Result<Self, CertificateRefused> {
         let fields = CertificateFields::of(certificate).ok_or(CertificateRefused::Malformed)?;
         Self::claimed_with(certificate, &fields)
     }
 
-    /// As [`claimed_by`](Self::claimed_by), for a caller that has read the fields of the certificate.
+    /// Like [`claimed_by`](Self::claimed_by), for a caller that has already parsed the certificate's fields.
     pub(super) fn claimed_with(
         certificate: &CertificateDer<'_>,
         fields: &CertificateFields<'_>,
@@ -161,7 +159,7 @@ impl PeerIdentity {
         })))
     }
 
-    /// The same identity, proven by a chain.
+    /// Attaches the verified chain to the identity.
     pub(super) fn proven_by(mut self, proof: Proof) -> Self {
         Arc::make_mut(&mut self.0).proof = proof;
         self
@@ -171,14 +169,14 @@ impl PeerIdentity {
 /// Whether the key of a certificate signed `message`.
 pub(super) fn is_signed_by(certificate: &CertificateDer<'_>, message: &[u8], signature: &[u8]) -> bool {
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return false };
-    // Only one of these algorithms fits the key. The others fail before they compute anything.
+    // Only one of these algorithms matches the key. The others fail before doing any computation.
     [signatures::ED25519, signatures::ECDSA_P256_SHA256, signatures::ECDSA_P384_SHA384]
         .into_iter()
         .any(|algorithm| certificate.verify_signature(algorithm, message, signature).is_ok())
 }
 
-/// The number in the subject of a certificate. A certificate without a readable one counts as the
-/// oldest, so that every revocation ends it.
+/// Returns the revocation list number in a certificate's subject. A certificate without a valid number counts
+/// as the oldest, so every revocation of its owner applies to it.
 pub(super) fn issued_under(fields: &CertificateFields<'_>) -> u64 {
     fields.attribute(&DN_QUALIFIER).and_then(|number| number.parse().ok()).unwrap_or(0)
 }

@@ -1,5 +1,5 @@
-//! Reads PEM as people save it: with a byte-order mark, indented, and between other texts and
-//! blocks.
+//! Lenient PEM parsing, which accepts a byte-order mark, indentation, and other text or blocks around the
+//! data.
 
 use std::io::Read as _;
 
@@ -8,15 +8,15 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use crate::Utf8Reader;
 
-/// How long the lines of PEM are (RFC 7468).
+/// The length of a PEM line (RFC 7468).
 const LINE_CHARS: usize = 64;
 
-/// The certificates in a text, in order. Returns none if one of them is damaged.
+/// Parses the certificates in `text`, in order. Returns an empty list if any of them is malformed.
 pub(crate) fn certificates(text: &str) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(unindented(text).as_bytes()).collect::<Result<_, _>>().unwrap_or_default()
 }
 
-/// A certificate as PEM.
+/// Encodes a certificate as PEM.
 pub(super) fn encode(certificate: &CertificateDer<'_>) -> String {
     let base64 = BASE64.encode(certificate);
     let lines = base64.as_bytes().chunks(LINE_CHARS).flat_map(|line| [line, b"\n"].concat());
@@ -24,16 +24,15 @@ pub(super) fn encode(certificate: &CertificateDer<'_>) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{body}-----END CERTIFICATE-----\n")
 }
 
-/// The first private key in a text.
+/// Parses the first private key in `text`.
 pub(crate) fn private_key(text: &str) -> Option<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(unindented(text).as_bytes()).ok()
 }
 
-/// Decodes the text of a file, in UTF-8 or UTF-16. PEM is ASCII, so characters that cannot be
-/// decoded are not part of it.
+/// Decodes file contents as UTF-8 or UTF-16. PEM is ASCII, so undecodable characters cannot be part of it.
 pub(super) fn text(bytes: &[u8]) -> String {
     let (mut reader, mut text) = (Utf8Reader::new(bytes), Vec::new());
-    // An error skips a broken character. The text after it can still be read.
+    // Each error skips one invalid character, and reading continues after it.
     while reader.read_to_end(&mut text).is_err() {}
     String::from_utf8_lossy(&text).into_owned()
 }

@@ -1,13 +1,13 @@
-//! An identity whose certificate, key and authority are in three files.
+//! An identity stored in three files: certificate, key and CA certificate.
 
 use std::path::PathBuf;
 
 use super::{Credentials, IdentityError, check_owner, files};
 
-/// The files of a certificate, its key and its authority.
+/// The certificate, key and CA certificate files.
 pub(super) struct PemFiles {
     paths: [PathBuf; 3],
-    /// What the files contained when they were first read.
+    /// The credentials as first loaded.
     pub(super) first: Credentials,
 }
 
@@ -17,13 +17,13 @@ impl PemFiles {
         Ok(Self { paths, first })
     }
 
-    /// What the files contain now.
+    /// Reloads the credentials from the files.
     pub(super) fn credentials(&self) -> Result<Credentials, IdentityError> {
         Credentials::from_files(&self.paths)
     }
 
-    /// Whether the certificate's file may be replaced: `qmesh ca issue` has named it, and this
-    /// process may write there. Other files belong to whoever manages them.
+    /// Whether the certificate file may be replaced: it has the name that `qmesh ca issue` gives it, and this
+    /// process can write there. Other files are managed externally.
     pub(super) fn are_ours(&self) -> bool {
         let [certificate, key, _] = &self.paths;
         let name = self.first.name();
@@ -33,7 +33,7 @@ impl PemFiles {
             && files::is_replaceable(certificate)
     }
 
-    /// Replaces the certificate, unless the stored one ends later.
+    /// Replaces the certificate, unless the stored certificate expires later.
     pub(super) fn replace_certificate(&self, certificate_pem: &str) -> Result<Credentials, IdentityError> {
         let [certificate, key, authority] = &self.paths;
         let (key, authority) = (files::read_existing(key)?, files::read_existing(authority)?);

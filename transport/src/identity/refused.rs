@@ -1,18 +1,19 @@
-//! Why a certificate was refused.
+//! Reasons for rejecting a certificate.
 
 use rustls_pki_types::UnixTime;
 use time::OffsetDateTime;
 
 use super::CLOCK_SKEW;
 
-/// Why a certificate was refused, as a sentence for the operator. It continues "refused it:".
+/// The reason for rejecting a peer's certificate. The message is for the operator, and is worded to follow
+/// "refused it:".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateRefused {
     /// The peer presented no certificate.
     #[error("it presented no certificate")]
     Missing,
-    /// The certificate is not X.509, or is damaged.
+    /// The certificate is not valid X.509.
     #[error("its certificate cannot be read")]
     Malformed,
     /// The certificate contains no SPIFFE id of a node or client, or more than one.
@@ -21,12 +22,12 @@ pub enum CertificateRefused {
     /// The certificate belongs to another mesh.
     #[error("it belongs to mesh `{theirs}`, we belong to `{ours}`")]
     OtherMesh {
-        /// The mesh that the certificate names.
+        /// The mesh named in the certificate.
         theirs: String,
         /// Our mesh.
         ours: String,
     },
-    /// Our authority did not issue the certificate.
+    /// Our CA did not issue the certificate.
     #[error("its certificate does not come from our authority")]
     UnknownAuthority,
     /// The certificate has expired.
@@ -34,7 +35,7 @@ pub enum CertificateRefused {
     Expired {
         /// The last second in which the certificate was valid.
         not_after: UnixTime,
-        /// The time of our clock.
+        /// The current time on the local clock.
         now: UnixTime,
     },
     /// The certificate is not valid yet.
@@ -45,10 +46,10 @@ pub enum CertificateRefused {
     NotYetValid {
         /// The first second in which the certificate is valid.
         not_before: UnixTime,
-        /// The time of our clock.
+        /// The current time on the local clock.
         now: UnixTime,
     },
-    /// The authority has revoked the certificate.
+    /// The CA has revoked the certificate.
     #[error("its certificate was revoked")]
     Revoked,
     /// The certificate was issued for another purpose.
@@ -59,8 +60,8 @@ pub enum CertificateRefused {
     NotANode,
 }
 
-/// How much our clock and the clock of the authority differ at least, if a new certificate is not
-/// valid yet. The certificate was issued [`CLOCK_SKEW`] after `not_before`.
+/// Formats the minimum skew between our clock and the CA's clock, given a new certificate that is not valid
+/// yet. The certificate was issued [`CLOCK_SKEW`] after `not_before`.
 fn clock_difference(not_before: UnixTime, now: UnixTime) -> String {
     let secs = not_before.as_secs().saturating_sub(now.as_secs()).saturating_add(CLOCK_SKEW.as_secs());
     let (unit, name) = match secs {

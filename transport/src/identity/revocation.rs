@@ -1,4 +1,4 @@
-//! Certificates that an authority has taken back, as a signed and numbered list.
+//! Revocation lists: signed, numbered lists of the certificates that a CA has revoked.
 //!
 //! ```text
 //! qmesh revocations 1
@@ -10,8 +10,8 @@
 //! signature mKq0…                   by the authority's key, over all lines above; base64
 //! ```
 //!
-//! A certificate names the newest list at the time when it was issued. So no clock decides whether a
-//! certificate was issued before a revocation or after it.
+//! Each certificate records the number of the latest list when it was issued. Deciding whether it was issued
+//! before or after a revocation therefore needs no clock.
 
 mod lists;
 mod stored;
@@ -31,18 +31,18 @@ pub(super) use self::stored::{path, read_all, set_aside};
 use super::{PeerIdentity, Role, lineage::IssuingHost, name, peer::is_signed_by, trust::authority_id};
 use crate::NodeId;
 
-/// The most owners whose certificates one authority can revoke. Beyond it, `qmesh ca revoke` fails, and the
-/// mesh needs a new CA.
+/// Maximum number of owners that one CA can revoke. Beyond it, `qmesh ca revoke` fails, and the mesh needs a
+/// new CA.
 pub(super) const REVOKED_MAX: usize = 10_000;
-/// The largest list in bytes: `REVOKED_MAX` lines of the longest names, and the lines around them. Larger
-/// lists are rejected.
+/// Maximum size of a list in bytes: `REVOKED_MAX` lines with the longest names, plus the header and
+/// signature. Larger lists are rejected.
 pub const REVOCATIONS_BYTES_MAX: usize = 1024 * 1024;
 
 const TITLE: &str = "qmesh revocations 1";
 const SIGNATURE: &str = "signature ";
 
-/// The certificates that an authority has revoked: a list with a number, signed by the authority.
-/// The list with the highest number counts. Cheap to clone.
+/// A numbered list of revoked certificates, signed by the CA that revoked them. A list with a higher number
+/// supersedes earlier ones. Cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RevocationList(Arc<Inner>);
 
@@ -51,11 +51,11 @@ struct Inner {
     text: String,
     authority: NodeId,
     number: u64,
-    /// For each owner, the number of the list that has revoked its certificates.
+    /// For each owner, the number of the list that revoked its certificates.
     revoked: Revoked,
 }
 
-/// The number of a list by owner.
+/// Maps each revoked owner to a list number.
 pub(super) type Revoked = BTreeMap<OwnerKey, u64>;
 
 /// An owner whose certificates were revoked.
@@ -66,36 +66,36 @@ pub struct RevokedOwner {
     pub role: Role,
     /// The name of the owner.
     pub name: String,
-    /// The number of the list that has revoked the certificates: milliseconds since 1970, unless the
-    /// authority's clock was wrong.
+    /// The number of the list that revoked the certificates: milliseconds since the Unix epoch, unless the
+    /// CA's clock was wrong.
     pub number: u64,
 }
 
-/// Why a text is not a valid list. The list that was known before stays valid.
+/// An error from parsing or extending a revocation list. The previous list stays in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RevocationError {
-    /// The text is larger than any list.
+    /// The input exceeds the maximum list size.
     #[error("the list of revoked certificates is larger than {REVOCATIONS_BYTES_MAX} bytes")]
     TooLarge,
-    /// The text is no list, or is damaged.
+    /// The input is not a revocation list, or is corrupt.
     #[error("the list of revoked certificates is damaged")]
     Malformed,
-    /// The list belongs to an authority that we do not trust.
+    /// The list belongs to a CA that we do not trust.
     #[error("the list of revoked certificates comes from another authority")]
     UnknownAuthority,
-    /// The authority has not signed this list.
+    /// The CA did not sign this list.
     #[error("the authority has not signed this list of revoked certificates")]
     Signature,
-    /// There is no room for another owner.
+    /// The list is full.
     #[error(
-        "the authority has revoked the certificates of {REVOKED_MAX} owners, which is the limit: make a new authority"
+        "the authority has revoked the certificates of {REVOKED_MAX} owners, which is the limit: create a new authority"
     )]
     Full,
 }
 
-/// The lists that a node believes: the newest list of each authority, and what it lacks. Cheap to clone; all clones are
-/// the same.
+/// The revocation lists that a node enforces: the latest list of each CA, plus any older lists with
+/// revocations that the latest lacks. Cheap to clone; clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Revocations(Arc<RwLock<BTreeMap<NodeId, Lists>>>);
 
@@ -109,7 +109,7 @@ pub(crate) struct OwnerKey {
 // === impl RevocationList ===
 
 impl RevocationList {
-    /// Writes a new list. `sign` signs with the authority's key.
+    /// Builds a new list. `sign` signs with the CA's key.
     pub(super) fn new<E>(
         mesh: &str,
         authority: NodeId,
@@ -127,7 +127,7 @@ impl RevocationList {
         Ok(Self(Arc::new(Inner { text, authority, number, revoked })))
     }
 
-    /// Reads a list, and verifies it with the certificate of one of these authorities.
+    /// Parses a list, and verifies its signature against the given CA certificates.
     pub(super) fn verified(
         text: &str,
         mesh: &str,
@@ -155,7 +155,7 @@ impl RevocationList {
         let trusted = trusted.ok_or(RevocationError::UnknownAuthority)?;
         let signature =
             BASE64_NOPAD.decode(signature.as_bytes()).map_err(|_no_base64| RevocationError::Malformed)?;
-        // Verified before the rest is read: what the authority has signed is no attack.
+        // Verify the signature before parsing the rest, so that the parser only sees trusted input.
         if !is_signed_by(trusted, signed.as_bytes(), &signature) {
             return Err(RevocationError::Signature);
         }
@@ -165,25 +165,25 @@ impl RevocationList {
         Ok(Self(Arc::new(Inner { text: text.to_owned(), authority, number, revoked })))
     }
 
-    /// The list as text, in the form in which it is stored and sent.
+    /// The list in the text form in which it is stored and sent.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.0.text
     }
 
-    /// The number of the list, which grows with each change.
+    /// The sequence number of the list, which increases with each change.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.0.number
     }
 
-    /// The id of the authority's key.
+    /// The id of the CA's key.
     #[must_use]
     pub fn authority(&self) -> NodeId {
         self.0.authority
     }
 
-    /// The owners whose certificates were revoked, nodes first, by name.
+    /// The revoked owners: nodes first, then sorted by name.
     pub fn revoked(&self) -> impl ExactSizeIterator<Item = RevokedOwner> {
         let owner = |(OwnerKey { role, name }, number): (&OwnerKey, &u64)| RevokedOwner {
             role: *role,
@@ -193,8 +193,8 @@ impl RevocationList {
         self.0.revoked.iter().map(owner)
     }
 
-    /// Whether the authority has revoked the certificate of this peer, or that of a host that has issued
-    /// it, or one from which it was renewed.
+    /// Whether this list revokes the peer's certificate, a host that issued it, or a certificate that it was
+    /// renewed from.
     #[must_use]
     pub fn revokes(&self, peer: &PeerIdentity) -> bool {
         let is_revoked = |host: &IssuingHost| self.revokes_since(Role::Node, &host.name, host.issued_under);
@@ -203,7 +203,7 @@ impl RevocationList {
                 || peer.issuing_hosts().any(is_revoked))
     }
 
-    /// Whether certificates of this owner were revoked that were issued under the list `number`.
+    /// Whether this list revokes certificates issued to this owner under the list `number`.
     pub(super) fn revokes_since(&self, role: Role, name: &str, number: u64) -> bool {
         self.0.revoked.get(&OwnerKey { role, name: name.to_owned() }).is_some_and(|revoked| number < *revoked)
     }
@@ -213,7 +213,7 @@ impl RevocationList {
     }
 }
 
-/// Reads the line of an owner. Other lines are for newer versions.
+/// Parses an owner line. Other lines are reserved for newer versions.
 fn owner(line: &str) -> Option<RevokedOwner> {
     let mut words = line.split(' ');
     let (role, owner, number) = (words.next()?, words.next()?, words.next()?);
@@ -232,22 +232,21 @@ impl fmt::Debug for RevocationList {
 // === impl Revocations ===
 
 impl Revocations {
-    /// Believes `list` from now on, unless it is not newer than the known one of the same authority, and
-    /// revokes nothing that the known one does not revoke. Returns the owners that `list` revokes and the
-    /// lists before did not, or `None` if it says nothing new.
+    /// Starts enforcing `list`, if it is newer than the same CA's known lists or has a revocation that they
+    /// lack. Returns the newly revoked owners, or `None` if the list was ignored.
     pub fn replace(&self, list: &RevocationList) -> Option<Vec<RevokedOwner>> {
         self.0.write().entry(list.authority()).or_default().add(list)
     }
 
-    /// The newest list of each authority. Before it may be older ones of the same authority, which have
-    /// revocations that the newest one lacks.
+    /// Returns the latest list of each CA, preceded by any older lists of that CA with revocations that the
+    /// latest lacks.
     #[must_use]
     pub fn lists(&self) -> Vec<RevocationList> {
         self.0.read().values().flat_map(|lists| lists.all().iter().cloned()).collect()
     }
 
-    /// Whether a list has to be fetched from somebody who has it, since it may have news. `is_older` says
-    /// that he has a newer one as well, which lacks some of its revocations.
+    /// Whether a list that a peer announces should be fetched, because it may contain new revocations.
+    /// `is_older` means that the peer also has a newer list, which lacks some of this list's revocations.
     #[must_use]
     pub fn lack(&self, authority: NodeId, number: u64, is_older: bool) -> bool {
         self.0

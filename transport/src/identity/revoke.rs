@@ -1,4 +1,4 @@
-//! How an authority takes certificates back, and how its new certificates stay valid.
+//! Revoking certificates with a CA, without invalidating those that it issues later.
 
 use std::{path::PathBuf, time::SystemTime};
 
@@ -11,17 +11,17 @@ use super::{
     revocation::{self, OwnerKey, Revoked},
 };
 
-/// Where an authority's newest list of revoked certificates is.
+/// The storage of a CA's latest revocation list.
 pub(super) enum StoredRevocations {
-    /// Beside the authority. Other processes may change it.
+    /// In the CA directory, where other processes may change it.
     In(PathBuf),
     Memory(Mutex<Option<RevocationList>>),
 }
 
 impl Authority {
-    /// Revokes all certificates that were issued to this owner so far, and returns the new list.
-    /// Give the list to a node of the mesh, which spreads it. Certificates that are
-    /// [issued](Self::issue) from now on are valid, also to this owner.
+    /// Revokes all certificates issued to this owner so far, and returns the new list. Give the list to any
+    /// node of the mesh, which distributes it. Certificates [issued](Self::issue) afterwards are valid, even
+    /// for the same owner.
     ///
     /// # Errors
     /// [`IdentityError`]; nothing was revoked.
@@ -46,7 +46,7 @@ impl Authority {
         }
     }
 
-    /// The list that follows `known` and also revokes the certificates of this owner.
+    /// Builds the successor of `known`, which also revokes this owner's certificates.
     fn revoke_after(
         &self,
         known: Option<RevocationList>,
@@ -54,7 +54,7 @@ impl Authority {
         role: Role,
     ) -> Result<RevocationList, IdentityError> {
         let mut revoked = known.as_ref().map(|list| list.owners().clone()).unwrap_or_default();
-        // Copies of an authority do not know each other's lists: by the time, the later one wins.
+        // Copies of a CA do not see each other's lists. Numbering by time makes the later list win.
         let number = known.map_or(0, |list| list.number()).saturating_add(1).max(unix_ms());
         revoked.insert(OwnerKey { role, name: name.to_owned() }, number);
         if revoked.len() > revocation::REVOKED_MAX {
@@ -63,16 +63,15 @@ impl Authority {
         self.sign_revocations(number, revoked)
     }
 
-    /// The newest list of revoked certificates, if there is one.
+    /// Returns the latest revocation list, if there is one.
     ///
     /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// The file cannot be read, or is corrupt.
     pub fn revocations(&self) -> Result<Option<RevocationList>, IdentityError> {
         self.lists()?.iter().try_fold(None, |known, list| self.unite(known.as_ref(), list).map(Some))
     }
 
-    /// The lists that say together what was revoked. There is more than one if an authority below the
-    /// mesh's has heard of several.
+    /// Returns all lists in effect. An intermediate CA may have received more than one.
     fn lists(&self) -> Result<Vec<RevocationList>, IdentityError> {
         match self.stored_revocations() {
             StoredRevocations::In(dir) => {
@@ -83,30 +82,28 @@ impl Authority {
         }
     }
 
-    /// Reads a list of revoked certificates, and verifies that this authority has signed it.
+    /// Parses a revocation list, and verifies that this CA signed it.
     ///
     /// # Errors
-    /// [`RevocationError`] says what is wrong with the list.
+    /// [`RevocationError`] describes what is wrong with the list.
     pub fn read_revocations(&self, text: &str) -> Result<RevocationList, RevocationError> {
         RevocationList::verified(text, self.mesh(), std::slice::from_ref(self.trusted().certificate))
     }
 
-    /// Keeps a list that another copy of this authority has made, as
-    /// [`merge_revocations`](Self::merge_revocations) does.
+    /// Stores a list created by another copy of this CA, like [`merge_revocations`](Self::merge_revocations).
     ///
     /// # Errors
-    /// As [`merge_revocations`](Self::merge_revocations).
+    /// See [`merge_revocations`](Self::merge_revocations).
     pub fn take_revocations(&self, list: &RevocationList) -> Result<(), IdentityError> {
         self.merge_revocations(list).map(drop)
     }
 
-    /// Brings a list that another copy of this authority has made together with the newest one here.
-    /// Returns the list that now counts: one of the two if it contains the other, or else a new one that
-    /// revokes what either of them revokes. A damaged list here is set aside.
+    /// Merges a list from another copy of this CA with the latest local list. Returns the list now in effect:
+    /// one of the two if it contains the other, or else a new list with their union. A corrupt local list is
+    /// moved aside.
     ///
     /// # Errors
-    /// A file cannot be read or written, the list belongs to another authority, or the union is too
-    /// long.
+    /// A file cannot be read or written, the list belongs to another CA, or the union is too long.
     pub fn merge_revocations(&self, list: &RevocationList) -> Result<RevocationList, IdentityError> {
         if list.authority() != self.trusted().id {
             return Err(IdentityError::Revoke(RevocationError::UnknownAuthority));
@@ -136,7 +133,7 @@ impl Authority {
         }
     }
 
-    /// The list that revokes what either of the two revokes.
+    /// Returns a list with the union of both lists' revocations.
     fn unite(
         &self,
         known: Option<&RevocationList>,
@@ -144,7 +141,7 @@ impl Authority {
     ) -> Result<RevocationList, IdentityError> {
         let Some(known) = known else { return Ok(list.clone()) };
         let (older, newer) = if known.number() < list.number() { (known, list) } else { (list, known) };
-        // An authority below the mesh's cannot sign the union.
+        // An intermediate CA cannot sign the union.
         if newer.contains(older) || self.intermediate_expires_at().is_some() {
             return Ok(newer.clone());
         }
@@ -152,14 +149,14 @@ impl Authority {
         if revoked.len() > revocation::REVOKED_MAX {
             return Err(IdentityError::Revoke(RevocationError::Full));
         }
-        // Two copies that do this at the same time make the same list.
+        // Two copies that merge concurrently produce the same list.
         self.sign_revocations(newer.number().saturating_add(1), revoked)
     }
 
-    /// Whether this authority has revoked the certificate of a peer.
+    /// Whether this CA has revoked the peer's certificate.
     ///
     /// # Errors
-    /// The list cannot be read, so nobody knows.
+    /// The list cannot be read, so the revocation status is unknown.
     pub(super) fn has_revoked(&self, peer: &PeerIdentity) -> Result<bool, IdentityError> {
         Ok(self.lists()?.iter().any(|list| list.revokes(peer)))
     }
@@ -167,7 +164,7 @@ impl Authority {
     /// Whether the certificates of this owner were revoked after the list `number`.
     ///
     /// # Errors
-    /// As [`has_revoked`](Self::has_revoked).
+    /// See [`has_revoked`](Self::has_revoked).
     pub(super) fn has_revoked_since(
         &self,
         role: Role,
@@ -177,8 +174,9 @@ impl Authority {
         Ok(self.lists()?.iter().any(|list| list.revokes_since(role, name, number)))
     }
 
-    /// The number of the newest list, which new certificates name. If the list cannot be read, the
-    /// time is as good for an owner with a new key: it is later than each revocation so far.
+    /// Returns the number of the latest list, to record in new certificates. If the list cannot be read, the
+    /// current time works as well for an owner with a new key, because it is later than every revocation so
+    /// far.
     pub(super) fn number_for_certificates(&self) -> u64 {
         match self.revocations() {
             Ok(list) => list.map_or(0, |list| list.number()),
@@ -189,8 +187,9 @@ impl Authority {
         }
     }
 
-    /// The number that a certificate names which replaces another one: that of the first certificate of
-    /// the key. A number in the future is none of ours, and would outlive every revocation.
+    /// Returns the list number for a renewed certificate, which is the number in the key's first certificate.
+    /// A number in the future is clamped: this CA cannot have issued it, and it would escape every
+    /// revocation.
     pub(super) fn number_after(&self, first: Option<u64>) -> u64 {
         let newest = self.number_for_certificates();
         first.map_or(newest, |first| first.min(newest.max(unix_ms())))
@@ -205,7 +204,7 @@ impl Authority {
     }
 }
 
-/// The time in milliseconds since 1970.
+/// The time in milliseconds since the Unix epoch.
 pub(super) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

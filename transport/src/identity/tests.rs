@@ -1,4 +1,4 @@
-//! Which certificates are trusted, and which files are kept.
+//! Tests of certificate verification and identity files.
 
 use std::time::{Duration, SystemTime};
 
@@ -29,7 +29,7 @@ fn judge(judge: &Credentials, other: &Credentials) -> Result<PeerIdentity, Certi
 }
 
 #[test]
-fn members_of_a_mesh_believe_each_other() {
+fn members_of_a_mesh_trust_each_other() {
     let identity = Identity::issued_by(&authority());
     let (a, b) = (identity.credentials("a").unwrap(), identity.credentials("b").unwrap());
     let seen = judge(&a, &b).unwrap();
@@ -67,7 +67,7 @@ fn strangers_are_refused_with_what_is_wrong() {
 }
 
 #[test]
-fn clocks_that_differ_are_told_by_how_much() {
+fn clock_skew_is_reported_with_its_size() {
     let ours = authority();
     let theirs = ours.issue("a", Role::Node).unwrap().credentials().unwrap();
     let judging = ours.issue("b", Role::Node).unwrap().credentials().unwrap();
@@ -85,7 +85,7 @@ fn clocks_that_differ_are_told_by_how_much() {
 }
 
 #[test]
-fn an_authoritys_own_certificate_is_no_members() {
+fn a_ca_certificate_is_not_a_member_certificate() {
     let ours = authority();
     let chain = [CertificateDer::from_pem_slice(ours.certificate_pem().as_bytes()).unwrap()];
     let judging = credentials_from_to(&ours, -1, 1);
@@ -93,7 +93,7 @@ fn an_authoritys_own_certificate_is_no_members() {
 }
 
 #[test]
-fn a_signature_is_the_signers_and_the_messages() {
+fn a_signature_is_bound_to_its_signer_and_message() {
     let identity = Identity::issued_by(&authority());
     let (a, b) = (identity.credentials("a").unwrap(), identity.credentials("b").unwrap());
     let signature = a.sign(b"record");
@@ -104,7 +104,7 @@ fn a_signature_is_the_signers_and_the_messages() {
 }
 
 #[test]
-fn p256_keys_sign_and_are_believed_too() {
+fn p256_keys_sign_and_are_trusted_too() {
     let key = PrivateKey::from_pem(&KeyPair::generate().unwrap().serialize_pem()).unwrap();
     let authority = authority();
     let options = IssueOptions { key: Some(key), ..IssueOptions::new("p256", Role::Node) };
@@ -159,7 +159,7 @@ fn replaced_pem_files_are_taken_over() {
     let second = identity.credentials("attic").unwrap();
     assert_eq!(second.id(), first.id());
     assert!(second.expires_at() > first.expires_at() + HOUR);
-    // A half-written file is an error for now, but the identity stays usable.
+    // A half-written file causes a temporary error, and the identity stays usable.
     std::fs::write(&certificate, "half a fi").unwrap();
     identity.credentials("attic").unwrap_err();
     assert_eq!(identity.mesh(), "home");
@@ -175,7 +175,7 @@ fn meshes_of_one_name_are_told_apart_by_their_authorities() {
 }
 
 #[test]
-fn first_starts_at_once_agree_on_one_authority() {
+fn concurrent_first_starts_agree_on_one_authority() {
     let dir = tempfile::tempdir().unwrap();
     let starts: Vec<_> = (0..8)
         .map(|n| {
@@ -244,7 +244,7 @@ fn issued_files_make_an_identity_and_keep_their_key() {
     assert!(matches!(another.write(dir.path()), Err(IdentityError::KeyExists(_))));
 }
 
-/// Programs match on the kind of error, so it must not depend on whether a text came from a file.
+/// Programs match on the error kind, so it must not depend on whether the input came from a file.
 #[test]
 fn files_that_do_not_fit_are_told_apart_by_the_kind_of_error() {
     let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -278,7 +278,7 @@ fn given_credentials_serve_their_own_name_and_role_only() {
 }
 
 #[test]
-fn texts_that_do_not_fit_each_other_are_no_credentials() {
+fn mismatched_pem_inputs_are_rejected() {
     let (ours, other) = (authority(), authority());
     let (a, b) = (ours.issue("a", Role::Node).unwrap(), ours.issue("b", Role::Node).unwrap());
     let make =
@@ -297,7 +297,7 @@ fn texts_that_do_not_fit_each_other_are_no_credentials() {
     assert!(matches!(make(a.certificate_pem(), &key, ""), IdentityError::Pem(_)));
 }
 
-/// A certificate of `a` with other usages than ours, as another tool might issue it.
+/// Issues a certificate for `a` with different key usages from ours, as another tool might.
 fn foreign(
     extended: &[ExtendedKeyUsagePurpose],
     usages: &[KeyUsagePurpose],
@@ -315,7 +315,7 @@ fn foreign(
 }
 
 #[test]
-fn a_certificate_for_signing_others_is_no_members() {
+fn a_certificate_that_can_sign_others_is_not_a_member_certificate() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign};
     let both = [ClientAuth, ServerAuth];
@@ -366,7 +366,7 @@ fn a_key_is_the_same_however_its_file_was_saved() {
 
 #[cfg(unix)]
 #[test]
-fn clients_take_nothing_but_reading_from_a_data_directory() {
+fn clients_need_only_read_access_to_a_data_directory() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     Identity::dev(dir.path()).unwrap();
@@ -377,7 +377,7 @@ fn clients_take_nothing_but_reading_from_a_data_directory() {
     let credentials = Identity::dev(dir.path()).and_then(|identity| identity.client_credentials("cli"));
     allow(0o700);
     credentials.unwrap();
-    // Root could write in spite of the mode, but must not.
+    // Root could write despite the mode, so check that nothing was written.
     assert!(!home.join("lock").exists());
 }
 

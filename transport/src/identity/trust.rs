@@ -1,5 +1,5 @@
-//! Decides which certificates a node trusts: those of its own mesh, issued by its own authority,
-//! that are valid now.
+//! Certificate verification. A node trusts certificates that name its mesh, were issued by its CA, and are
+//! currently valid.
 
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
@@ -10,12 +10,12 @@ use super::{
 };
 use crate::NodeId;
 
-/// The mesh and the authorities that a node trusts.
+/// The mesh and the CAs that a node trusts.
 #[derive(Debug)]
 pub(super) struct Trust {
     mesh: String,
     anchors: Vec<TrustAnchor<'static>>,
-    /// The certificates of the same authorities.
+    /// The certificates of the same CAs.
     authorities: Vec<CertificateDer<'static>>,
 }
 
@@ -33,17 +33,17 @@ impl Trust {
         Ok(Self { mesh: mesh.to_owned(), anchors, authorities })
     }
 
-    /// Reads a list of revoked certificates that one of our authorities has signed.
+    /// Parses a revocation list signed by a trusted CA.
     pub(super) fn read_revocations(&self, text: &str) -> Result<RevocationList, RevocationError> {
         RevocationList::verified(text, &self.mesh, &self.authorities)
     }
 
-    /// The ids of our authorities' keys.
+    /// The key ids of the trusted CAs.
     pub(super) fn authority_ids(&self) -> impl Iterator<Item = NodeId> {
         self.authorities.iter().filter_map(authority_id)
     }
 
-    /// The name of the mesh, combined with the id of each authority's key.
+    /// The name of the mesh, combined with the id of each CA's key.
     pub(super) fn realms(&self) -> Vec<String> {
         let realm = |anchor: &TrustAnchor<'_>| {
             format!("{}/{}", self.mesh, NodeId::of_public_key(&anchor.subject_public_key_info))
@@ -51,9 +51,9 @@ impl Trust {
         self.anchors.iter().map(realm).collect()
     }
 
-    /// Returns the peer that presents `chain`, which begins with the peer's own certificate.
+    /// Verifies `chain`, which starts with the peer's own certificate, and returns the peer's identity.
     ///
-    /// Compares the mesh before it verifies the chain. A certificate of another mesh is refused
+    /// The mesh name is compared before the chain is verified. A certificate from another mesh is rejected
     /// either way, and "another mesh" helps the operator more than "another authority".
     pub(super) fn verify(
         &self,
@@ -81,8 +81,8 @@ impl Trust {
         let key = &path.anchor().subject_public_key_info;
         let proven = self.anchors.iter().position(|anchor| anchor.subject_public_key_info == *key);
         let authority = proven.and_then(|at| authority_id(self.authorities.get(at)?));
-        // Certificates that the chain does not need may be among them. They prove nothing, and may only
-        // take rights away.
+        // This may include certificates that the chain does not need. That is safe: they grant nothing, and
+        // can only cause a rejection.
         let issuers = intermediates.iter().filter_map(IssuingHost::named_by).collect();
         let mut needed = path.intermediate_certificates();
         let nearest = path.intermediate_certificates().next();
@@ -93,7 +93,7 @@ impl Trust {
     }
 }
 
-/// The id of an authority's key, from the authority's certificate.
+/// Returns the key id of a CA certificate.
 pub(super) fn authority_id(certificate: &CertificateDer<'static>) -> Option<NodeId> {
     let parsed = EndEntityCert::try_from(certificate).ok()?;
     Some(NodeId::of_public_key(&parsed.subject_public_key_info()))
@@ -107,9 +107,8 @@ fn refusal(error: webpki::Error) -> CertificateRefused {
             CertificateRefused::NotYetValid { not_before, now: time }
         }
         Error::RequiredEkuNotFoundContext(_) | Error::CaUsedAsEndEntity => CertificateRefused::Purpose,
-        // Two authorities of meshes with the same name have the same subject, so only the signature
-        // reveals that the certificate comes from another authority. An authority that ours has not
-        // allowed is another one, too.
+        // The CAs of two meshes with the same name have the same subject, so only the signature reveals a
+        // foreign CA. An intermediate that our CA did not authorize also counts as foreign.
         Error::UnknownIssuer
         | Error::PathLenConstraintViolated
         | Error::EndEntityUsedAsCa

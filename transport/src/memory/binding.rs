@@ -1,4 +1,4 @@
-//! A bound name in a memory network, and the dials that wait there for its listener.
+//! A bound name in a memory network, and its queue of incoming dials.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -7,38 +7,38 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{NodeId, Session};
 
-/// A name, as a number, because links are looked up for every frame.
+/// An interned name. Links are looked up for every frame, so the lookup has to be cheap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct NameId(pub(super) u32);
 
-/// One binding of a name. If the name is bound again, that binding has another number.
+/// One binding of a name. Binding the name again yields a different id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Binding {
     pub(super) name: NameId,
     pub(super) number: u64,
 }
 
-/// A name that others can dial.
+/// A name that peers can dial.
 pub(super) struct BoundName {
     pub(super) binding: Binding,
     pub(super) node: NodeId,
-    /// Dials that nobody has accepted yet; `None` once the listener is closed.
+    /// Dials that have not been accepted yet; `None` once the listener is closed.
     pub(super) dials: Option<VecDeque<IncomingDial>>,
 }
 
-/// A dial that waits for a listener to accept it.
+/// A dial that is waiting to be accepted.
 pub(super) struct IncomingDial {
-    /// The name of the endpoint that dials.
+    /// The name of the dialling endpoint.
     pub(super) dialer: String,
     pub(super) binding: Binding,
-    /// The first frame of the dialer.
+    /// The dialer's first frame.
     pub(super) hello: Bytes,
     pub(super) frames: FramePipe,
     /// Gives the dialer its side of the session.
     pub(super) session: oneshot::Sender<Arc<dyn Session>>,
 }
 
-/// One end of the two-way connection that carries the frames of a handshake.
+/// One end of the bidirectional connection that carries handshake frames.
 pub(super) struct FramePipe {
     pub(super) tx: mpsc::Sender<Bytes>,
     pub(super) rx: mpsc::Receiver<Bytes>,
@@ -47,9 +47,9 @@ pub(super) struct FramePipe {
 // === impl FramePipe ===
 
 impl FramePipe {
-    /// Both ends of a new connection.
+    /// Creates a connection and returns both ends.
     pub(super) fn pair() -> (Self, Self) {
-        // At most two frames are sent in each direction, so sending never waits.
+        // At most two frames are sent in each direction, so sending never blocks.
         let (to_far, from_near) = mpsc::channel(2);
         let (to_near, from_far) = mpsc::channel(2);
         (Self { tx: to_far, rx: from_far }, Self { tx: to_near, rx: from_near })

@@ -1,22 +1,23 @@
-//! The limited bandwidth of one direction of a link, and the queue in front of it.
+//! The bandwidth limit and queue of one direction of a link.
 
 use std::{num::NonZeroU64, time::Duration};
 
 use tokio::time::Instant;
 
-/// The queue takes a packet while those before it need at most this long. Further bytes stay in their
-/// channels, where priorities order them.
+/// Maximum queueing delay at which the queue still accepts a packet. Further bytes stay in their channels,
+/// where they are ordered by priority.
 const QUEUE_MAX: Duration = Duration::from_millis(20);
-/// Packets grow with the bandwidth, so that a fast link does not take more steps to simulate.
+/// The packet rate is fixed and the packet size scales with the bandwidth, so a fast link takes no more steps
+/// to simulate.
 const PACKETS_PER_SECOND: u64 = 200;
 /// Minimum size of a simulated packet.
 const PACKET_BYTES_MIN: u64 = 1200;
 
-/// All sessions in one direction share it.
+/// A bandwidth limit shared by all sessions in one direction of a link.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bottleneck {
     bytes_per_second: NonZeroU64,
-    /// When the last queued packet has passed.
+    /// The time at which the last queued packet has been transmitted.
     empty_at: Instant,
 }
 
@@ -30,12 +31,12 @@ impl Bottleneck {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// When the queue takes the next packet. `None` if it does now.
+    /// The time at which the queue accepts the next packet, or `None` if it has capacity now.
     pub(super) fn full_until(&self, now: Instant) -> Option<Instant> {
         (self.empty_at > now + QUEUE_MAX).then(|| self.empty_at - QUEUE_MAX)
     }
 
-    /// Queues a packet, and returns when it has passed.
+    /// Queues a packet, and returns the time at which its transmission completes.
     pub(super) fn enqueue(&mut self, bytes: usize, now: Instant) -> Instant {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second;
         self.empty_at = self.empty_at.max(now) + Duration::from_nanos(nanos);

@@ -1,4 +1,4 @@
-//! What the listeners, dialers and handshakes of one memory endpoint share.
+//! State shared by the listeners, dialers and handshakes of one memory endpoint.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{Address, Credentials};
 
-/// An endpoint that holds a name in the network. The name is free again when this is dropped.
+/// An endpoint that holds a name in the network. Dropping it releases the name.
 pub(super) struct BoundEndpoint {
     pub(super) shared: Shared,
     pub(super) name: String,
@@ -16,7 +16,7 @@ pub(super) struct BoundEndpoint {
     pub(super) credentials: Credentials,
 }
 
-/// What a listener finds when it looks for incoming dials.
+/// The result of polling for an incoming dial.
 pub(super) enum NextDial {
     Dial(IncomingDial),
     NoneYet,
@@ -30,7 +30,7 @@ impl BoundEndpoint {
         Address::memory(self.name.clone())
     }
 
-    /// Takes the next dial that waits to be accepted.
+    /// Dequeues the next incoming dial.
     pub(super) fn next_dial(&self) -> NextDial {
         self.shared.without_time(|network| {
             match network.bound(self.binding).map(|bound| bound.dials.as_mut()) {
@@ -40,7 +40,7 @@ impl BoundEndpoint {
         })
     }
 
-    /// Refuses all waiting dials and all later ones.
+    /// Rejects all queued and future dials.
     pub(super) fn close_listener(&self) {
         let refused = self
             .shared
@@ -52,7 +52,7 @@ impl BoundEndpoint {
 
 impl Drop for BoundEndpoint {
     fn drop(&mut self) {
-        // Drop the waiting dials only after the lock is released: that informs their dialers.
+        // Dropping the queued dials notifies their dialers, so do it only after the lock is released.
         let unbound = self.shared.without_time(|network| network.unbind(self.binding));
         drop(unbound);
     }

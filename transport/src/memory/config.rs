@@ -10,33 +10,32 @@ use crate::ConfigError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryConfig {
-    /// How many bytes of one channel and direction may be in flight or unread. Default 256 KiB.
+    /// Maximum number of in-flight or unread bytes per channel and direction. Default 256 KiB.
     pub window: u32,
-    /// How many channels one side may have open at once. Default 4096.
+    /// Maximum number of channels that one side may have open at once. Default 4096.
     pub channels_max: u32,
-    /// A session ends if its peer cannot be heard for this long. Default 1 s. No keep-alive
-    /// messages are needed, so idle sessions cost nothing, not even a timer.
+    /// A session closes if its peer is unreachable for this long. Default 1 s. No keep-alive messages are
+    /// needed, so idle sessions use no resources, not even a timer.
     pub idle_timeout: Duration,
-    /// A handshake that takes longer fails, on either side. Default 5 s.
+    /// The time limit for a handshake, on either side. Default 5 s.
     pub handshake_timeout: Duration,
-    /// How many incoming peers may wait to be accepted. Default 1024. Further peers get no answer.
+    /// Maximum number of incoming peers waiting to be accepted. Default 1024. Further peers get no response.
     pub incoming_max: usize,
 }
 
 /// The quality of the link from one name to another, in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Link {
-    /// How long a frame travels. Default zero: at once.
+    /// The one-way latency of a frame. Default zero.
     pub delay: Duration,
-    /// The largest additional delay. The actual value is evenly distributed. Frames of one session
-    /// stay in order.
+    /// Maximum additional delay, drawn from a uniform distribution. Frames of one session stay in order.
     pub jitter: Duration,
-    /// The share of frames that are lost, from 0 to 0.9 (larger values count as 0.9). A lost frame
-    /// is sent again, so it arrives late: by three delays and 10 ms for each loss.
+    /// The fraction of frames that are lost, from 0 to 0.9 (larger values count as 0.9). A lost frame is
+    /// retransmitted: each loss adds three times the delay plus 10 ms.
     pub loss: f64,
 }
 
-/// The least additional time that a lost frame takes.
+/// Minimum additional delay of a lost frame.
 const RETRANSMISSION_MIN: Duration = Duration::from_millis(10);
 /// Maximum loss rate of a simulated link. Higher rates are rejected.
 const LOSS_MAX: f64 = 0.9;
@@ -47,7 +46,7 @@ impl MemoryConfig {
     /// Checks that the settings are valid.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// The first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         ConfigError::check(self.window > 0, "window", "must be at least 1")?;
         ConfigError::check(self.channels_max > 0, "channels_max", "must be at least 1")?;
@@ -72,13 +71,13 @@ impl Default for MemoryConfig {
 // === impl Link ===
 
 impl Link {
-    /// A link with a delay, and without jitter or loss.
+    /// Creates a link with a delay, and without jitter or loss.
     #[must_use]
     pub fn with_delay(delay: Duration) -> Self {
         Self { delay, ..Self::default() }
     }
 
-    /// Draws how long the next frame travels.
+    /// Samples the latency of the next frame.
     pub(super) fn sample(&self, rng: &mut StdRng) -> Duration {
         let mut travel = self.delay;
         if !self.jitter.is_zero() {

@@ -1,4 +1,4 @@
-//! A name in a memory network that accepts and dials sessions.
+//! An endpoint in a memory network, which accepts and dials sessions.
 
 use std::{pin::pin, sync::Arc};
 
@@ -10,11 +10,11 @@ use super::{
 };
 use crate::{Address, Arrival, DialError, Dialer, Incoming, Listener, NodeId, Session};
 
-/// A name in a [`MemoryNetwork`](super::MemoryNetwork) that serves both directions: peers dial its
-/// listener, and its dialer dials peers. Cheap to clone.
+/// A named endpoint in a [`MemoryNetwork`](super::MemoryNetwork), with both a listener and a dialer. Cheap to
+/// clone.
 ///
-/// When the endpoint, its listeners and its dialers are all dropped, the name is free again; its
-/// sessions stay open. [`MemoryNetwork::crash`](super::MemoryNetwork::crash) ends the sessions too.
+/// The name is released once the endpoint, its listeners and its dialers are all dropped; its sessions stay
+/// open. [`MemoryNetwork::crash`](super::MemoryNetwork::crash) terminates the sessions too.
 #[derive(Clone, Debug)]
 pub struct MemoryEndpoint(pub(super) Arc<BoundEndpoint>);
 
@@ -27,13 +27,13 @@ struct MemoryDialer(Arc<BoundEndpoint>);
 // === impl MemoryEndpoint ===
 
 impl MemoryEndpoint {
-    /// Accepts peers.
+    /// Returns a listener that accepts peers.
     #[must_use]
     pub fn listener(&self) -> Arc<dyn Listener> {
         Arc::new(MemoryListener(Arc::clone(&self.0)))
     }
 
-    /// Dials peers.
+    /// Returns a dialer that opens sessions from this endpoint.
     #[must_use]
     pub fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(MemoryDialer(Arc::clone(&self.0)))

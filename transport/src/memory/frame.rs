@@ -1,4 +1,4 @@
-//! The messages by which two memory endpoints shake hands, and their encoding.
+//! The handshake messages of memory endpoints, and their encoding.
 //!
 //! ```text
 //! kind u8 | payload                          all integers big-endian
@@ -17,7 +17,7 @@ pub(super) enum Frame {
     Refuse { alert: u8 },
 }
 
-/// Why bytes are not a frame.
+/// An error from decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("the frame is truncated")]
@@ -98,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn frames_survive_their_bytes() {
+    fn frames_round_trip() {
         for frame in every_kind() {
             assert_eq!(Frame::decode(frame.encode()), Ok(frame));
         }
     }
 
     #[test]
-    fn a_frame_cut_short_is_refused_wherever_it_is_cut() {
+    fn a_frame_truncated_at_any_byte_is_rejected() {
         for frame in every_kind() {
             let whole = frame.encode();
             for cut in 0..whole.len() {
@@ -120,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_frame_are_refused() {
+    fn invalid_frames_are_rejected() {
         assert_eq!(Frame::decode(Bytes::from_static(&[0])), Err(FrameError::Kind(0)));
         assert_eq!(Frame::decode(Bytes::from_static(&[2, 0])), Err(FrameError::Long));
     }
 
     proptest! {
         #[test]
-        fn any_chain_survives_its_bytes(chain in vec(vec(any::<u8>(), 0..50), 0..3)) {
+        fn any_chain_round_trips(chain in vec(vec(any::<u8>(), 0..50), 0..3)) {
             let frame = Frame::Hello { chain: chain.into_iter().map(CertificateDer::from).collect() };
             assert_eq!(Frame::decode(frame.encode()), Ok(frame));
         }

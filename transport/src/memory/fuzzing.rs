@@ -1,4 +1,4 @@
-//! Fuzz target: the messages of a handshake in memory. See [`crate::fuzzing`].
+//! Fuzz target for the handshake messages of memory endpoints. See [`crate::fuzzing`].
 
 #![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::frame::Frame;
 
-/// One frame.
+/// Fuzzes the frame decoder.
 pub fn transport_memory_frame(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(frame) = Frame::decode(bytes.clone()) {

@@ -34,8 +34,8 @@ use crate::{
     handshake::{Refusal, describe_alert, verify_acceptor, verify_dialer},
 };
 
-/// One end of the connection between two endpoints during a handshake. Frames take as long as the
-/// link between the two names does.
+/// One end of the connection between two endpoints during a handshake. Frames are delayed by the link between
+/// the two names.
 struct HandshakeWire {
     frames: FramePipe,
     shared: Shared,
@@ -46,7 +46,7 @@ struct HandshakeWire {
 enum ReceiveError {
     /// The other side closed the connection.
     Closed,
-    /// The other side sent a frame that does not belong here.
+    /// The other side sent an unexpected frame.
     Unexpected,
 }
 
@@ -114,7 +114,7 @@ async fn attempt(
     }
 }
 
-/// Queues a dial at the endpoint `to`. Returns false if nobody listens there or the queue is full.
+/// Queues a dial at the endpoint `to`. Returns `false` if it is not listening or its queue is full.
 fn enqueue(shared: &Shared, to: NameId, dial: IncomingDial) -> bool {
     let refused = shared.without_time(|network| {
         let limit = network.config.incoming_max;
@@ -177,7 +177,7 @@ async fn verify(
     };
     let sides = SessionPair::new(ours, &dialer, binding, peer);
     let sides = sides.ok_or_else(|| failed("one of the endpoints was closed"))?;
-    // If the dialer has given up, this drops its side, which ends ours.
+    // If the dial was cancelled, this drops the dialer's side, which closes ours.
     drop(session.send(Arc::new(sides.dialer)));
     wire.send(&Frame::Accept).await;
     Ok(sides.acceptor)
@@ -216,7 +216,7 @@ fn chain_of(frame: &Frame) -> Option<Vec<CertificateDer<'static>>> {
     if let Frame::Hello { chain } = frame { Some(chain.clone()) } else { None }
 }
 
-/// Waits as long as a frame takes on this link; forever if the link is cut.
+/// Waits for the latency of this link, or forever if the link is partitioned.
 async fn travel(shared: &Shared, direction: Direction) {
     let delay = shared.without_time(|network| network.draw_delay(direction));
     if !delay.is_zero() {

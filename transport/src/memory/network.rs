@@ -1,8 +1,8 @@
 //! The state of a memory network: bound endpoints, links, and bytes in flight.
 //!
-//! The state is pure: every change takes `now`, and future work is kept in an agenda that a driver
-//! processes. If no link has a delay, the agenda holds only the idle timeouts of cut links, and no
-//! timer runs.
+//! This is a pure state machine: every change takes `now`, and future work is kept in an agenda (a timer
+//! queue) that a driver processes. If no link has a delay, the agenda holds only the idle timeouts of
+//! partitioned links, so normally no timer runs.
 
 use std::{
     cmp::Reverse,
@@ -58,7 +58,7 @@ pub(super) struct Network {
     paused: BTreeSet<NameId>,
     sessions: BTreeMap<u64, [SideState; 2]>,
     agenda: BinaryHeap<Reverse<(Instant, u64, Due)>>,
-    /// The last number used for bindings, sessions and agenda entries. Each number is used once.
+    /// The last id assigned to a binding, session or agenda entry. Ids are never reused.
     next: u64,
 }
 
@@ -67,16 +67,16 @@ struct SideState {
     owner: Participant,
     /// The endpoint crashed: this side neither receives nor sends.
     crashed: bool,
-    /// What we sent and the peer has not received, each with its arrival time. A cut link can hold it
-    /// longer.
+    /// Batches that were sent but not delivered yet, each with its arrival time. A partition can delay them
+    /// further.
     in_flight: VecDeque<(Instant, Batch)>,
     /// When the agenda checks `in_flight` next.
     arrival_due: Option<Instant>,
-    /// Whether the agenda has this side's next turn at a bottleneck.
+    /// Whether this side's next turn at a bottleneck is already in the agenda.
     awaits_turn: bool,
-    /// Since when the peer cannot be heard; none if it can be.
-    unheard_since: Option<Instant>,
-    /// How many handles exist: of the session, and of the halves of its channels.
+    /// The time since which the peer has been unreachable; `None` if it is reachable.
+    unreachable_since: Option<Instant>,
+    /// The number of live handles: the session handle and the channel halves.
     handles: usize,
     sent: u64,
     received: u64,
@@ -88,16 +88,16 @@ struct Sides<S> {
     peer: S,
 }
 
-/// Something to check later.
+/// An agenda entry: a check to run later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
-    /// The first frame that this side sent may have arrived.
+    /// The oldest in-flight batch from this side may have arrived.
     Arrival(SideId),
-    /// The bottleneck may take a packet of this side.
+    /// The bottleneck may have capacity for a packet from this side.
     Turn(SideId),
-    /// This side may have heard nothing for the idle timeout.
+    /// This side's idle timeout may have expired.
     Silence(SideId),
-    /// This side may have learnt that its peer restarted.
+    /// This side may now detect that its peer restarted.
     Restart(SideId),
 }
 
@@ -126,7 +126,7 @@ impl Network {
         self.agenda.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Does everything that is due by `now`.
+    /// Processes all agenda entries that are due by `now`.
     pub(super) fn advance(&mut self, now: Instant) {
         while self.next_due().is_some_and(|at| at <= now) {
             let Some(Reverse((at, _, due))) = self.agenda.pop() else { return };
@@ -170,7 +170,7 @@ impl Network {
         if self.bound(binding).is_some() { self.bound.remove(&binding.name) } else { None }
     }
 
-    /// Removes the endpoint and its sides of all sessions, without informing its peers.
+    /// Removes the endpoint and its side of every session, without notifying its peers.
     pub(super) fn crash(&mut self, name: &str, now: Instant) -> Option<BoundName> {
         let name = self.name_id(name);
         let gone = self.bound.remove(&name);
@@ -189,7 +189,7 @@ impl Network {
     pub(super) fn pause(&mut self, name: &str, now: Instant) {
         let name = self.name_id(name);
         self.paused.insert(name);
-        self.update_all_hearing(now);
+        self.update_all_reachability(now);
     }
 
     pub(super) fn resume(&mut self, name: &str, now: Instant) {
@@ -206,7 +206,7 @@ impl Network {
         self.bound.get_mut(&name)
     }
 
-    /// The number of a name. Every name has one, whether bound or not.
+    /// Interns a name, whether or not it is bound.
     pub(super) fn name_id(&mut self, name: &str) -> NameId {
         if let Some(id) = self.names.get(name) {
             return *id;
@@ -243,7 +243,7 @@ impl Network {
         (!self.cuts.is_empty() && self.cuts.contains(&direction)) || self.paused.contains(&direction.from)
     }
 
-    /// Draws how long the next frame travels in `direction`.
+    /// Samples the latency of the next frame in `direction`.
     pub(super) fn draw_delay(&mut self, direction: Direction) -> Duration {
         self.link(direction).sample(&mut self.rng)
     }
@@ -258,7 +258,7 @@ impl Network {
 
     pub(super) fn cut(&mut self, directions: impl IntoIterator<Item = Direction>, now: Instant) {
         self.cuts.extend(directions);
-        self.update_all_hearing(now);
+        self.update_all_reachability(now);
     }
 
     pub(super) fn heal(&mut self, directions: &[Direction], now: Instant) {
@@ -274,23 +274,23 @@ impl Network {
     }
 
     fn after_heal(&mut self, now: Instant) {
-        self.update_all_hearing(now);
+        self.update_all_reachability(now);
         self.schedule_restart_checks(now);
         for id in self.side_ids() {
             let Some(Sides { side, peer }) = self.pair(id) else { continue };
             let direction = side.direction_to(peer);
             if let Some((arrival, _)) = side.in_flight.front().filter(|_| !self.is_cut(direction)) {
-                // Frames that the cut held back are sent again now.
+                // Retransmit the frames that the partition held back.
                 let at = (*arrival).max(now + self.link(direction).delay);
                 self.schedule_arrival(id, at);
             }
         }
     }
 
-    /// Updates who can hear whom, after a change of the cuts.
-    fn update_all_hearing(&mut self, now: Instant) {
+    /// Updates the reachability of every side's peer after the partitions have changed.
+    fn update_all_reachability(&mut self, now: Instant) {
         for id in self.side_ids() {
-            self.update_hearing(id, now);
+            self.update_reachability(id, now);
         }
     }
 }
@@ -298,8 +298,8 @@ impl Network {
 // === impl Network: sessions ===
 
 impl Network {
-    /// Makes a session between two endpoints that have accepted each other. Each side starts with
-    /// one handle.
+    /// Creates a session between two endpoints that have accepted each other. Each side starts with one
+    /// handle.
     pub(super) fn connect(&mut self, dialer: Participant, acceptor: Participant) -> [SideId; 2] {
         let session = self.next_number();
         let MemoryConfig { window, channels_max, .. } = self.config;
@@ -311,7 +311,7 @@ impl Network {
             in_flight: VecDeque::new(),
             arrival_due: None,
             awaits_turn: false,
-            unheard_since: None,
+            unreachable_since: None,
             handles: 1,
             sent: 0,
             received: 0,
@@ -320,8 +320,8 @@ impl Network {
         [SideRole::Dialer, SideRole::Acceptor].map(|role| SideId { session, role })
     }
 
-    /// Runs an action of a handle on its side of the session, then sends what follows from it. Most
-    /// actions only look, and need no time.
+    /// Runs a handle's action on its side of the session, then sends any resulting output. Most actions
+    /// produce no output, and do not need to read the clock.
     #[inline]
     pub(super) fn act<T>(
         &mut self,
@@ -341,7 +341,7 @@ impl Network {
         self.side_mut(id).expect("a side lives as long as its handles").handles += 1;
     }
 
-    /// A handle was dropped.
+    /// Records that a handle was dropped.
     pub(super) fn release(&mut self, id: SideId) {
         self.side_mut(id).expect("a side lives as long as its handles").handles -= 1;
         self.forget_if_ended(id);
@@ -357,8 +357,8 @@ impl Network {
         })
     }
 
-    /// Sends what a side has to say after it has changed. If the side has ended, its peer stops
-    /// hearing it.
+    /// Sends a side's pending output after a change. Once the side has closed, it is unreachable for its
+    /// peer.
     fn flush(&mut self, id: SideId, now: Instant) {
         if !self.bottlenecks.is_empty() && self.wait_for_turn(id, now) {
             return;
@@ -374,12 +374,13 @@ impl Network {
         }
         woken.into_iter().for_each(Waker::wake);
         if ended {
-            self.update_hearing(id.peer(), now);
+            self.update_reachability(id.peer(), now);
             self.forget_if_ended(id);
         }
     }
 
-    /// Plans the next packet of an open side behind a bottleneck. Returns `false` for any other side.
+    /// Schedules the next packet of an open side that sends through a bottleneck. Returns `false` for any
+    /// other side.
     #[cold]
     fn wait_for_turn(&mut self, id: SideId, now: Instant) -> bool {
         let Some(Sides { side, peer }) = self.pair(id) else { return false };
@@ -393,7 +394,7 @@ impl Network {
         true
     }
 
-    /// Sends one packet, even if another session has just filled the queue: so sessions take turns.
+    /// Sends one packet, even if another session has just filled the queue, so that sessions take turns.
     fn take_turn(&mut self, id: SideId, now: Instant) {
         let Some([dialer, acceptor]) = self.sessions.get_mut(&id.session) else { return };
         let Sides { side, peer } = id.among(dialer, acceptor);
@@ -435,14 +436,14 @@ impl Network {
     }
 
     fn arrive(&mut self, id: SideId, at: Instant, now: Instant) {
-        // An entry that an earlier arrival has replaced does nothing.
+        // Ignore an entry that was superseded by an earlier arrival.
         if let Some(side) = self.side_mut(id).filter(|side| side.arrival_due == Some(at)) {
             side.arrival_due = None;
             self.deliver(id, now);
         }
     }
 
-    /// Gives the peer everything from side `id` that has arrived.
+    /// Delivers to the peer all batches from side `id` that have arrived.
     fn deliver(&mut self, id: SideId, now: Instant) {
         while let Some(Sides { side, peer }) = self.pair(id) {
             let cut = self.is_cut(side.direction_to(peer));
@@ -461,8 +462,8 @@ impl Network {
         }
     }
 
-    /// Records since when a side cannot hear its peer, if it cannot.
-    fn update_hearing(&mut self, id: SideId, now: Instant) {
+    /// Records when a side's peer became unreachable, if it is.
+    fn update_reachability(&mut self, id: SideId, now: Instant) {
         let idle_timeout = self.config.idle_timeout;
         let Some(Sides { side, peer }) = self.pair(id) else { return };
         let audible = peer.mux.ended().is_none() && !self.is_cut(peer.direction_to(side));
@@ -470,9 +471,9 @@ impl Network {
         let over = side.mux.ended().is_some();
         let Some(side) = self.side_mut(id).filter(|_| !over) else { return };
         if audible || is_paused {
-            side.unheard_since = None;
-        } else if side.unheard_since.is_none() {
-            side.unheard_since = Some(now);
+            side.unreachable_since = None;
+        } else if side.unreachable_since.is_none() {
+            side.unreachable_since = Some(now);
             self.schedule(now + idle_timeout, Due::Silence(id));
         }
     }
@@ -480,13 +481,13 @@ impl Network {
     fn check_silence(&mut self, id: SideId, now: Instant) {
         let idle_timeout = self.config.idle_timeout;
         let Some(side) = self.side_mut(id) else { return };
-        if side.unheard_since.is_some_and(|since| since + idle_timeout <= now) {
+        if side.unreachable_since.is_some_and(|since| since + idle_timeout <= now) {
             side.mux.end(SessionClosed::Silent);
             self.flush(id, now);
         }
     }
 
-    /// Plans a check of each session whose peer crashed: if the peer runs again, the next packet
+    /// Schedules a check for each session whose peer crashed. If the peer has restarted, the next packet
     /// reveals it.
     fn schedule_restart_checks(&mut self, now: Instant) {
         for id in self.side_ids() {
@@ -501,7 +502,7 @@ impl Network {
     fn check_restart(&mut self, id: SideId, now: Instant) {
         let Some(Sides { side, peer }) = self.pair(id) else { return };
         let (direction, node) = (side.direction_to(peer), peer.owner.node);
-        // Only an endpoint with the same key can disown the session.
+        // Only an endpoint with the same key can reset the session.
         let runs_again = self.bound.get(&direction.to).is_some_and(|bound| bound.node == node);
         if runs_again && !self.is_cut(direction) && !self.is_cut(direction.reversed()) {
             let Some(side) = self.side_mut(id) else { return };

@@ -1,4 +1,4 @@
-//! How the handles of a memory session reach their side of it.
+//! The handles through which a memory session accesses its side's state.
 
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ pub(super) struct SessionPair {
     pub(super) acceptor: MemorySession,
 }
 
-/// A handle of one side of a session. The network keeps the side while a handle exists.
+/// A handle to one side of a session. The network keeps the side alive while a handle exists.
 pub(crate) struct SideHandle {
     shared: Shared,
     id: SideId,
@@ -55,8 +55,8 @@ impl Drop for SideHandle {
 // === impl SessionPair ===
 
 impl SessionPair {
-    /// Makes a new session between the endpoint `acceptor` and the one that holds `dialer` by the
-    /// binding `binding`. Returns `None` if either endpoint is closed.
+    /// Creates a session between the endpoint `acceptor` and the dialer, which holds the name `dialer` with
+    /// `binding`. Returns `None` if either endpoint is closed.
     pub(super) fn new(
         acceptor: &BoundEndpoint,
         dialer: &str,

@@ -1,4 +1,4 @@
-//! The network as its handles share it: one lock, and one task while something is due later.
+//! The shared network state: one lock, and one driver task that runs while timers are pending.
 
 use std::{fmt, sync::Arc};
 
@@ -17,7 +17,7 @@ pub(super) struct Shared(Arc<Inner>);
 
 struct Inner {
     state: Mutex<State>,
-    /// Wakes the driver if something is due earlier than it expects.
+    /// Wakes the driver when an earlier timer is scheduled.
     sooner: Notify,
     /// Wakes listeners: a dial has arrived, or a listener was closed.
     incoming: Notify,
@@ -25,12 +25,12 @@ struct Inner {
 
 struct State {
     network: Network,
-    /// When the running driver wakes next; none if no driver runs.
+    /// The driver's next wake-up time; `None` if no driver is running.
     driver_wakes_at: Option<Instant>,
 }
 
-/// Marks that a driver runs, until it is dropped. This also works if the runtime ends before the
-/// driver is done.
+/// A guard that marks the driver as running until it is dropped. This also covers a runtime that shuts down
+/// before the driver finishes.
 struct Driver(Shared);
 
 // === impl Shared ===
@@ -41,12 +41,12 @@ impl Shared {
         Self(Arc::new(Inner { state, sooner: Notify::new(), incoming: Notify::new() }))
     }
 
-    /// Changes the network, at the current time.
+    /// Modifies the network, passing the current time.
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut Network, Instant) -> T) -> T {
         self.without_time(|network| change(network, Instant::now()))
     }
 
-    /// Changes the network without a look at the clock.
+    /// Modifies the network without reading the clock.
     #[inline]
     pub(super) fn without_time<T>(&self, change: impl FnOnce(&mut Network) -> T) -> T {
         let mut state = self.0.state.lock();
@@ -65,7 +65,7 @@ impl Shared {
         &self.0.incoming
     }
 
-    /// Returns the runtime on which to start a driver, if something is due and no driver runs.
+    /// Returns the runtime on which to start a driver, if a timer is pending and no driver is running.
     #[inline]
     fn driver_for(&self, state: &mut State) -> Option<Handle> {
         let due = state.network.next_due()?;
@@ -76,8 +76,8 @@ impl Shared {
                 None
             }
             None => {
-                // Without a runtime, such as in a destructor after its end, the next change inside
-                // a runtime starts the driver.
+                // There may be no runtime, for example in a destructor after shutdown. The next change made
+                // inside a runtime then starts the driver.
                 let runtime = Handle::try_current().ok()?;
                 state.driver_wakes_at = Some(due);
                 Some(runtime)
@@ -94,7 +94,7 @@ impl fmt::Debug for Shared {
 
 // === the driver ===
 
-/// Spawns the only task of a network. It ends when nothing is due.
+/// Spawns the network's only task, which exits when no timers are pending.
 fn spawn(runtime: &Handle, driver: Driver) {
     runtime.spawn(driver.run());
 }

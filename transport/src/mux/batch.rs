@@ -1,4 +1,4 @@
-//! Bytes that are written together: many small frames as one piece, and large payloads as they are.
+//! A batch of frames for one vectored write. Small frames are coalesced, and large payloads are not copied.
 
 use std::{collections::VecDeque, io::IoSlice};
 
@@ -6,18 +6,18 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::Header;
 
-/// The longest payload that is copied beside its header, in bytes. A longer one stays where it is,
-/// and costs the system one piece more.
+/// Maximum size in bytes of a payload that is copied next to its header. A larger payload is not copied, and
+/// adds one more slice to the write.
 const COPIED_BYTES: usize = 2048;
 
-/// Room for a header and a small payload, so that a new batch allocates once.
+/// Initial capacity for a header and a small payload, so that a new batch allocates only once.
 const SMALL_FRAME_BYTES: usize = 128;
 
 /// Frames to write, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pieces: VecDeque<Bytes>,
-    /// What follows the pieces.
+    /// The bytes that follow the pieces.
     tail: BytesMut,
     length: usize,
 }
@@ -58,13 +58,13 @@ impl Batch {
         self.pieces.iter().map(|piece| &piece[..]).chain(tail)
     }
 
-    /// Fills `slices` with the first pieces, and returns how many there are.
+    /// Fills `slices` with the first pieces, and returns how many it filled.
     pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let filled = slices.iter_mut().zip(self.pieces());
         filled.map(|(slice, piece)| *slice = IoSlice::new(piece)).count()
     }
 
-    /// Removes what was written from the front.
+    /// Removes `written` bytes from the front.
     pub(crate) fn advance(&mut self, mut written: usize) {
         self.length -= written;
         while let Some(piece) = self.pieces.front_mut() {
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_put_is_written_in_order_whatever_a_write_takes() {
+    fn bytes_are_written_in_order_for_any_write_size() {
         let payload = |byte: u8, length| Bytes::from(vec![byte; length]);
         for step in [1, 7, 2048, 100_000] {
             let (mut batch, mut expected) = (Batch::default(), Vec::new());

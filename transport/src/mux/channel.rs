@@ -1,4 +1,4 @@
-//! One channel as one side sees it: the incoming direction and the outgoing one.
+//! One side's state of a channel: the incoming and the outgoing direction.
 
 use std::{collections::VecDeque, task::Waker};
 
@@ -7,16 +7,16 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::batch::Batch;
 use crate::ResetCode;
 
-/// A read that takes everything gets the buffer itself from this length on, in bytes. Fewer bytes are
-/// copied, so that the reader keeps the buffer that it has.
+/// Minimum size in bytes at which a read that drains the buffer takes the buffer itself. Smaller reads are
+/// copied, so that the reader keeps its own buffer.
 const HANDED_OVER_MIN: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct ChannelState {
     pub(super) incoming: ReadHalf,
     pub(super) outgoing: WriteHalf,
-    /// Whether the channel waits to send what `ReadHalf::stop`, `ReadHalf::ungranted` and
-    /// `WriteHalf::reset` say.
+    /// Whether the channel is queued to send control frames for `ReadHalf::stop`, `ReadHalf::ungranted` or
+    /// `WriteHalf::reset`.
     pub(super) has_notice: bool,
 }
 
@@ -26,11 +26,11 @@ pub(super) struct ReadHalf {
     unread: BytesMut,
     /// How many more bytes the peer may send.
     pub(super) allowed: u32,
-    /// Bytes that were read, but for which the peer has not got new credit yet.
+    /// Bytes that were read, but not yet returned to the peer as credit.
     pub(super) ungranted: u32,
     pub(super) end: Option<StreamEnd>,
     pub(super) stopped: bool,
-    /// The code with which the peer is still to be stopped.
+    /// The code of a stop frame that has not been sent yet.
     pub(super) stop: Option<ResetCode>,
     pub(super) dropped: bool,
     pub(super) reader: Option<Waker>,
@@ -47,52 +47,52 @@ pub(super) enum StreamEnd {
 pub(super) struct WriteHalf {
     queue: VecDeque<Bytes>,
     pub(super) queued: usize,
-    /// How many more bytes the peer has room for.
+    /// How many more bytes the peer allows us to send.
     pub(super) credit: u32,
     pub(super) priority: i32,
-    /// Whether the schedule has the channel.
+    /// Whether the channel is in the send schedule.
     pub(super) is_scheduled: bool,
     pub(super) end: WriteEnd,
-    /// The peer reads no more.
+    /// Set when the peer has stopped reading.
     pub(super) stopped: Option<ResetCode>,
     pub(super) dropped: bool,
     pub(super) delivery: Delivery,
     pub(super) writer: Option<Waker>,
-    /// Whether the writer waits for room in the session, and not only for credit of the channel.
+    /// Whether the writer is blocked on session capacity, rather than only on channel credit.
     pub(super) is_blocked: bool,
     pub(super) stop_watcher: Option<Waker>,
     pub(super) delivery_watcher: Option<Waker>,
 }
 
-/// How far the end of what we write has come.
+/// The progress of closing the outgoing direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteEnd {
     Open,
-    /// Everything is written, but not sent yet.
+    /// The writer has finished, but not everything has been sent yet.
     Finishing,
-    /// The stream was given up, and the peer is still to be told.
+    /// The stream was reset, and the reset frame has not been sent yet.
     Resetting(ResetCode),
     /// The last frame was sent.
     Sent,
 }
 
-/// Whether the peer has everything, for somebody who waits until it has.
+/// Tracks whether the peer has received the whole stream, for a task that waits for delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// Nobody waits.
+    /// No task is waiting.
     Unwatched,
-    /// Somebody waits, and the end was not sent yet.
+    /// A task is waiting, and the end of the stream has not been sent yet.
     Wanted,
-    /// The end was sent before the ping of this number, whose answer is awaited.
+    /// The end of the stream was sent before the ping with this number, whose reply is pending.
     Asked(u64),
-    /// The peer has everything, or never will.
+    /// The peer has received everything, or never will.
     Over,
 }
 
 // === impl ChannelState ===
 
 impl ChannelState {
-    /// A channel on which the peer may send `allowed` bytes, and we may send `credit`.
+    /// Creates a channel on which the peer may send `allowed` bytes, and we may send `credit` bytes.
     pub(super) fn new(allowed: u32, credit: u32) -> Self {
         let incoming = ReadHalf {
             unread: BytesMut::new(),
@@ -126,12 +126,12 @@ impl ChannelState {
         self.incoming.end.is_some() && self.outgoing.end == WriteEnd::Sent
     }
 
-    /// Whether somebody holds a handle of the channel, or will get one.
+    /// Whether a handle to the channel exists, or is still to be handed out.
     pub(super) const fn is_held(&self) -> bool {
         !(self.incoming.dropped && self.outgoing.dropped)
     }
 
-    /// Moves out everybody who waits for this channel.
+    /// Moves the wakers of all tasks waiting on this channel into `woken`.
     pub(super) fn wake(&mut self, woken: &mut Vec<Waker>) {
         woken.extend(self.incoming.reader.take());
         self.outgoing.wake(woken);
@@ -166,7 +166,7 @@ impl ReadHalf {
         length
     }
 
-    /// Drops what nobody will read, and returns how much it was.
+    /// Discards the unread bytes, and returns their count.
     pub(super) fn clear(&mut self) -> usize {
         std::mem::take(&mut self.unread).len()
     }
@@ -178,7 +178,7 @@ impl WriteHalf {
         self.queue.push_back(bytes);
     }
 
-    /// Moves `length` bytes into `batch`: no more than are queued.
+    /// Moves `length` bytes into `batch`. At least that many must be queued.
     pub(super) fn take(&mut self, batch: &mut Batch, mut length: usize) {
         self.queued -= length;
         while let Some(front) = self.queue.front_mut().filter(|_| length > 0) {
@@ -192,7 +192,7 @@ impl WriteHalf {
         }
     }
 
-    /// Drops what was not sent, and returns how much it was.
+    /// Discards the unsent bytes, and returns their count.
     pub(super) fn clear(&mut self) -> usize {
         self.queue = VecDeque::new();
         std::mem::take(&mut self.queued)

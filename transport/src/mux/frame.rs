@@ -19,10 +19,10 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::varint::{self, Decoded, NoNumber};
+use super::varint::{self, Decoded, InvalidVarint};
 use crate::{CloseCode, ResetCode};
 
-/// What stands before the payload of a frame.
+/// The header that precedes a frame's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
     Hello { version: u64, length: u64 },
@@ -37,7 +37,7 @@ pub(crate) enum Header {
     Plain { ends_tls: bool },
 }
 
-/// Why bytes are not a frame.
+/// An error from decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("there is no frame kind {0}")]
@@ -46,10 +46,10 @@ pub(crate) enum FrameError {
     Number,
 }
 
-/// Finds the headers in bytes that arrive in pieces.
+/// An incremental decoder of frame headers.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
-    /// The beginning of a header whose end has not arrived: at most 20 bytes.
+    /// The start of an incomplete header: at most 20 bytes.
     held: Vec<u8>,
 }
 
@@ -77,8 +77,8 @@ impl Header {
         }
     }
 
-    /// Reads the header at the front of `bytes`, and returns it with its length. `None` if the bytes
-    /// end before it does.
+    /// Decodes the header at the front of `bytes`, and returns it with its length. Returns `None` if it is
+    /// incomplete.
     fn get(bytes: &[u8]) -> Result<Option<Decoded<Self>>, FrameError> {
         let Some(kind) = bytes.first() else { return Ok(None) };
         if !(1..=11).contains(kind) {
@@ -109,9 +109,9 @@ impl Header {
     }
 }
 
-/// Reads the number at `at`, and returns it with the place behind it.
+/// Decodes the varint at offset `at`, and returns it with the offset that follows it.
 fn field(bytes: &[u8], at: usize) -> Result<Option<Decoded<u64>>, FrameError> {
-    let read = varint::get(&bytes[at..]).map_err(|NoNumber| FrameError::Number)?;
+    let read = varint::get(&bytes[at..]).map_err(|InvalidVarint| FrameError::Number)?;
     Ok(read.map(|Decoded { value, end }| Decoded { value, end: at + end }))
 }
 
@@ -122,8 +122,8 @@ fn small(number: u64) -> Result<u32, FrameError> {
 // === impl Decoder ===
 
 impl Decoder {
-    /// Takes the next header off the front of `input`. If `input` ends before it does, this keeps the
-    /// beginning and returns `None`.
+    /// Takes the next header from the front of `input`. If the header is incomplete, buffers its start and
+    /// returns `None`.
     pub(crate) fn next(&mut self, input: &mut &[u8]) -> Result<Option<Header>, FrameError> {
         if self.held.is_empty() {
             let found = Header::get(input)?;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_frame_are_refused() {
+    fn invalid_frames_are_rejected() {
         for (bytes, why) in [
             (&[0][..], FrameError::Kind(0)),
             (&[12], FrameError::Kind(12)),
@@ -195,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_headers_survive_their_bytes_however_they_are_cut(
+        fn any_headers_round_trip_however_they_are_split(
             headers in vec(any_header(), 0..8),
             piece in 1..40_usize,
         ) {

@@ -1,4 +1,4 @@
-//! Fuzz targets: what a peer sends over a stream of bytes. See [`crate::fuzzing`].
+//! Fuzz targets for the frames that a peer sends over a byte stream. See [`crate::fuzzing`].
 
 #![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
 
@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Allowed, Batch, Hello, Mux, SideRole, Waiter, varint::Decoded};
 
-/// The first frame of a peer.
+/// Fuzzes the decoder of the hello frame.
 pub fn transport_mux_hello(bytes: &[u8]) {
     if let Ok(Some(Decoded { value: hello, end: length })) = Hello::get(bytes) {
         assert!(length <= bytes.len());
@@ -18,8 +18,8 @@ pub fn transport_mux_hello(bytes: &[u8]) {
     }
 }
 
-/// Everything that a peer sends after its hello, cut into pieces by the length (u8) before each. The
-/// receiving side reads a little and writes a little after each piece.
+/// Fuzzes a session with the bytes that a peer sends after its hello, in chunks with a `u8` length prefix.
+/// The receiving side reads and writes a little after each chunk.
 pub fn transport_mux_session(mut bytes: &[u8]) {
     let allowed = Allowed { channel_window: 64, session_window: 128, channels_max: 4 };
     let mut side = Mux::new(SideRole::Acceptor, allowed, allowed, 256);

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{CloseCode, ResetCode};
 
-/// One of each kind, with its payload.
+/// One frame of each kind, with its payload.
 const FRAMES: [(Header, &[u8]); 9] = [
     (Header::Data { channel: 0, length: 5, is_last: false }, b"hello"),
     (Header::Data { channel: 0, length: 1, is_last: true }, b"!"),

@@ -1,4 +1,4 @@
-//! A session and its channels, as their owners hold them, whatever carries the bytes.
+//! Session and channel handles on top of the multiplexer, independent of the underlying transport.
 
 use std::{
     fmt,
@@ -15,9 +15,9 @@ use crate::{
     ReadError, ResetCode, Session, SessionClosed, SessionStats, WriteError, session::shorten_reason,
 };
 
-/// How handles reach their side of a session. The side lives as long as one of these.
+/// A handle's access to its side of a session. The side stays alive as long as any clone exists.
 pub(crate) trait Side: Clone + Send + Sync + 'static {
-    /// Does something with the side, and sees to it that what follows is sent.
+    /// Runs `act` on the side, and makes sure that any resulting output is sent.
     fn act<T>(&self, act: impl FnOnce(&mut Mux) -> T) -> T;
 
     fn stats(&self) -> SessionStats;
@@ -42,7 +42,7 @@ struct MuxWriter<S: Side> {
     channel: u64,
 }
 
-/// Ends a wait when its future is dropped.
+/// Deregisters a waiter when its future is dropped.
 struct WaitGuard<'a, S: Side> {
     side: &'a S,
     id: WaitId,

@@ -1,26 +1,26 @@
-//! The first frame of each side: the version of the frames, and what the sender allows.
+//! The hello, each side's first frame, which carries the protocol version and the sender's limits.
 
 use bytes::BytesMut;
 
 use super::{
     frame::{Decoder, FrameError, Header},
-    varint::{self, Decoded, NoNumber},
+    varint::{self, Decoded, InvalidVarint},
 };
 
-/// The version of the frames that this code writes. Both sides use the lower one of theirs.
+/// The frame format version that this code supports. A session uses the lower of the two sides' versions.
 const VERSION: u64 = 1;
-/// The longest list of what a side allows, in bytes. Newer versions may add to the list. A longer list fails
-/// the handshake.
+/// Maximum encoded size of the list of limits, in bytes. Newer versions may extend the list. A longer list
+/// fails the handshake.
 const ALLOWED_BYTES_MAX: usize = 256;
 
-/// What one side allows the other.
+/// The limits that one side imposes on the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Allowed {
-    /// How many bytes of one channel may be under way or unread.
+    /// Maximum number of in-flight or unread bytes per channel.
     pub(crate) channel_window: u32,
-    /// How many bytes of all channels may be under way or unread.
+    /// Maximum number of in-flight or unread bytes across all channels.
     pub(crate) session_window: u32,
-    /// How many channels the other side may have open at once.
+    /// Maximum number of channels that the other side may have open at once.
     pub(crate) channels_max: u32,
 }
 
@@ -29,13 +29,13 @@ pub(crate) struct Allowed {
 pub(crate) struct Hello {
     version: u64,
     pub(crate) allowed: Allowed,
-    /// The process that speaks, on a socket within one host.
+    /// The sender's process id, on a local socket.
     pub(crate) process: Option<u32>,
-    /// Whether the sender sees that the other side's process is the one at the other end.
+    /// Whether the sender has verified that the peer's process is directly at the other end of the socket.
     pub(crate) sees_process: bool,
 }
 
-/// Why bytes are not the first frame of a peer.
+/// An error from decoding a peer's first frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HelloError {
     #[error(transparent)]
@@ -69,8 +69,8 @@ impl Hello {
         out.extend_from_slice(&list);
     }
 
-    /// Reads a hello at the front of `bytes`, and returns it with its length. `None` if the bytes end
-    /// before it does. What is missing is not allowed; what is unknown is skipped.
+    /// Decodes the hello at the front of `bytes`, and returns it with its length. Returns `None` if it is
+    /// incomplete. A missing limit allows nothing, and unknown entries are skipped.
     pub(crate) fn get(bytes: &[u8]) -> Result<Option<Decoded<Self>>, HelloError> {
         let mut rest = bytes;
         let (version, length) = match Decoder::default().next(&mut rest)? {
@@ -99,12 +99,13 @@ impl Hello {
     }
 }
 
-/// Appends the answer of a dialer whose process the acceptor sees: whether TLS ends here.
+/// Appends the dialer's decision whether to continue without TLS. It is sent only if the acceptor has
+/// verified the dialer's process.
 pub(crate) fn put_plain(out: &mut BytesMut, ends_tls: bool) {
     Header::Plain { ends_tls }.put(out);
 }
 
-/// Reads that answer. `None` if the bytes end before it does.
+/// Decodes the frame written by `put_plain`. Returns `None` if it is incomplete.
 pub(crate) fn get_plain(mut bytes: &[u8]) -> Result<Option<bool>, HelloError> {
     match Decoder::default().next(&mut bytes)? {
         None => Ok(None),
@@ -114,7 +115,7 @@ pub(crate) fn get_plain(mut bytes: &[u8]) -> Result<Option<bool>, HelloError> {
 }
 
 fn take(list: &mut &[u8]) -> Result<u64, FrameError> {
-    let read = varint::get(list).map_err(|NoNumber| FrameError::Number)?;
+    let read = varint::get(list).map_err(|InvalidVarint| FrameError::Number)?;
     let Decoded { value: number, end: length } = read.ok_or(FrameError::Number)?;
     *list = &list[length..];
     Ok(number)

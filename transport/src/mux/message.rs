@@ -1,4 +1,4 @@
-//! One message without a session: what a host without a certificate asks, and the answer.
+//! A single message outside of a session, used for a join request and its response.
 
 use bytes::BytesMut;
 
@@ -7,13 +7,13 @@ use super::{
     frame::{Decoder, Header},
 };
 
-/// Appends a message: the only frame of the only channel.
+/// Appends a message, encoded as a single frame on a single channel.
 pub(crate) fn put_message(out: &mut BytesMut, message: &[u8]) {
     Header::Data { channel: 0, length: message.len() as u64, is_last: true }.put(out);
     out.extend_from_slice(message);
 }
 
-/// Reads a message of at most `length_max` bytes. `None` if the bytes end before it does.
+/// Decodes a message of at most `length_max` bytes. Returns `None` if it is incomplete.
 pub(crate) fn get_message(mut bytes: &[u8], length_max: usize) -> Result<Option<&[u8]>, HelloError> {
     let length = match Decoder::default().next(&mut bytes)? {
         None => return Ok(None),

@@ -1,4 +1,4 @@
-//! The reading half of a channel, as its handle uses it.
+//! The operations on the reading half of a channel.
 
 use std::task::{Context, Poll};
 
@@ -26,7 +26,7 @@ impl Mux {
         let read = incoming.take(buffer, limit);
         if read > 0 {
             incoming.ungranted += u32::try_from(read).expect("no more than a window was unread");
-            let has_notice = incoming.has_credit_to_tell(self.ours.channel_window);
+            let has_notice = incoming.has_credit_to_grant(self.ours.channel_window);
             self.inbox.released(read);
             if has_notice {
                 self.notify(id);
@@ -74,8 +74,8 @@ impl Mux {
 // === impl ReadHalf ===
 
 impl ReadHalf {
-    /// Whether the peer should hear of new credit: in steps of half a window.
-    pub(super) fn has_credit_to_tell(&self, window: u32) -> bool {
+    /// Whether to send the peer new credit. Credit is granted in steps of half a window.
+    pub(super) fn has_credit_to_grant(&self, window: u32) -> bool {
         let is_read = self.end.is_none() && !self.stopped;
         is_read && self.ungranted > 0 && self.ungranted >= window.div_ceil(2)
     }

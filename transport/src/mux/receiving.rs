@@ -1,9 +1,9 @@
-//! What the peer says, and what ends the session because the peer may not say it.
+//! Handles the peer's frames, and closes the session on a protocol violation.
 //!
-//! Every byte and every channel that the peer can make this side hold is allowed before, so that no
-//! order of frames makes it hold more: a channel counts until both sides have ended it, however often
-//! the peer resets one; answers to pings and new credit are numbers, not queues; and frames that say
-//! nothing are refused.
+//! The peer can only make this side hold bytes and channels that were granted in advance, regardless of the
+//! order of its frames. A channel counts against the limit until both sides have closed it, so rapid resets
+//! gain nothing. Ping replies and new credit are counters, not queues. Frames that have no effect are
+//! rejected.
 
 use super::{
     Mux,
@@ -13,15 +13,15 @@ use super::{
 };
 use crate::{CloseCode, ResetCode, SessionClosed, session::REASON_BYTES_MAX};
 
-/// What arrives, and how much may arrive.
+/// The receive state and the session's receive window.
 #[derive(Debug)]
 pub(super) struct Inbox {
     decoder: Decoder,
-    /// The frame whose payload arrives now.
+    /// The frame whose payload is being received.
     payload: Option<Payload>,
     /// How many more bytes the peer may send, over all channels.
     allowed: u32,
-    /// Bytes that were read or dropped, but for which the peer has not got new room yet.
+    /// Bytes that were read or discarded, but not yet returned to the peer as credit.
     ungranted: u32,
 }
 
@@ -38,19 +38,19 @@ impl Inbox {
         Self { decoder: Decoder::default(), payload: None, allowed: window, ungranted: 0 }
     }
 
-    /// Counts bytes that take no memory any more.
+    /// Records that `bytes` are no longer buffered.
     pub(super) fn released(&mut self, bytes: usize) {
         self.ungranted += u32::try_from(bytes).expect("no more than the window was held");
     }
 
-    /// Whether the peer should hear of new room: in steps of half of what stalled readers leave of
-    /// the window.
-    pub(super) fn has_room_to_tell(&self) -> bool {
+    /// Whether to send the peer new session credit. It is granted in steps of half of the window that stalled
+    /// readers do not occupy.
+    pub(super) fn has_window_to_grant(&self) -> bool {
         self.ungranted > 0 && self.ungranted >= self.allowed
     }
 
     pub(super) fn tell_room(&mut self) -> Option<u32> {
-        self.has_room_to_tell().then(|| {
+        self.has_window_to_grant().then(|| {
             let bytes = std::mem::take(&mut self.ungranted);
             self.allowed += bytes;
             bytes
@@ -61,7 +61,7 @@ impl Inbox {
 // === impl Mux: receiving ===
 
 impl Mux {
-    /// Handles bytes from the peer. A frame that breaks the protocol ends the session.
+    /// Handles bytes from the peer. A frame that violates the protocol closes the session.
     pub(crate) fn receive(&mut self, mut bytes: &[u8]) {
         while self.ended.is_none() && !bytes.is_empty() {
             let received = match self.inbox.payload.take() {
@@ -169,7 +169,7 @@ impl Mux {
         if left > 0 {
             self.inbox.payload = Some(Payload::Reason { code, left, text });
         } else {
-            // It is shown in a terminal.
+            // The reason may be printed to a terminal, so replace control characters.
             let reason = String::from_utf8_lossy(&text).replace(char::is_control, " ");
             self.end(SessionClosed::Peer { code, reason });
         }
@@ -227,8 +227,8 @@ impl Mux {
         Ok(())
     }
 
-    /// Returns the channel that a frame belongs to, or `None` if that channel has ended. The first
-    /// frame of a new channel opens it, and all channels of the peer before it.
+    /// Returns the channel that a frame belongs to, or `None` if that channel is closed. The first frame of a
+    /// new channel opens it, along with all of the peer's channels that have lower ids.
     fn channel_of(&mut self, id: u64) -> Result<Option<&mut ChannelState>, String> {
         let peers = id % 2 != self.role as u64;
         if !peers && id >= self.next {

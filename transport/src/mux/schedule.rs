@@ -1,22 +1,22 @@
-//! Decides which channel sends next: by priority, and in turns.
+//! Decides which channel sends next: by priority, then round-robin.
 //!
-//! Channels of one priority take turns, each with a few bytes. A channel that had nothing to send
-//! goes before those that have been sending, so that a small call does not wait behind bulk. It gets
-//! that place again only after everybody else had a turn. Now and then the lowest priority has a turn,
-//! so that nobody waits for ever.
+//! Channels of the same priority take turns of a limited number of bytes. A previously idle channel goes
+//! ahead of those that have been sending, so a small call does not wait behind a bulk transfer. It can jump
+//! the queue again only after all other channels have had a turn. The lowest priority gets an occasional turn
+//! to prevent starvation.
 
 use std::collections::VecDeque;
 
-/// How many priorities are kept although no channel has them.
+/// The number of priority levels above which empty levels are removed.
 const LEVELS_KEPT: usize = 4;
 
-/// One of this many turns is for the lowest priority that has something to send.
+/// One in this many turns goes to the lowest priority that has data to send.
 const TURNS_FOR_THE_LAST: u32 = 8;
 
-/// The channels that have something to send, each once.
+/// The channels that have data to send. Each appears at most once.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// The highest priority first. There are few.
+    /// The priority levels, highest first. There are only a few.
     levels: Vec<Level>,
     turns: u32,
 }
@@ -24,7 +24,7 @@ pub(super) struct Schedule {
 #[derive(Debug)]
 struct Level {
     priority: i32,
-    /// Channels that had nothing to send before.
+    /// Channels that were previously idle.
     fresh: VecDeque<u64>,
     /// Channels that have had a turn.
     served: VecDeque<u64>,
@@ -40,7 +40,7 @@ pub(super) struct Turn {
 // === impl Schedule ===
 
 impl Schedule {
-    /// Adds a channel that had nothing to send.
+    /// Adds a previously idle channel.
     pub(super) fn add(&mut self, channel: u64, priority: i32) {
         self.level(priority).fresh.push_back(channel);
     }
@@ -67,7 +67,7 @@ impl Schedule {
         let place = match self.levels.binary_search_by(|level| priority.cmp(&level.priority)) {
             Ok(place) => place,
             Err(_absent) => {
-                // A program may set any number of priorities, one after the other.
+                // Remove empty levels, because a program may use any number of priorities over time.
                 if self.levels.len() >= LEVELS_KEPT {
                     self.levels.retain(|level| !level.is_empty());
                 }
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn priorities_come_first_and_then_those_that_had_nothing_to_send() {
+    fn priorities_come_first_and_then_previously_idle_channels() {
         let mut schedule = Schedule::default();
         schedule.add_again(0, 0);
         schedule.add_again(2, 0);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn priorities_that_nobody_has_any_more_take_no_room() {
+    fn unused_priority_levels_are_removed() {
         let mut schedule = Schedule::default();
         for priority in (0..1000).map(|n: i32| (n * 7919) % 1000) {
             schedule.add(0, priority);

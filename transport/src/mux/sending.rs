@@ -1,4 +1,4 @@
-//! What a side sends, and in which order: first short notices, then the bytes of channels in turns.
+//! Produces a side's output: short control frames (notices) first, then channel data in turns.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -10,39 +10,40 @@ use super::{
 };
 use crate::CloseCode;
 
-/// How many bytes a channel sends before the next one has its turn.
+/// Maximum number of bytes that a channel sends in one turn.
 pub(super) const TURN_BYTES: usize = 16 << 10;
 
-/// What waits to be sent.
+/// The pending output and the session's send window.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    /// Channels that have bytes to send, or the end of them.
+    /// Channels that have data or an end of stream to send.
     pub(super) schedule: Schedule,
     /// Channels that have a notice to send: new credit, a stop or a reset.
     pub(super) notices: VecDeque<u64>,
-    /// How many bytes were written and not taken, over all channels, and how many there may be.
+    /// The number of unsent bytes across all channels, and its limit.
     pub(super) queued: usize,
     pub(super) queued_max: usize,
-    /// How many more bytes the peer has room for, over all channels.
+    /// How many more bytes the peer allows us to send, across all channels.
     pub(super) credit: u32,
-    /// Channels whose writers wait for `queued` or `credit`.
+    /// Channels whose writers are blocked on `queued` or `credit`.
     pub(super) blocked: BTreeSet<u64>,
     pub(super) pings: Pings,
     pub(super) close: Option<(CloseCode, String)>,
 }
 
-/// Questions whether the peer lives, and has everything that was sent before.
+/// Ping state. A reply shows that the peer is alive and has received everything sent before the ping.
 #[derive(Debug, Default)]
 pub(super) struct Pings {
-    /// Whether a ping is to be sent.
+    /// Whether a ping needs to be sent.
     pub(super) is_due: bool,
     /// The number of the last ping that was sent.
     pub(super) sent: u64,
     /// The number of the last ping that was answered.
     pub(super) answered: u64,
-    /// The number of the peer's last ping, which is to be answered.
+    /// The number of the peer's last ping, if we still have to reply.
     pub(super) unanswered: Option<u64>,
-    /// Pings whose answer means that a channel was delivered, with these channels.
+    /// Pairs of a ping number and a channel, where the reply to the ping confirms that the channel was
+    /// delivered.
     pub(super) deliveries: BTreeSet<(u64, u64)>,
 }
 
@@ -62,14 +63,14 @@ impl Outbox {
         }
     }
 
-    /// How many bytes the session has room for, on a channel that has `queued` bytes. Each channel may
-    /// always queue one turn, or a few bulk channels would keep all others out of the schedule.
+    /// How many bytes the session accepts from a channel that already has `queued` bytes. Every channel may
+    /// always queue one turn; otherwise a few bulk channels would keep all others out of the schedule.
     pub(super) fn room(&self, queued: usize) -> usize {
         let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
         self.queued_max.saturating_sub(self.queued).max(TURN_BYTES.saturating_sub(queued)).min(credit)
     }
 
-    /// Takes back bytes that were written and will not be sent.
+    /// Releases the capacity and credit of queued bytes that will not be sent.
     pub(super) fn take_back(&mut self, bytes: usize) {
         self.queued -= bytes;
         self.credit += u32::try_from(bytes).expect("it was taken off the credit");
@@ -85,13 +86,13 @@ impl Outbox {
 // === impl Pings ===
 
 impl Pings {
-    /// Asks the peer once more, and returns the number of the question.
+    /// Schedules a ping, and returns its number.
     pub(super) fn ask(&mut self) -> u64 {
         self.is_due = true;
         self.sent + 1
     }
 
-    /// Asks whether the peer has everything that was sent on a channel.
+    /// Schedules a ping to confirm that the peer has received everything sent on a channel.
     pub(super) fn ask_for_delivery(&mut self, channel: u64) -> Delivery {
         let number = self.ask();
         self.deliveries.insert((number, channel));
@@ -102,7 +103,7 @@ impl Pings {
 // === impl Mux: sending ===
 
 impl Mux {
-    /// Whether [`take`](Self::take) has something to give.
+    /// Whether [`take`](Self::take) would produce output.
     #[inline]
     pub(crate) fn has_output(&self) -> bool {
         let outbox = &self.outbox;
@@ -111,10 +112,10 @@ impl Mux {
             || outbox.pings.unanswered.is_some()
             || !outbox.notices.is_empty()
             || !outbox.schedule.is_empty()
-            || self.inbox.has_room_to_tell()
+            || self.inbox.has_window_to_grant()
     }
 
-    /// Asks whether the peer lives. Returns the number that the answer will have.
+    /// Schedules a liveness ping. Returns the number that the reply will carry.
     pub(crate) fn ping(&mut self) -> u64 {
         if self.ended.is_none() { self.outbox.pings.ask() } else { 0 }
     }
@@ -124,7 +125,7 @@ impl Mux {
         self.outbox.pings.answered
     }
 
-    /// Moves what is to be sent next into `batch`: about `limit` bytes, or less if there is no more.
+    /// Moves up to about `limit` bytes of pending output into `batch`.
     pub(crate) fn take(&mut self, batch: &mut Batch, limit: usize) {
         if !self.has_output() {
             return;
@@ -145,7 +146,7 @@ impl Mux {
         while let Some(id) = self.outbox.notices.pop_front() {
             self.take_notices(id, batch);
         }
-        // A ping asks for everything that earlier batches had, so it goes before the rest.
+        // A ping confirms only the data of earlier batches, so it goes first.
         if std::mem::take(&mut self.outbox.pings.is_due) {
             self.outbox.pings.sent += 1;
             batch.put_header(Header::Ping { number: self.outbox.pings.sent });
@@ -167,7 +168,7 @@ impl Mux {
         if let Some(code) = incoming.stop.take().filter(|_| incoming.end.is_none()) {
             batch.put_header(Header::Stop { channel: id, code });
         }
-        if incoming.has_credit_to_tell(self.ours.channel_window) {
+        if incoming.has_credit_to_grant(self.ours.channel_window) {
             let bytes = std::mem::take(&mut incoming.ungranted);
             incoming.allowed += bytes;
             batch.put_header(Header::Credit { channel: id, bytes });
@@ -200,14 +201,14 @@ impl Mux {
             }
             self.direction_ended(id);
         } else if outgoing.queued > 0 || is_fresh {
-            // A channel that has sent everything keeps a place behind the others, too. Otherwise one
-            // that sends a little again and again would never let them have a turn.
+            // Requeue the channel even if it has sent everything. Otherwise a channel that repeatedly sends a
+            // little would always count as previously idle, and starve the others.
             outgoing.is_scheduled = true;
             self.outbox.schedule.add_again(id, outgoing.priority);
         }
     }
 
-    /// Wakes the writers that wait for room in the session, if there is some again.
+    /// Wakes the writers that are blocked on session capacity, if capacity is available.
     #[inline]
     pub(super) fn unblock(&mut self) {
         let outbox = &self.outbox;
@@ -225,7 +226,7 @@ impl Mux {
         }
     }
 
-    /// Lets a channel send its bytes when it has its turn.
+    /// Adds a channel to the send schedule.
     pub(super) fn schedule(&mut self, id: u64) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         if !std::mem::replace(&mut channel.outgoing.is_scheduled, true) {
@@ -233,7 +234,7 @@ impl Mux {
         }
     }
 
-    /// Lets a channel send its notices.
+    /// Queues a channel to send its notices.
     pub(super) fn notify(&mut self, id: u64) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         if !std::mem::replace(&mut channel.has_notice, true) {

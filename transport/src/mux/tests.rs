@@ -1,4 +1,4 @@
-//! How one side of a session handles what its handles and its peer do, allowed or not.
+//! Tests of the multiplexer, with both valid and invalid peer behaviour.
 
 use std::task::{Context, Poll, Waker};
 
@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::{frame::Header, *};
 use crate::{ReadError, ResetCode, WriteError};
 
-/// Two sides, between which bytes are delivered at once.
+/// Two connected sides with immediate delivery.
 struct Pair {
     dialer: Mux,
     acceptor: Mux,
@@ -51,7 +51,7 @@ fn open(mux: &mut Mux) -> Option<u64> {
     }
 }
 
-/// Writes as much as there is room for, and returns the rest.
+/// Writes as much as flow control allows, and returns the rest.
 fn write(mux: &mut Mux, id: u64, bytes: impl Into<Bytes>) -> Bytes {
     let mut bytes = bytes.into();
     while !bytes.is_empty() && mux.poll_write(id, &cx(), &mut bytes) == Poll::Ready(Ok(())) {}
@@ -74,7 +74,7 @@ fn bytes_of(headers: &[Header]) -> BytesMut {
     out
 }
 
-/// The headers of the data that a side sends next, without the data.
+/// Takes a side's next output, and returns the headers of its data frames.
 fn data_sent(mux: &mut Mux, limit: usize) -> Vec<(u64, u64)> {
     let mut batch = Batch::default();
     mux.take(&mut batch, limit);
@@ -134,7 +134,7 @@ fn stalled_readers_that_hold_most_of_the_session_leave_the_rest_to_others() {
 }
 
 #[test]
-fn what_nobody_will_read_gives_its_window_back() {
+fn discarded_data_releases_its_window() {
     let allowed = Allowed { channel_window: 8, session_window: 16, channels_max: 2 };
     let mut pair = pair(allowed);
     for round in 0..100 {
@@ -147,7 +147,7 @@ fn what_nobody_will_read_gives_its_window_back() {
         pair.exchange();
         assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(id)));
         if round % 3 == 1 {
-            // Given up by the reader, after it has arrived.
+            // Dropped by the reader after it has arrived.
             drop_both(&mut pair.acceptor, id);
             pair.exchange();
         }
@@ -159,7 +159,7 @@ fn what_nobody_will_read_gives_its_window_back() {
 }
 
 #[test]
-fn a_stalled_reader_stops_nobody_else() {
+fn a_stalled_reader_blocks_no_other_channel() {
     let allowed = Allowed { channel_window: 1000, session_window: 3000, channels_max: 9 };
     let mut pair = pair(allowed);
     let [stalled, other] = [(); 2].map(|()| open(&mut pair.dialer).unwrap());
@@ -185,7 +185,7 @@ fn a_writer_that_waits_for_the_session_is_woken_when_there_is_room() {
     assert!(write(&mut dialer, second, "x").is_empty());
 }
 
-// === who sends first ===
+// === send order ===
 
 #[test]
 fn a_small_write_goes_before_the_rest_of_a_large_one() {
@@ -356,8 +356,8 @@ fn more_than_the_window_of_the_session_is_refused() {
     assert!(ended.contains("more data than the window of the session"), "{ended}");
 }
 
-/// A peer that opens channels and gives them up at once costs no more than the channels that it may
-/// have, whether the node keeps up with it or not.
+/// A peer that opens channels and immediately resets them uses no more than its channel limit, whether or not
+/// the node keeps up.
 #[test]
 fn a_million_hostile_opens_stay_within_the_bounds() {
     let allowed = Allowed { channels_max: 100, ..LARGE };
@@ -397,8 +397,8 @@ fn a_flood_of_pings_gets_one_answer() {
 }
 
 proptest::proptest! {
-    /// Whatever a peer sends, a side accepts it or ends the session, and never holds more than it has
-    /// allowed.
+    /// For any input from the peer, a side either accepts it or closes the session, and never buffers more
+    /// than its limits.
     #[test]
     fn no_peer_breaks_a_side(frames in proptest::collection::vec((1..12_u8, 0..6_u8, 0..10_u8), 0..64)) {
         let mut acceptor = pair(SMALL).acceptor;
@@ -411,7 +411,7 @@ proptest::proptest! {
         }
     }
 
-    /// Whatever the order of writes, reads and batches, every stream arrives whole.
+    /// Every stream arrives complete, for any order of writes, reads and batches.
     #[test]
     fn streams_arrive_whole(
         steps in proptest::collection::vec((0..4_usize, 1..40_usize, 1..30_usize), 1..200),

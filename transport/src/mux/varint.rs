@@ -1,15 +1,15 @@
-//! Numbers of one to ten bytes, as in Protobuf: seven bits in each byte, the lowest first.
+//! Protobuf-style varints of one to ten bytes: seven bits per byte, least significant first.
 
 use bytes::BufMut;
 
-/// The longest number, in bytes.
+/// Maximum length of a varint, in bytes.
 const LONGEST: usize = 10;
 
-/// The bytes are no number: it has more than 64 bits, or a shorter form.
+/// The varint is invalid: it has more than 64 bits, or is not minimally encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct NoNumber;
+pub(super) struct InvalidVarint;
 
-/// A value that was read from bytes, and the offset of the first byte behind it.
+/// A decoded value, and the offset of the first byte after it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Decoded<T> {
     pub(crate) value: T,
@@ -24,20 +24,20 @@ pub(super) fn put(out: &mut impl BufMut, mut number: u64) {
     out.put_u8(number.to_le_bytes()[0]);
 }
 
-/// Reads a number at the front of `bytes`, and returns it with its length. `None` if the bytes end
-/// before it does.
-pub(super) fn get(bytes: &[u8]) -> Result<Option<Decoded<u64>>, NoNumber> {
+/// Decodes the varint at the front of `bytes`, and returns it with its length. Returns `None` if it is
+/// incomplete.
+pub(super) fn get(bytes: &[u8]) -> Result<Option<Decoded<u64>>, InvalidVarint> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(LONGEST).enumerate() {
         let bits = u64::from(byte & 0x7f);
         if at == LONGEST - 1 && *byte > 1 {
-            return Err(NoNumber);
+            return Err(InvalidVarint);
         }
         number |= bits << (7 * at);
         if byte & 0x80 == 0 {
             let is_longer_than_needed = at > 0 && *byte == 0;
             return if is_longer_than_needed {
-                Err(NoNumber)
+                Err(InvalidVarint)
             } else {
                 Ok(Some(Decoded { value: number, end: at + 1 }))
             };
@@ -66,15 +66,15 @@ mod tests {
 
     #[test]
     fn a_number_has_one_form_and_64_bits() {
-        assert_eq!(get(&[0x80, 0]), Err(NoNumber));
-        assert_eq!(get(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]), Err(NoNumber));
-        assert_eq!(get(&[0x80; 10]), Err(NoNumber));
+        assert_eq!(get(&[0x80, 0]), Err(InvalidVarint));
+        assert_eq!(get(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]), Err(InvalidVarint));
+        assert_eq!(get(&[0x80; 10]), Err(InvalidVarint));
         assert_eq!(get(&[0x80; 9]), Ok(None));
     }
 
     proptest::proptest! {
         #[test]
-        fn any_number_survives_its_bytes(number: u64, more: Vec<u8>) {
+        fn any_number_round_trips(number: u64, more: Vec<u8>) {
             let bytes = bytes(number);
             assert_eq!(get(&[&bytes[..], &more].concat()), Ok(Some(Decoded { value: number, end: bytes.len() })));
             assert_eq!(get(&bytes[..bytes.len() - 1]), Ok(None));

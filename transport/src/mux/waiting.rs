@@ -1,19 +1,19 @@
-//! Tasks that wait for the same thing.
+//! A set of tasks waiting for the same event.
 
 use std::{
     collections::BTreeMap,
     task::{Poll, Waker},
 };
 
-/// The tasks, in the order in which they began to wait.
+/// The wakers, in the order in which their tasks started waiting.
 #[derive(Debug, Default)]
 pub(super) struct Waiting(BTreeMap<WaitId, Waker>);
 
-/// Tells the waits of a session apart. A task may have several waits, and give up one of them.
+/// Identifies one waiter within a session. A task may have several waiters, and cancel them individually.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WaitId(pub(super) u64);
 
-/// A wait, and the waker of its task.
+/// A waiter's id and its task's waker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter<'a> {
     pub(super) id: WaitId,
@@ -41,7 +41,7 @@ impl Waiting {
 
 #[cfg(any(test, feature = "__fuzzing"))]
 impl Waiter<'static> {
-    /// A wait that wakes no task.
+    /// A waiter with a no-op waker.
     pub(super) fn idle() -> Self {
         Self { id: WaitId::default(), waker: Waker::noop() }
     }

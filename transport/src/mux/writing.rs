@@ -1,4 +1,4 @@
-//! The writing half of a channel, as its handle uses it.
+//! The operations on the writing half of a channel.
 
 use std::task::{Context, Poll};
 
@@ -60,7 +60,7 @@ impl Mux {
 
     pub(crate) fn reset(&mut self, id: u64, code: ResetCode) {
         let channel = self.channels.get_mut(&id).filter(|channel| channel.outgoing.end == WriteEnd::Open);
-        // A stream that has ended stays as it is.
+        // Leave a stream that has already ended unchanged.
         let Some(channel) = channel else { return };
         if self.ended.is_some() {
             channel.outgoing.end = WriteEnd::Sent;
@@ -88,7 +88,7 @@ impl Mux {
         }
     }
 
-    /// Ready once the peer has everything up to the end, or never will.
+    /// Ready once the peer has received the whole stream, or delivery has become impossible.
     pub(crate) fn poll_delivered(&mut self, id: u64, cx: &Context<'_>) -> Poll<()> {
         let Some(channel) = self.channels.get_mut(&id).filter(|_| self.ended.is_none()) else {
             return Poll::Ready(());

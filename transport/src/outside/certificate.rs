@@ -1,4 +1,4 @@
-//! The certificate that a port presents to programs outside of the mesh.
+//! The certificate that a port presents to external clients.
 
 use std::{
     fmt,
@@ -20,35 +20,35 @@ use crate::{
     tls::Verdict,
 };
 
-/// A certificate with its key. Cheap to clone.
+/// A server certificate and its key, for a port that serves external clients. Cheap to clone.
 #[derive(Clone)]
 pub struct PortCertificate(Arc<SingleCertAndKey>);
 
-/// A connection whose handshake is complete.
+/// A connection that has completed its TLS handshake.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct SecuredStream {
-    /// The bytes inside of TLS.
+    /// The decrypted byte stream.
     pub stream: VisitorStream,
-    /// Who the client is, if it has presented a certificate of the mesh.
+    /// The client's identity, if it presented a mesh certificate.
     pub peer: Option<PeerIdentity>,
 }
 
 impl PortCertificate {
-    /// A certificate with those between it and its authority, and its private key, both as PEM.
+    /// Parses a certificate (followed by any intermediate certificates) and its private key from PEM.
     ///
     /// # Errors
-    /// A text has no certificate or no key, or the two do not belong together.
+    /// The certificate or key is missing, or they do not match.
     pub fn from_pem(chain: &str, key: &str) -> io::Result<Self> {
-        let key = pem_private_key(key).ok_or_else(|| invalid("the key is no private key as PEM"))?;
+        let key = pem_private_key(key).ok_or_else(|| invalid("the key is not a PEM private key"))?;
         Self::new(pem_certificates(chain), key)
     }
 
-    /// A self-signed certificate for the name `localhost`, in two files as DER. Makes both files if the
-    /// certificate is missing. Clients trust the file of the certificate.
+    /// Loads a self-signed certificate for `localhost` and its key from two DER files. Creates both files if
+    /// the certificate is missing. Configure clients to trust the certificate file.
     ///
     /// # Errors
-    /// A file cannot be read or written, or the two do not belong together.
+    /// A file cannot be read or written, or the certificate and key do not match.
     pub fn self_signed(certificate: &Path, key: &Path) -> io::Result<Self> {
         if !certificate.try_exists()? {
             let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
@@ -64,18 +64,18 @@ impl PortCertificate {
         Self::new(vec![fs::read(certificate)?.into()], key)
     }
 
-    /// A new self-signed certificate for the name `localhost`, for clients that check no certificate.
+    /// Generates a self-signed certificate for `localhost`, for clients that do not verify certificates.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The OS provides no random numbers.
     pub fn throwaway() -> io::Result<Self> {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(invalid)?;
         Self::new(vec![made.cert.der().clone()], key)
     }
 
-    /// Makes the handshake of TLS 1.3 as a server. `mesh` verifies the client's certificate, if the client
-    /// has one. There is no time limit.
+    /// Performs a TLS 1.3 server handshake. `mesh` verifies the client's certificate, if it presents one.
+    /// There is no timeout.
     ///
     /// # Errors
     /// The handshake failed.
@@ -92,7 +92,7 @@ impl PortCertificate {
 
     fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> io::Result<Self> {
         if chain.is_empty() {
-            return Err(invalid("the certificate is no certificate as PEM"));
+            return Err(invalid("the certificate is not a PEM certificate"));
         }
         let certified = CertifiedKey::from_der(chain, key, &default_provider());
         let certified = certified.map_err(|error| {
@@ -102,7 +102,7 @@ impl PortCertificate {
     }
 }
 
-/// The member of the mesh that a complete handshake has proven.
+/// Returns the mesh member that a completed handshake authenticated, if any.
 pub(crate) fn proven(verdict: &Verdict) -> Option<PeerIdentity> {
     verdict.get()?.as_ref().ok().cloned()
 }

@@ -1,4 +1,4 @@
-//! TLS to a server outside of the mesh, whose certificate is checked by the rules of the web.
+//! TLS connections to external servers, verified with the Web PKI.
 
 use std::{io, sync::Arc};
 
@@ -9,26 +9,26 @@ use tokio_rustls::TlsConnector;
 
 use crate::{VisitorStream, identity::pem_certificates, websocket::tls};
 
-/// Makes the handshakes of TLS 1.3 or 1.2 with servers outside of the mesh. Cheap to clone. Needs the
-/// feature `websocket`, which has the public authorities.
+/// A TLS 1.3 and 1.2 client for external servers. Cheap to clone. Requires the `websocket` feature, which
+/// provides the public root certificates.
 #[derive(Clone, Debug)]
 pub struct WebConnector(Arc<ClientConfig>);
 
 impl WebConnector {
-    /// A connector that asks for `protocol` by ALPN. It trusts `authorities`, as PEM, or else the public
-    /// authorities, as Mozilla lists them.
+    /// Creates a connector that requests `protocol` with ALPN. It trusts the PEM certificates in
+    /// `authorities` if given, and Mozilla's public root certificates otherwise.
     ///
     /// # Errors
-    /// The text has no certificates of authorities.
+    /// `authorities` contains no CA certificates.
     pub fn new(authorities: Option<&str>, protocol: &str) -> io::Result<Self> {
         if authorities.is_some_and(|pem| pem_certificates(pem).is_empty()) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "there is no certificate as PEM"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the PEM has no certificate"));
         }
         tls::client(authorities, protocol.as_bytes()).map(Self).map_err(io::Error::other)
     }
 
-    /// Makes the handshake with a server that has to prove the name or the address `host`. There is no time
-    /// limit.
+    /// Performs the handshake, verifying that the server's certificate is valid for the name or IP address
+    /// `host`. There is no timeout.
     ///
     /// # Errors
     /// The handshake failed.

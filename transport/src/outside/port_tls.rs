@@ -1,4 +1,4 @@
-//! What a port presents in a handshake, and whose certificates it takes.
+//! The TLS configuration of a port: its certificate, and the client certificates that it accepts.
 
 use std::{io, sync::Arc};
 
@@ -13,20 +13,20 @@ use crate::{
     tls::{HandshakeSetup, Tls, Verdict},
 };
 
-/// The TLS 1.3 of a port.
+/// The TLS 1.3 configuration of a port for external clients.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum PortTls {
-    /// The port presents the node's certificate. A client may present a certificate of the mesh.
+    /// The port presents the node's certificate. A client may present a mesh certificate.
     Mesh(Credentials),
-    /// The port presents a certificate of its own. A client may present a certificate of the mesh.
+    /// The port presents its own certificate. A client may present a mesh certificate.
     Own(PortCertificate, Credentials),
-    /// The port belongs to no mesh, and asks for no certificate.
+    /// The port belongs to no mesh, and does not request a client certificate.
     Alone(PortCertificate),
 }
 
 impl PortTls {
-    /// Makes the handshake as a server. There is no time limit.
+    /// Performs the server handshake. There is no timeout.
     ///
     /// # Errors
     /// The handshake failed.

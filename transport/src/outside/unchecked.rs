@@ -1,4 +1,4 @@
-//! TLS to a server on this host, whose certificate is not checked.
+//! TLS connections to a local server, without certificate verification.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::crypto::default_provider;
 
-/// Takes every certificate and every signature, also those of keys that are too short for rustls.
+/// Accepts every certificate and signature, even from keys that are too short for rustls.
 #[derive(Debug)]
 struct Unchecked;
 
-/// The configuration of a client that asks for `protocol`. It is as safe as plaintext.
+/// Builds a client configuration that requests `protocol` with ALPN. It is no more secure than plaintext.
 pub(crate) fn client(protocol: &[u8]) -> Result<ClientConfig, Error> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])?

@@ -1,4 +1,4 @@
-//! A Unix socket for programs outside of the mesh.
+//! A Unix socket for external clients.
 
 use std::{io, path::Path};
 
@@ -6,26 +6,26 @@ use tokio::net::UnixStream;
 
 use crate::stream::unix::{ListeningSocket, listen};
 
-/// How many connections may wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const WAITING: usize = 256;
 
-/// A Unix socket for processes of our own user. Dropping it removes its file.
+/// A listening Unix socket for processes of the same user. Dropping it removes its file.
 #[derive(Debug)]
 pub struct UnixPort(ListeningSocket);
 
 impl UnixPort {
-    /// Listens on `path`. A socket that a dead process has left there is replaced.
+    /// Listens on `path`, replacing a stale socket left by a dead process.
     ///
     /// # Errors
-    /// A living process listens there, or the system refuses the path.
+    /// Another process is listening on the path, or the OS rejects the path.
     pub fn bind(path: &Path) -> io::Result<Self> {
         listen(path, WAITING).map(Self)
     }
 
-    /// The next connection.
+    /// Accepts the next connection.
     ///
     /// # Errors
-    /// The system could not accept it.
+    /// The OS failed to accept the connection.
     ///
     /// # Cancel safety
     /// Cancel safe.

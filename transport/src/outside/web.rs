@@ -1,4 +1,4 @@
-//! TLS for a port that speaks HTTP/2 and HTTP/1.1 to programs outside of the mesh.
+//! TLS for a port that serves HTTP/2 and HTTP/1.1 to external clients.
 
 use std::{io, sync::Arc};
 
@@ -11,11 +11,12 @@ use crate::{
     tls::{HandshakeSetup, Tls},
 };
 
-/// Makes the handshake of TLS 1.3 as a web server that offers `h2` and `http/1.1` (ALPN). `mesh` verifies the
-/// client's certificate, if the client has one. There is no time limit.
+/// Performs a TLS 1.3 server handshake that offers `h2` and `http/1.1` with ALPN. `mesh` verifies the
+/// client's certificate, if it presents one. There is no timeout.
 ///
-/// Without a `certificate`, the port presents that of `mesh`. Its key is Ed25519, which browsers do not take,
-/// and it names the node by its common name and its SPIFFE id, not by a host name.
+/// Without a `certificate`, the port presents the certificate in `mesh`. That certificate has an Ed25519 key,
+/// which browsers do not accept, and identifies the node by common name and SPIFFE id rather than by host
+/// name.
 ///
 /// # Errors
 /// The handshake failed.

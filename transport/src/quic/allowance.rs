@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
 
-/// How many channels a peer may have open when a session begins.
+/// The peer's channel limit at the start of a session.
 const CHANNELS_FIRST: u32 = 64;
 
 /// Counts the channels that the peer has opened in one session.
@@ -29,13 +29,13 @@ struct Usage {
 #[derive(Debug)]
 pub(super) struct AcceptedChannel(Arc<Allowance>);
 
-/// How many channels a peer may have open at first.
+/// Returns the peer's initial channel limit.
 pub(super) fn initial_limit(channels_max: u32) -> u32 {
     channels_max.min(CHANNELS_FIRST)
 }
 
 impl Allowance {
-    /// The allowance of a new session.
+    /// Creates the allowance for a new session.
     pub(super) fn new(channels_max: u32) -> Self {
         Self { open: Mutex::new(Usage { channels: 0, allowed: initial_limit(channels_max) }), channels_max }
     }

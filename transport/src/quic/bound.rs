@@ -1,4 +1,4 @@
-//! What the listener, the dialer and the sessions of one endpoint share.
+//! State shared by the listener, the dialer and the sessions of one endpoint.
 
 use std::{
     fmt,
@@ -25,12 +25,12 @@ pub(super) struct BoundSocket {
     pub(super) accepting: Option<ServerConfig>,
     /// Cancelled when the listener is closed.
     pub(super) listening: CancellationToken,
-    /// Whether hosts without a certificate may ask for one.
+    /// Whether joining hosts may request a certificate.
     pub(super) admits_newcomers: AtomicBool,
 }
 
-/// Converts a socket address to the form that people write. A socket that serves both families
-/// reports IPv4 peers as mapped IPv6 addresses.
+/// Converts a socket address to its canonical form. A dual-stack socket reports IPv4 peers as IPv4-mapped
+/// IPv6 addresses.
 pub(super) fn address(mut socket: SocketAddr) -> Address {
     socket.set_ip(socket.ip().to_canonical());
     Address::quic(socket)

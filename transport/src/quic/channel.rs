@@ -1,4 +1,4 @@
-//! The two halves of a QUIC stream as the two halves of a channel.
+//! Adapts the two halves of a QUIC stream to the two halves of a channel.
 
 use std::{
     io,
@@ -21,7 +21,7 @@ const READ_ROOM: std::ops::RangeInclusive<usize> = 512..=64 * 1024;
 pub(super) struct QuicReader {
     stream: RecvStream,
     connection: Arc<SharedConnection>,
-    /// Held while the stream is open, so that the channel counts.
+    /// Held while the stream is open, so that the channel counts against the peer's limit.
     _accepted: Option<Arc<AcceptedChannel>>,
     /// How much to reserve for the next read.
     room: usize,
@@ -37,7 +37,7 @@ enum ReadEnd {
 pub(super) struct QuicWriter {
     stream: SendStream,
     connection: Arc<SharedConnection>,
-    /// Held while the stream is open, so that the channel counts.
+    /// Held while the stream is open, so that the channel counts against the peer's limit.
     _accepted: Option<Arc<AcceptedChannel>>,
     /// Whether we have neither finished nor reset the stream.
     open: bool,
@@ -106,7 +106,7 @@ impl RawReader for QuicReader {
     fn stop(&mut self, code: ResetCode) {
         if self.end.is_none() {
             self.end = Some(ReadEnd::Failed(ReadError::Stopped));
-            // This fails only if the stream has already ended. Then the peer need not be told.
+            // This fails only if the stream has already ended, in which case the peer needs no notification.
             drop(self.stream.stop(code.0.into()));
         }
     }
@@ -150,7 +150,7 @@ impl RawWriter for QuicWriter {
         if !std::mem::take(&mut self.open) {
             return;
         }
-        // This fails only if the stream has already ended. Then there is nothing to abandon.
+        // This fails only if the stream has already ended, in which case there is nothing to reset.
         drop(self.stream.reset(code.0.into()));
     }
 
@@ -188,7 +188,7 @@ impl RawWriter for QuicWriter {
 
 impl Drop for QuicWriter {
     fn drop(&mut self) {
-        // On drop, quinn would finish the stream, and a cut stream would look complete.
+        // On drop, quinn would finish the stream, and a truncated stream would look complete.
         self.reset(ResetCode::DROPPED);
     }
 }

@@ -12,11 +12,11 @@ const MTU_MIN: u16 = 1200;
 /// Upper limit of `mtu_max`, enforced by `validate`. With larger packets, a GSO batch exceeds the largest UDP
 /// datagram, and throughput drops.
 const MTU_MAX: u16 = 6500;
-/// How many bytes an incoming peer may send until we have accepted its certificate. From then on,
-/// `session_window` is the limit.
+/// Maximum number of bytes that an incoming peer may send before we accept its certificate. After that,
+/// `session_window` applies.
 const UNPROVEN_BYTES_MAX: u32 = 64 << 10;
-/// How long the peer may hold back an acknowledgement while fewer than `unacknowledged_packets` wait for
-/// one. The end of a stream waits for its acknowledgement, and so does a drain.
+/// Maximum time for which the peer may delay an acknowledgement while fewer than `unacknowledged_packets` are
+/// outstanding. Closing a stream waits for its acknowledgement, and so does a drain.
 const ACKNOWLEDGEMENT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The settings of a [`QuicEndpoint`](super::QuicEndpoint). Start from a preset and change what you
@@ -31,72 +31,68 @@ const ACKNOWLEDGEMENT_DELAY_MAX: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuicConfig {
-    /// A session ends if nothing is received for this long. Default 5 s (local 1 s, wan 30 s). The
-    /// smaller value of both sides applies. After a peer is killed, it can take up to one
-    /// `keep_alive` longer to notice. This also limits a dial that nobody answers. Cost of a small
-    /// value: false alarms on a bad network.
+    /// A session closes if nothing is received for this long. Default 5 s (local 1 s, wan 30 s). The smaller
+    /// of the two sides' values applies. Detecting a killed peer can take up to one `keep_alive` longer. This
+    /// also limits a dial that gets no response. Cost of a small value: false positives on a bad network.
     pub idle_timeout: Duration,
-    /// The longest time for which a session sends nothing. Default 1.5 s (local 300 ms, wan 9 s).
-    /// At most half of `idle_timeout`. Cost: one packet of about 40 bytes each way, per interval
-    /// and idle session.
+    /// The keep-alive interval: the longest time for which a session sends nothing. Default 1.5 s (local 300
+    /// ms, wan 9 s). At most half of `idle_timeout`. Cost: one packet of about 40 bytes each way, per
+    /// interval and idle session.
     pub keep_alive: Duration,
-    /// A handshake that takes longer fails, on either side. The lookup of a host name before the
-    /// handshake has the same limit. Default 5 s (wan 10 s).
+    /// The time limit for a handshake, on either side. The DNS lookup before the handshake has the same
+    /// limit. Default 5 s (wan 10 s).
     pub handshake_timeout: Duration,
-    /// How many channels the peer may have open at once. Default 4096. Cost: about 1 KiB for each
-    /// open channel. At first the peer may open 64. This limit doubles whenever half of it is in
-    /// use and costs about 100 bytes per channel; a peer that opens many channels at once therefore
-    /// waits for a few round trips.
+    /// Maximum number of channels that the peer may have open at once. Default 4096. Cost: about 1 KiB per
+    /// open channel. The peer's limit starts at 64, doubles whenever half of it is in use, and uses about 100
+    /// bytes per allowed channel. A peer that opens many channels at once therefore waits for a few round
+    /// trips.
     pub channels_max: u32,
-    /// How many bytes of one channel may be in flight or unread. Default 1,250,000 (wan 6,000,000).
-    /// Choose the bandwidth of the path times its round-trip time. If a reader stalls, its writer
-    /// stops at this limit and `send_window`.
+    /// Maximum number of in-flight or unread bytes per channel. Default 1,250,000 (wan 6,000,000). Set it to
+    /// the bandwidth-delay product of the path. If a reader stalls, its writer blocks at this limit and
+    /// `send_window`.
     pub channel_window: u32,
-    /// How many bytes of one session may be in flight or unread, over all channels. Default 64 MiB
-    /// (wan 256 MiB). Cost: the memory that a peer can make us hold. Stalled readers share this
-    /// window, each with up to one `channel_window`. Once they fill it, no channel of the session
-    /// receives anything, so it should be many times `channel_window`; the default is about fifty
-    /// times. Nodes keep the stalled streams of their calls within half of it.
+    /// Maximum number of in-flight or unread bytes across all channels of a session. Default 64 MiB (wan 256
+    /// MiB). Cost: the memory that a peer can make us hold. Each stalled reader occupies up to one
+    /// `channel_window` of this window. Once stalled readers fill it, no channel of the session receives
+    /// anything, so it should be many times `channel_window`; the default is about fifty times. Nodes limit
+    /// the stalled streams of their calls to half of it.
     pub session_window: u32,
-    /// How many bytes of one session may be written but not acknowledged, over all channels.
-    /// Default 8 MiB (wan 32 MiB). When it is full, channels take turns in a reserve of the same size.
-    /// Cost: the memory that a slow peer can make us hold.
+    /// Maximum number of written but unacknowledged bytes across all channels of a session. Default 8 MiB
+    /// (wan 32 MiB). When it is full, channels take turns using a reserve of the same size. Cost: the memory
+    /// that a slow peer can make us hold.
     pub send_window: u64,
-    /// The congestion controller for what this endpoint sends. Default CUBIC (wan BBR).
+    /// The congestion controller for data that this endpoint sends. Default CUBIC (wan BBR).
     pub congestion_control: CongestionControl,
-    /// The largest packet size to try, in bytes of UDP payload: 1200 to 6500. Default 6400, which
-    /// networks with jumbo frames and the loopback interface carry (wan 1452, which fits an Ethernet
-    /// frame). Packets begin at 1200 bytes, and grow to what the path carries and both nodes allow.
-    /// Cost: receive buffers for 2048 packets per endpoint (3 MiB for 1452 bytes, 13 MiB for 6400).
+    /// The upper limit for path MTU discovery, in bytes of UDP payload: 1200 to 6500. Default 6400, which
+    /// suits jumbo frames and the loopback interface (wan 1452, which fits an Ethernet frame). Packets start
+    /// at 1200 bytes, and grow to the largest size that the path and both nodes allow. Cost: receive buffers
+    /// for 2048 packets per endpoint (3 MiB for 1452 bytes, 13 MiB for 6400).
     pub mtu_max: u16,
-    /// How many packets the peer may receive without an acknowledgement: 1 to 10. It acknowledges the
-    /// next one at once. Default 4; with 1, the usual value of QUIC, busy callers make twice as many
-    /// system calls. Cost of a large value: a new session, which may send ten packets at first, can
-    /// wait 5 ms once.
+    /// How many packets the peer may leave unacknowledged: 1 to 10. The next packet triggers an immediate
+    /// acknowledgement. Default 4; with 1, QUIC's usual value, busy callers make twice as many system calls.
+    /// Cost of a large value: a new session, whose initial window is ten packets, can stall once for 5 ms.
     pub unacknowledged_packets: u8,
-    /// The size of the UDP socket's buffer in each direction, in bytes. Default 4 MiB. The system
-    /// may give less (Linux: `net.core.rmem_max` and `wmem_max`). Then a warning is logged, and
-    /// bursts may lose packets.
+    /// The size of the UDP socket's buffer in each direction, in bytes. Default 4 MiB. If the OS grants less
+    /// (Linux: `net.core.rmem_max` and `wmem_max`), a warning is logged and bursts may lose packets.
     pub udp_buffer: usize,
     /// Whether the kernel splits one large write into packets (GSO). Default true. If the kernel or
     /// device does not support it, the first failure switches to sending one packet at a time.
     pub segmentation_offload: bool,
-    /// How many incoming peers may wait for the start of their handshake. Default 1024. Further
-    /// peers are ignored and try again.
+    /// Maximum number of incoming peers waiting for their handshake to start. Default 1024. Further peers are
+    /// ignored, and retry.
     pub incoming_max: usize,
-    /// How many bytes all waiting incoming peers together may send in advance. Default 4 MiB.
+    /// Maximum number of bytes buffered for all waiting incoming peers together. Default 4 MiB.
     pub incoming_buffer: u64,
 }
 
 impl QuicConfig {
-    /// For nodes on one host, and for tests: a killed peer is noticed after little more than a
-    /// second.
+    /// The preset for nodes on one host, and for tests. A killed peer is detected in just over a second.
     #[must_use]
     pub fn local() -> Self {
         Self { idle_timeout: Duration::from_secs(1), keep_alive: Duration::from_millis(300), ..Self::lan() }
     }
 
-    /// For nodes in one network. The default.
+    /// The preset for nodes in one network. This is the default.
     #[must_use]
     pub fn lan() -> Self {
         Self {
@@ -117,7 +113,7 @@ impl QuicConfig {
         }
     }
 
-    /// For nodes at several sites: longer timeouts, windows for long round trips, and BBR.
+    /// The preset for nodes at several sites: longer timeouts, larger windows for long round trips, and BBR.
     #[must_use]
     pub fn wan() -> Self {
         Self {
@@ -133,10 +129,10 @@ impl QuicConfig {
         }
     }
 
-    /// Checks that the settings are valid together.
+    /// Checks that the settings are valid and consistent.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// The first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let keep_alive_fits = self.idle_timeout >= 2 * self.keep_alive;
         let idle_range = Duration::from_millis(100)..=Duration::from_secs(3600);
@@ -167,7 +163,7 @@ impl QuicConfig {
         self.transport(1, self.session_window)
     }
 
-    /// The settings of connections that we accept, until the peer is proven.
+    /// The settings of connections that we accept, until the peer is authenticated.
     pub(super) fn accepting(&self) -> Arc<TransportConfig> {
         self.transport(0, self.session_window.min(UNPROVEN_BYTES_MAX))
     }
@@ -175,7 +171,7 @@ impl QuicConfig {
     fn transport(&self, confirmations: u32, window: u32) -> Arc<TransportConfig> {
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(self.mtu_max);
-        // An extension of QUIC that both sides name in their handshake. A peer without it is not asked.
+        // The ACK frequency extension is negotiated in the handshake, and is not used if the peer lacks it.
         let mut acknowledgements = AckFrequencyConfig::default();
         acknowledgements
             .ack_eliciting_threshold(self.unacknowledged_packets.into())
@@ -193,7 +189,7 @@ impl QuicConfig {
             .mtu_discovery_config(Some(mtu))
             .ack_frequency_config(Some(acknowledgements))
             .enable_segmentation_offload(self.segmentation_offload)
-            // Nothing here sends datagrams, so a peer need not buffer any.
+            // This crate sends no datagrams, so it needs no buffer for them.
             .datagram_receive_buffer_size(None);
         Arc::new(transport)
     }

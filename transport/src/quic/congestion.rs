@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use quinn::congestion::{ControllerFactory, CubicConfig, NewRenoConfig};
 
-/// How a sender finds the rate that the path carries. Each node chooses for what it sends.
+/// A congestion control algorithm. Each node chooses the algorithm for the data that it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CongestionControl {
-    /// CUBIC. It takes every loss for congestion, so random loss on a long path slows it badly.
+    /// CUBIC. It treats every loss as congestion, so random loss on a long path slows it badly.
     Cubic,
-    /// BBR. It follows the rate of delivery, and withstands random loss. On a congested link it takes
-    /// more than its share from the other two.
+    /// BBR. It tracks the delivery rate, and tolerates random loss. On a congested link it takes more than
+    /// its fair share from CUBIC and NewReno flows.
     Bbr,
-    /// NewReno, of RFC 9002. It halves its window at a loss.
+    /// NewReno, as in RFC 9002. It halves its window on loss.
     NewReno,
 }
 

@@ -1,4 +1,4 @@
-//! The quinn connection of a session, and the reason for its end.
+//! The quinn connection of a session, and its close reason.
 
 use std::sync::OnceLock;
 
@@ -13,7 +13,7 @@ pub(super) struct SharedConnection {
     pub(super) send_buffer: SendBuffer,
     /// The code and reason with which we closed the session.
     closing: OnceLock<(CloseCode, String)>,
-    /// Why the session ended, as it was first reported.
+    /// The close reason, as first reported.
     ended: OnceLock<SessionClosed>,
 }
 
@@ -29,7 +29,7 @@ impl SharedConnection {
         &self.connection
     }
 
-    /// Returns the reason for the end that `error` reports. All callers get the same reason.
+    /// Converts `error` to the session's close reason. All callers get the same reason.
     pub(super) fn end_reason(&self, error: &ConnectionError) -> SessionClosed {
         let reason = || match error {
             // An endpoint that shuts down closes its connections directly, without going through

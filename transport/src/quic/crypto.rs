@@ -1,16 +1,16 @@
-//! TLS as quinn takes it.
+//! Converts rustls configurations for use by quinn.
 
 use std::sync::Arc;
 
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use rustls::{ClientConfig, ServerConfig};
 
-/// The TLS of a connection that we dial.
+/// Converts the TLS configuration for an outgoing connection.
 pub(super) fn client(config: ClientConfig) -> Result<Arc<QuicClientConfig>, NoInitialCipherSuite> {
     Ok(Arc::new(QuicClientConfig::try_from(config)?))
 }
 
-/// The TLS of a connection that we accept.
+/// Converts the TLS configuration for an incoming connection.
 pub(super) fn server(config: ServerConfig) -> Result<Arc<QuicServerConfig>, NoInitialCipherSuite> {
     Ok(Arc::new(QuicServerConfig::try_from(config)?))
 }

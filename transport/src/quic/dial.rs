@@ -20,7 +20,7 @@ pub(super) const SERVER_NAME: &str = "qmesh";
 #[derive(Debug)]
 pub(super) struct QuicDialer(pub(super) Arc<BoundSocket>);
 
-/// A connection, and who has proven to be at its other end.
+/// A connection and its authenticated peer.
 struct VerifiedConnection {
     connection: Connection,
     peer: PeerIdentity,
@@ -35,7 +35,7 @@ impl Dialer for QuicDialer {
 }
 
 impl QuicDialer {
-    /// Resolves `address` to the socket addresses that our own socket can reach: at least one.
+    /// Resolves `address` to the socket addresses that our socket can reach. The result is never empty.
     async fn resolve(&self, address: &Address) -> Result<Vec<SocketAddr>, DialError> {
         if !matches!(address, Address::Quic { .. }) {
             return Err(DialError::Scheme(address.clone()));
@@ -67,7 +67,7 @@ impl QuicDialer {
         Ok(Arc::new(QuicSession::new(connection, peer, &self.0)))
     }
 
-    /// Asks the node at `address` for a new certificate in place of our own, which has expired.
+    /// Asks the node at `address` to renew our expired certificate.
     pub(super) async fn ask_again(&self, address: &Address) -> Result<JoinAnswer, DialError> {
         let mut failure = DialError::Unreachable(address.clone());
         for socket in self.resolve(address).await? {
@@ -107,8 +107,8 @@ impl QuicDialer {
     }
 }
 
-/// Connects, and waits until the acceptor has checked us as well. In TLS 1.3 a dialer is connected
-/// before that.
+/// Connects, and waits for the acceptor to confirm that it has verified us. In TLS 1.3, the dialer's
+/// handshake completes before that.
 pub(super) async fn establish(connecting: Connecting) -> Result<Connection, ConnectionError> {
     let connection = connecting.await?;
     let mut confirmation = connection.accept_uni().await?;

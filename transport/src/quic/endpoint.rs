@@ -32,27 +32,24 @@ use crate::{
     identity::JoinAnswer, tls::Tls,
 };
 
-/// The shortest time between two stateless resets. It is short because a restarted node has to
-/// inform all of its peers. A reset is smaller than the packet that it answers, so it cannot be
-/// used for amplification.
+/// Minimum interval between two stateless resets. It is short because a restarted node has to notify all of
+/// its peers. A reset is smaller than the packet that triggers it, so it cannot be used for amplification.
 const RESET_INTERVAL: Duration = Duration::from_millis(2);
 /// The length of our connection ids, in bytes.
 const CONNECTION_ID_BYTES: usize = 8;
 
-/// A UDP socket that serves both directions: peers dial its listener, and its dialer dials peers.
-/// Cheap to clone.
+/// A QUIC endpoint: one UDP socket that both accepts and dials sessions. Cheap to clone.
 ///
-/// Dropping it ends no session; [`close`](Self::close) does. It needs a tokio runtime with I/O and
-/// time enabled, in which quinn runs one task per endpoint and one per session.
+/// Dropping it does not close its sessions; [`close`](Self::close) does. It needs a tokio runtime with I/O
+/// and time enabled, in which quinn runs one task per endpoint and one per session.
 #[derive(Clone, Debug)]
 pub struct QuicEndpoint(Arc<BoundSocket>);
 
 // === impl QuicEndpoint ===
 
 impl QuicEndpoint {
-    /// Binds an endpoint to `address`. Its host must be an IP address of this machine or
-    /// `localhost` (127.0.0.1). With port 0 the system chooses the port. `quic://[::]:port` serves
-    /// IPv6 and IPv4.
+    /// Binds an endpoint to `address`. Its host must be an IP address of this machine or `localhost`
+    /// (127.0.0.1). With port 0, the OS assigns a port. `quic://[::]:port` serves IPv6 and IPv4.
     ///
     /// # Errors
     /// [`BindError`]; no socket or task is left behind.
@@ -69,7 +66,7 @@ impl QuicEndpoint {
         Self::with_socket(socket, tls, config, Some(accepting)).map_err(failed)
     }
 
-    /// Binds an endpoint that only dials, on a port that the system chooses.
+    /// Binds a dial-only endpoint to a port that the OS assigns.
     ///
     /// # Errors
     /// [`BindError`]; no socket or task is left behind.
@@ -114,44 +111,45 @@ impl QuicEndpoint {
         Ok(Self(Arc::new(own)))
     }
 
-    /// Accepts peers. The listener of an endpoint made by [`client`](Self::client) never returns
-    /// any.
+    /// Returns a listener that accepts peers. For an endpoint created by [`client`](Self::client), it never
+    /// returns a peer.
     #[must_use]
     pub fn listener(&self) -> Arc<dyn Listener> {
         Arc::new(QuicListener(Arc::clone(&self.0)))
     }
 
-    /// Dials peers from the socket of this endpoint.
+    /// Returns a dialer that opens sessions from this endpoint's socket.
     #[must_use]
     pub fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(QuicDialer(Arc::clone(&self.0)))
     }
 
-    /// The bound address, with the port that the system chose.
+    /// The bound address, including the port that the OS assigned.
     #[must_use]
     pub fn local_address(&self) -> Address {
         address(self.0.bound)
     }
 
-    /// Opens the nearest NAT or firewall for packets from `peer`, by a packet that expires behind it.
+    /// Punches a hole in the nearest NAT or firewall for packets from `peer`, by sending a packet whose hop
+    /// limit expires just beyond it.
     ///
     /// # Errors
-    /// The system does not send to that address from this socket.
+    /// The OS cannot send to that address from this socket.
     pub fn punch(&self, peer: SocketAddr) -> io::Result<()> {
         self.0.puncher.punch(peer)
     }
 
-    /// Sets whether hosts without a certificate may ask for one here (default no). They come as
-    /// [`Arrival::Newcomer`](crate::Arrival::Newcomer), never as a session.
+    /// Sets whether joining hosts may request a certificate from this endpoint (default `false`). They arrive
+    /// as [`Arrival::Newcomer`](crate::Arrival::Newcomer), never as a session.
     pub fn admit_newcomers(&self, are_admitted: bool) {
         self.0.admits_newcomers.store(are_admitted, Relaxed);
     }
 
-    /// Asks the node at `address` for a new certificate in place of our own, which has expired. The
-    /// answer is the certificate as PEM, or a sentence that says why there is none.
+    /// Asks the node at `address` to renew our expired certificate. The inner result is the new certificate
+    /// as PEM, or the reason why the request was rejected.
     ///
     /// # Errors
-    /// As [`Dialer::dial`].
+    /// See [`Dialer::dial`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -165,8 +163,8 @@ impl QuicEndpoint {
     /// Uses a renewed certificate from the next handshake on. Existing sessions stay open.
     ///
     /// # Errors
-    /// [`IdentityError::OtherKey`] if the certificate belongs to another key. Nothing has changed
-    /// then.
+    /// [`IdentityError::OtherKey`] if the certificate belongs to another key. The old certificate stays in
+    /// use.
     pub fn renew(&self, credentials: Credentials) -> Result<(), IdentityError> {
         if credentials.id() != self.0.tls.credentials().id() {
             return Err(IdentityError::OtherKey);
@@ -175,18 +173,18 @@ impl QuicEndpoint {
         Ok(())
     }
 
-    /// Ends all sessions with [`CloseCode::SHUTDOWN`] and accepts no more. Peers learn of it only
-    /// if the runtime keeps running for a moment: see [`wait_idle`](Self::wait_idle).
+    /// Closes all sessions with [`CloseCode::SHUTDOWN`] and stops accepting new ones. Peers are only notified
+    /// if the runtime keeps running briefly: see [`wait_idle`](Self::wait_idle).
     pub fn close(&self) {
         self.0.listening.cancel();
         self.0.endpoint.close(CloseCode::SHUTDOWN.0.into(), b"shutting down");
     }
 
-    /// Resolves once all sessions have ended and their peers have been informed. This takes at most
-    /// about three round trips.
+    /// Waits until all sessions have closed and their peers have been notified. This takes at most about
+    /// three round trips.
     ///
     /// # Cancel safety
-    /// Cancelling changes nothing.
+    /// Cancel safe.
     pub async fn wait_idle(&self) {
         self.0.endpoint.wait_idle().await;
     }
@@ -207,8 +205,8 @@ fn server_config(tls: &Tls, config: &QuicConfig) -> io::Result<ServerConfig> {
     let acceptor = tls.acceptor(None).map_err(io::Error::other)?.config;
     let acceptor = crypto::server(acceptor).map_err(io::Error::other)?;
     let mut accepting = ServerConfig::with_crypto(acceptor);
-    // Address validation tokens would save a round trip for peers that had to prove their address.
-    // We never ask for that proof.
+    // Address validation tokens only save a round trip for peers that have to validate their address, which
+    // we never require.
     let mut tokens = ValidationTokenConfig::default();
     tokens.sent(0).log(Arc::new(NoneTokenLog));
     accepting
@@ -219,8 +217,8 @@ fn server_config(tls: &Tls, config: &QuicConfig) -> io::Result<ServerConfig> {
     Ok(accepting)
 }
 
-/// Signs stateless resets. quinn has such a key of its own for one library of cryptography alone, and
-/// both may be there.
+/// Signs stateless resets. quinn's built-in key supports only one cryptography library at a time, but both
+/// may be enabled.
 struct ResetKey(hmac::Key);
 
 impl HmacKey for ResetKey {
@@ -237,9 +235,9 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Generates random connection ids. quinn's own ids contain a check value whose key is lost when
-/// the endpoint ends. A restarted node would drop packets for its earlier run instead of answering
-/// them with a reset.
+/// Generates random connection ids. quinn's default ids contain a check value whose key is lost when the
+/// endpoint closes. A restarted node would therefore drop packets for its previous incarnation instead of
+/// responding with a reset.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {

@@ -1,4 +1,4 @@
-//! Reads what a host without a certificate asks for, over QUIC.
+//! Receives join requests over QUIC.
 
 use quinn::{Connection, crypto::rustls::HandshakeData};
 
@@ -9,13 +9,13 @@ use crate::{
     tls::{Admission, Proven},
 };
 
-/// What the new host has proven, if the handshake was that of one.
+/// Returns the key and certificates that a joining host presented, if this was a join handshake.
 pub(super) fn proven<'a>(admission: &'a Admission, connection: &Connection) -> Option<&'a Proven> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     admission.newcomer(data.protocol.as_deref())
 }
 
-/// Reads the request of a new host.
+/// Reads a joining host's request.
 pub(super) async fn receive(
     connection: Connection,
     proven: &Proven,
@@ -32,7 +32,7 @@ pub(super) async fn receive(
     Ok(Newcomer::new(request, remote, move |answer| {
         Box::pin(async move {
             if send.write_all(&answer.encode()).await.is_ok() && send.finish().is_ok() {
-                // The new host closes the connection when it has read the answer.
+                // The joining host closes the connection after it has read the response.
                 connection.closed().await;
             }
             connection.close(CloseCode::DROPPED.0.into(), b"");

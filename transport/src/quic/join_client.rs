@@ -1,4 +1,4 @@
-//! How a host without a certificate asks a node for one.
+//! Sends join requests over QUIC.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -18,20 +18,20 @@ use crate::{
     tls::{JoinSetup, joining},
 };
 
-/// How long a node may take to find the authority and to answer.
+/// Time limit for a node to reach the CA and respond.
 const ANSWER_TIME: Duration = Duration::from_secs(15);
-/// The buffer of the socket, in bytes. One small answer arrives there.
+/// The socket buffer size, in bytes. The socket only receives one small response.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What a proven node of the mesh has answered.
+/// The response of an authenticated node of the mesh.
 pub(crate) struct Answered {
     pub(crate) answer: JoinAnswer,
-    /// The certificate of the mesh's authority.
+    /// The mesh's root CA certificate.
     pub(crate) authority: CertificateDer<'static>,
 }
 
-/// Asks the node at `address` for a certificate for `key`. The node learns the request only after
-/// it has proven that it belongs to the mesh of the invitation.
+/// Requests a certificate for `key` from the node at `address`. The request is sent only after the node has
+/// proven that it belongs to the invitation's mesh.
 pub(crate) async fn ask_for_certificate(
     address: &Address,
     invitation: &Invitation,
@@ -59,22 +59,22 @@ async fn ask(
 ) -> Result<Answered, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let broken = |error: &dyn std::fmt::Display| failed(error.to_string());
-    let JoinSetup { config: tls, judge } = joining(invitation, key).map_err(|error| broken(&error))?;
+    let JoinSetup { config: tls, verifier } = joining(invitation, key).map_err(|error| broken(&error))?;
     let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| broken(&error))?);
     config.transport_config(QuicConfig::lan().dialing()).token_store(Arc::new(quinn::NoneTokenStore));
     let endpoint = endpoint().map_err(|error| broken(&error))?;
     let connecting = endpoint.connect_with(config, there, SERVER_NAME).map_err(|error| broken(&error))?;
     let connection = match timeout(QuicConfig::lan().handshake_timeout, establish(connecting)).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return Err(reason::join_error(&error, judge.verdict(), address)),
+        Ok(Err(error)) => return Err(reason::join_error(&error, verifier.verdict(), address)),
         Err(_elapsed) => return Err(DialError::Unreachable(address.clone())),
     };
-    let authority = judge.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
+    let authority = verifier.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
     let request = invitation.request(&key.public_key()).encode();
     Ok(Answered { answer: ask_on(&connection, address, &request).await?, authority })
 }
 
-/// Sends a request to a node that is proven, reads the answer, and closes the connection.
+/// Sends a request to an authenticated node, reads the response, and closes the connection.
 pub(super) async fn ask_on(
     connection: &Connection,
     address: &Address,
@@ -87,11 +87,11 @@ pub(super) async fn ask_on(
     JoinAnswer::decode(&answer.map_err(failed)?).ok_or_else(|| failed("its answer cannot be read".to_owned()))
 }
 
-/// Sends the request, and reads the answer.
+/// Sends the request, and reads the response.
 async fn exchange(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, String> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
     send.write_all(request).await.map_err(|error| error.to_string())?;
-    // Fails only if the node has stopped reading. Then the answer says why.
+    // This fails only if the node has stopped reading, in which case the response gives the reason.
     drop(send.finish());
     recv.read_to_end(ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())
 }

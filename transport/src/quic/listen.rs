@@ -86,7 +86,7 @@ async fn establish(
 ) -> Result<Connection, ConnectionError> {
     let connection = incoming.accept_with(config)?.await?;
     let mut confirmation = connection.open_uni().await?;
-    // Both fail only if the connection fails. The session reports that to its user.
+    // These calls fail only if the connection fails, which the session reports to its user.
     drop(confirmation.write_all(&[CONFIRMED]).await);
     drop(confirmation.finish());
     Ok(connection)

@@ -1,4 +1,4 @@
-//! A QUIC connection with a program outside of the mesh, on which both sides open streams.
+//! QUIC connections with external programs, on which both sides open streams.
 
 #[cfg(feature = "websocket")]
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -13,26 +13,26 @@ use std::{
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, TransportConfig};
 use tokio::io::ReadBuf;
 
-/// How many bytes of all streams may be unread, and how many may wait for the other side.
+/// Maximum number of unread bytes across all streams, and of bytes buffered for sending.
 const WINDOW: u32 = 16 << 20;
-/// How many bytes of one stream may be unread.
+/// Maximum number of unread bytes per stream.
 const STREAM_WINDOW: u32 = 256 << 10;
-/// How often an idle connection is probed. It ends after 30 s of silence.
+/// The keep-alive interval. A connection closes after 30 s without a response.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// A connection on which both sides open streams. Cheap to clone.
+/// A QUIC connection with an external program, on which both sides open streams. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct QuicConnection(pub(super) Connection);
 
-/// The half of a stream that reads.
+/// The reading half of a QUIC stream.
 #[derive(Debug)]
 pub struct QuicReader(RecvStream);
 
-/// The half of a stream that writes. Dropping it finishes the stream.
+/// The writing half of a QUIC stream. Dropping it finishes the stream.
 #[derive(Debug)]
 pub struct QuicWriter(SendStream);
 
-/// The settings of a connection on which the other side may have this many streams open.
+/// Builds the settings for a connection on which the peer may have up to `streams` streams open.
 pub(super) fn transport(streams: u32) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport.max_concurrent_bidi_streams(streams.into()).max_concurrent_uni_streams(0_u8.into());
@@ -43,9 +43,10 @@ pub(super) fn transport(streams: u32) -> TransportConfig {
 }
 
 impl QuicConnection {
-    /// Connects to a server that speaks `protocol` (ALPN), and may have `streams` streams open. The server has
-    /// to prove the name `host` to `authorities`, as PEM, or else to the public authorities. A server on
-    /// loopback has to prove nothing if there are no `authorities`. Needs the feature `websocket`.
+    /// Connects to a server that speaks `protocol` (ALPN), and allows it up to `streams` open streams. The
+    /// server's certificate must be valid for `host`, and be issued by one of the PEM `authorities` if given,
+    /// or else by a public CA. A server on loopback is not verified unless `authorities` is given. Requires
+    /// the `websocket` feature.
     ///
     /// # Errors
     /// The handshake failed.
@@ -73,19 +74,19 @@ impl QuicConnection {
         Ok(Self(endpoint.connect_with(config, address, host).map_err(io::Error::other)?.await?))
     }
 
-    /// Opens a stream. The other side hears of it with its first byte.
+    /// Opens a stream. The peer sees it when its first byte arrives.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// The connection has closed.
     pub async fn open(&self) -> io::Result<(QuicReader, QuicWriter)> {
         let (send, receive) = self.0.open_bi().await?;
         Ok((QuicReader(receive), QuicWriter(send)))
     }
 
-    /// The next stream of the other side.
+    /// Accepts the next stream that the peer opened.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// The connection has closed.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -94,17 +95,17 @@ impl QuicConnection {
         Ok((QuicReader(receive), QuicWriter(send)))
     }
 
-    /// Ends the connection at once. Bytes that are on their way may be lost.
+    /// Closes the connection immediately. Data in flight may be lost.
     pub fn close(&self, code: u32, reason: &str) {
         self.0.close(code.into(), reason.as_bytes());
     }
 
-    /// Waits for the end of the connection. Cancel safe.
+    /// Waits until the connection is closed. Cancel safe.
     pub async fn closed(&self) {
         self.0.closed().await;
     }
 
-    /// Why the connection has ended. `None` while it is open.
+    /// Returns the close reason, or `None` while the connection is open.
     #[must_use]
     pub fn end(&self) -> Option<QuicEnd> {
         self.0.close_reason().map(|reason| match reason {
@@ -114,57 +115,57 @@ impl QuicConnection {
         })
     }
 
-    /// The address of the other side.
+    /// The address of the peer.
     #[must_use]
     pub fn remote_address(&self) -> SocketAddr {
         self.0.remote_address()
     }
 }
 
-/// Why a [`QuicConnection`] has ended.
+/// The reason why a [`QuicConnection`] closed.
 #[derive(Debug)]
 pub enum QuicEnd {
-    /// This side has closed it.
+    /// This side closed the connection.
     Here,
-    /// The other side has closed it.
+    /// The peer closed the connection.
     There,
-    /// The other side fell silent, or broke the protocol.
+    /// The peer stopped responding, or violated the protocol.
     Broken(io::Error),
 }
 
 impl QuicReader {
-    /// Reads as `AsyncRead` does. A stream that the other side has reset is an error.
+    /// Reads like `AsyncRead::poll_read`. Fails if the peer has reset the stream.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.0.poll_read_buf(cx, buffer).map_err(io::Error::from)
     }
 
-    /// Asks the other side to write no more.
+    /// Asks the peer to stop writing.
     pub fn stop(&mut self, code: u32) {
-        // Fails only for a stream that has ended.
+        // This fails only if the stream has already ended.
         let _ended = self.0.stop(code.into());
     }
 }
 
 impl QuicWriter {
-    /// Writes as `AsyncWrite` does.
+    /// Writes like `AsyncWrite::poll_write`.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes).map_err(io::Error::from)
     }
 
-    /// Says that no more bytes follow.
+    /// Finishes the stream, telling the peer that no more bytes follow.
     pub fn finish(&mut self) {
-        // Fails only for a stream that has ended.
+        // This fails only if the stream has already ended.
         let _ended = self.0.finish();
     }
 
-    /// Breaks the stream off, so that its reader gets an error.
+    /// Resets the stream, so that the peer's reads fail.
     pub fn reset(&mut self, code: u32) {
-        // Fails only for a stream that has ended.
+        // This fails only if the stream has already ended.
         let _ended = self.0.reset(code.into());
     }
 
-    /// Resolves to true when the other side has stopped reading or the connection has ended, and to false when
-    /// the other side has received all of a finished stream.
+    /// Resolves to `true` when the peer stops reading or the connection closes, and to `false` when the peer
+    /// has received all of a finished stream.
     pub fn stopped(&self) -> impl Future<Output = bool> + Send + Sync + use<> {
         let stopped = self.0.stopped();
         async move { !matches!(stopped.await, Ok(None)) }

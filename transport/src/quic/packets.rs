@@ -1,9 +1,9 @@
 //! Sends and receives the packets of an endpoint on Linux, with fewer system calls than quinn's own socket.
 //!
-//! quinn's socket always asks to be told when it can send, so each packet that leaves ends one `epoll_wait` for
-//! nothing. It also reads until the system says that nothing is left. This socket asks for room only while its
-//! buffer is full, and takes a short read as the proof that nothing is left. So a lone call takes six system calls
-//! in place of ten.
+//! quinn's socket is always registered for write readiness, so every packet sent causes a spurious wake-up
+//! from `epoll_wait`. It also keeps reading until a read would block. This socket registers for write
+//! readiness only while its send buffer is full, and treats a short read as proof that the receive queue is
+//! empty. An isolated call therefore takes six system calls instead of ten.
 
 use std::{
     io::{self, IoSliceMut},
@@ -32,36 +32,38 @@ use tokio::{
     time::sleep,
 };
 
-/// How long senders pause if the system cannot tell them when the buffer has room.
-const BLIND_PAUSE: Duration = Duration::from_millis(1);
+/// How long senders back off if write readiness cannot be monitored.
+const FALLBACK_DELAY: Duration = Duration::from_millis(1);
 
-/// How many buffers a read offers after a lone packet. Each buffer takes time to prepare, also if it stays empty.
+/// The number of buffers passed to a read after the previous read returned a single packet. Each buffer takes
+/// time to prepare, even if it stays empty.
 const FEW_BUFFERS: usize = 3;
 
-/// The UDP socket that quinn works with.
+/// The UDP socket that quinn uses.
 #[derive(Debug)]
 pub(super) struct PacketSocket {
-    /// Registered for packets that arrive, and for nothing else.
+    /// Registered for read readiness only.
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// Whether the last read had more than one packet.
+    /// Whether the last read returned more than one packet.
     is_busy: AtomicBool,
     buffer: Arc<SendBuffer>,
 }
 
-/// The system's buffer for the packets that a socket sends.
+/// The socket's kernel send buffer.
 #[derive(Debug)]
 struct SendBuffer {
-    /// A second descriptor of the socket, since each descriptor can be registered once.
+    /// A duplicate descriptor of the socket, since each descriptor can only be registered once.
     twin: Arc<OwnedFd>,
-    /// The wait that began when the buffer was last found full.
+    /// The wait for write readiness that started when the buffer was last found full.
     wait: Mutex<Option<RoomWait>>,
 }
 
-/// Resolves when the buffer has room. Each connection that waits drives it, so a connection that ends holds up no other.
+/// Resolves when the buffer has capacity. Every waiting connection polls it, so a connection that closes does
+/// not stall the others.
 type RoomWait = Shared<BoxFuture<'static, ()>>;
 
-/// Tells one connection when it can send.
+/// Notifies one connection when it can send.
 #[derive(Debug)]
 struct RoomPoller {
     buffer: Arc<SendBuffer>,
@@ -69,7 +71,7 @@ struct RoomPoller {
 }
 
 impl PacketSocket {
-    /// Needs a running tokio runtime.
+    /// Requires a running tokio runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         // This also makes the socket non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
@@ -112,7 +114,7 @@ impl AsyncUdpSocket for PacketSocket {
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => readiness.clear_ready(),
-                // An error is about one packet, and would end the endpoint if quinn saw it.
+                // An error affects only one packet, but quinn would close the endpoint if it saw the error.
                 Err(error) => {
                     tracing::trace!(target: "qmesh::transport", %error, "a packet was not received")
                 }
@@ -137,8 +139,8 @@ impl AsyncUdpSocket for PacketSocket {
     }
 }
 
-/// Has tokio watch a descriptor that `owner` owns.
-#[expect(deprecated, reason = "the successor is `unsafe`, to guard against descriptors that nobody owns")]
+/// Registers the descriptor of `owner` with tokio.
+#[expect(deprecated, reason = "the replacement is `unsafe`, to guard against unowned descriptors")]
 fn register<T: AsFd + AsRawFd>(owner: T, interest: Interest) -> io::Result<AsyncFd<T>> {
     AsyncFd::with_interest(owner, interest)
 }
@@ -150,7 +152,7 @@ impl SendBuffer {
         Ok(Self { twin: Arc::new(socket.as_fd().try_clone_to_owned()?), wait: Mutex::new(None) })
     }
 
-    /// Makes all connections wait for room.
+    /// Makes all connections wait for buffer capacity.
     #[cold]
     fn note_full(&self) {
         let mut wait = self.wait.lock();
@@ -159,7 +161,7 @@ impl SendBuffer {
         }
     }
 
-    /// The wait for room, while the buffer is full.
+    /// Returns the future to wait on, if the buffer is full.
     fn wait(&self) -> Option<RoomWait> {
         self.wait.lock().as_ref().filter(|wait| !has_ended(wait)).cloned()
     }
@@ -173,7 +175,7 @@ async fn wait_for_room(socket: Arc<OwnedFd>) {
     let waited = async { register(socket, Interest::WRITABLE)?.writable().await.map(drop) };
     if let Err(error) = waited.await {
         tracing::debug!(target: "qmesh::transport", %error, "cannot wait for room in the UDP buffer");
-        sleep(BLIND_PAUSE).await;
+        sleep(FALLBACK_DELAY).await;
     }
 }
 
@@ -207,7 +209,8 @@ mod tests {
         poll_fn(|cx| Pin::new(&mut *poller).poll_writable(cx)).await.unwrap();
     }
 
-    /// The buffer of a UDP socket is never full on loopback. That of a Unix socket is, until the peer reads.
+    /// A UDP socket's buffer never fills on loopback, so this uses a Unix socket, whose buffer stays full
+    /// until the peer reads.
     #[tokio::test]
     async fn senders_wait_while_the_buffer_is_full_and_one_that_has_ended_holds_up_no_other() {
         let (sender, receiver) = UnixDatagram::pair().unwrap();
@@ -223,7 +226,7 @@ mod tests {
             let mut waiting = JoinSet::new();
             waiting.spawn(async move { room(&mut living).await });
             assert!(timeout(Duration::from_millis(20), waiting.join_next()).await.is_err());
-            // The last sender that asks is never polled again.
+            // The last sender to register is never polled again.
             assert!(room(&mut ended).now_or_never().is_none());
             while receiver.recv(&mut [0; 1024]).is_ok() {}
             timeout(PATIENCE, waiting.join_next()).await.unwrap().unwrap().unwrap();

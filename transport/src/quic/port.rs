@@ -1,4 +1,4 @@
-//! A QUIC port for programs outside of the mesh.
+//! A QUIC port for external clients.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -17,21 +17,21 @@ use crate::{
     tls::{HandshakeSetup, Verdict},
 };
 
-/// How many streams a visitor may have open.
+/// Maximum number of streams that a client may have open.
 const STREAMS: u32 = 100;
-/// How many bytes of a visitor may be unread, and how many may wait for the visitor.
+/// Maximum number of unread bytes from a client, and of bytes buffered for sending to it.
 const WINDOW: u32 = 2 << 20;
 /// Maximum external clients waiting for their handshake. Further ones get no response.
 const WAITING: usize = 256;
 
-/// A UDP port that speaks one protocol over QUIC. Dropping it closes all its connections.
+/// A UDP port that serves one protocol to external clients over QUIC. Dropping it closes all its connections.
 #[derive(Debug)]
 pub struct QuicPort {
     endpoint: Endpoint,
     offer: Arc<Offer>,
 }
 
-/// What a port presents in each handshake.
+/// The certificate and protocol that a port offers in each handshake.
 #[derive(Debug)]
 struct Offer {
     protocol: Vec<u8>,
@@ -39,21 +39,23 @@ struct Offer {
     transport: Arc<TransportConfig>,
 }
 
-/// A visitor before its handshake. Dropping it refuses the visitor.
+/// An incoming connection from an external client, before its handshake. Dropping it refuses the connection.
 #[derive(Debug)]
+#[doc(alias = "IncomingConnection")]
 pub struct QuicArrival {
     incoming: Incoming,
     offer: Arc<Offer>,
 }
 
-/// A connection of a visitor.
+/// An established connection from an external client.
 #[derive(Debug)]
+#[doc(alias = "ExternalClient")]
 pub struct QuicVisitor {
     connection: Connection,
     peer: Option<PeerIdentity>,
 }
 
-/// A bidirectional stream that a visitor has opened. Dropping it finishes the stream.
+/// A bidirectional stream that an external client has opened. Dropping it finishes the stream.
 #[derive(Debug)]
 pub struct QuicStream {
     send: SendStream,
@@ -61,10 +63,10 @@ pub struct QuicStream {
 }
 
 impl QuicPort {
-    /// Opens the port for the protocol of this name (ALPN).
+    /// Binds a port that serves `protocol` (ALPN).
     ///
     /// # Errors
-    /// The system refuses the address.
+    /// The OS failed to bind the address.
     pub fn bind(
         address: SocketAddr,
         protocol: &str,
@@ -82,11 +84,11 @@ impl QuicPort {
         )
     }
 
-    /// Opens a port for lasting connections, on which both sides open streams: see
-    /// [`QuicArrival::connect`]. A visitor may have `streams` streams open.
+    /// Binds a port for long-lived connections, on which both sides open streams: see
+    /// [`QuicArrival::connect`]. Each client may have up to `streams` streams open.
     ///
     /// # Errors
-    /// The system refuses the address.
+    /// The OS failed to bind the address.
     pub fn bind_lasting(address: SocketAddr, protocol: &str, streams: u32) -> io::Result<Self> {
         let (certificate, transport) = (PortCertificate::throwaway()?, outsider::transport(streams).into());
         let tls = PortTls::Alone(certificate.clone());
@@ -97,15 +99,15 @@ impl QuicPort {
         Ok(Self { endpoint: Endpoint::server(offer.setup(tls)?.config, address)?, offer: Arc::new(offer) })
     }
 
-    /// The address of the port.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// The system does not tell it.
+    /// The OS failed to report the address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.endpoint.local_addr()
     }
 
-    /// The next visitor that has proven its address. `None` if the port is closed.
+    /// Waits for the next client that has passed address validation. Returns `None` if the port is closed.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -115,7 +117,7 @@ impl QuicPort {
             if incoming.remote_address_validated() {
                 return Some(QuicArrival { incoming, offer: Arc::clone(&self.offer) });
             }
-            // Fails only for a visitor that has proven its address.
+            // This fails only if the client's address is already validated.
             drop(incoming.retry());
         }
     }
@@ -131,7 +133,7 @@ impl Offer {
 }
 
 impl QuicArrival {
-    /// Makes the handshake. `mesh` verifies the visitor's certificate, if the visitor has one.
+    /// Performs the handshake. `mesh` verifies the client's certificate, if it presents one.
     ///
     /// # Errors
     /// The handshake failed.
@@ -143,7 +145,7 @@ impl QuicArrival {
         self.connect(tls).await
     }
 
-    /// As [`handshake`](Self::handshake), with `tls` in place of the port's certificate.
+    /// Like [`handshake`](Self::handshake), but uses `tls` instead of the port's certificate.
     ///
     /// # Errors
     /// The handshake failed.
@@ -152,7 +154,7 @@ impl QuicArrival {
         Ok(QuicVisitor::new(self.incoming.accept_with(Arc::new(config))?.await?, &verdict))
     }
 
-    /// The address of the visitor.
+    /// The address of the client.
     #[must_use]
     pub fn remote_address(&self) -> SocketAddr {
         self.incoming.remote_address()
@@ -164,19 +166,19 @@ impl QuicVisitor {
         Self { connection, peer: proven(verdict) }
     }
 
-    /// Who the visitor is, if it has presented a certificate of the mesh.
+    /// The client's identity, if it presented a mesh certificate.
     #[must_use]
     pub const fn peer(&self) -> Option<&PeerIdentity> {
         self.peer.as_ref()
     }
 
-    /// The connection, for streams in both directions.
+    /// Converts this into a connection on which both sides can open streams.
     #[must_use]
     pub fn into_connection(self) -> QuicConnection {
         QuicConnection(self.connection)
     }
 
-    /// The next stream. `None` if the connection has ended.
+    /// Accepts the next stream. Returns `None` if the connection has closed.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -187,23 +189,23 @@ impl QuicVisitor {
 }
 
 impl QuicStream {
-    /// Reads until the visitor has finished its half.
+    /// Reads until the client finishes its half of the stream.
     ///
     /// # Errors
-    /// The stream was cut, or has more than `limit` bytes.
+    /// The stream was aborted, or has more than `limit` bytes.
     pub async fn read_to_end(&mut self, limit: usize) -> io::Result<Vec<u8>> {
         self.receive.read_to_end(limit).await.map_err(io::Error::other)
     }
 
-    /// Writes a part of the answer.
+    /// Writes part of the response.
     ///
     /// # Errors
-    /// The visitor does not read any more.
+    /// The client has stopped reading.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         Ok(self.send.write_all(bytes).await?)
     }
 
-    /// Finishes the answer. Returns whether QUIC has confirmed that the visitor received all of it.
+    /// Finishes the response. Returns whether the client acknowledged all of it.
     pub async fn finish(mut self) -> bool {
         self.send.finish().is_ok() && matches!(self.send.stopped().await, Ok(None))
     }

@@ -1,8 +1,8 @@
-//! Opens the NAT in front of a socket for a peer, before that peer sends anything.
+//! NAT hole punching: opens the local NAT for a peer before that peer sends anything.
 //!
-//! A masquerading router tracks an unexpected packet as a connection to itself. While that entry lives, the
-//! router gives its host another port towards the sender, and hole punching fails. So the first packet has
-//! to pass its own router without reaching the peer's: it gets a low hop limit.
+//! A masquerading router tracks an unexpected packet as a connection to itself. While that entry exists, the
+//! router maps its host's traffic to the sender to a different port, and hole punching fails. The first
+//! packet therefore has a low hop limit, so that it passes the local router without reaching the peer's.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use socket2::Socket;
 /// The packet passes one router, and expires at the next.
 const HOP_LIMIT: u32 = 2;
 
-/// A second handle of an endpoint's socket. It is locked while its hop limit is lowered.
+/// A second handle to an endpoint's socket. It is locked while the hop limit is lowered.
 pub(super) struct Puncher(Mutex<Socket>);
 
 impl Puncher {
@@ -23,8 +23,8 @@ impl Puncher {
         Ok(Self(Mutex::new(socket.try_clone()?.into())))
     }
 
-    /// Sends one byte, which is no QUIC packet. A packet that another thread sends in these microseconds
-    /// expires as well, and QUIC repeats it.
+    /// Sends a single byte, which is not a valid QUIC packet. A packet that another thread sends during these
+    /// microseconds also expires, and QUIC retransmits it.
     pub(super) fn punch(&self, to: SocketAddr) -> io::Result<()> {
         let socket = self.0.lock();
         let target = match to.ip() {

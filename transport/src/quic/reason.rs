@@ -1,4 +1,4 @@
-//! Converts quinn's errors to those of this crate.
+//! Converts quinn's errors to this crate's errors.
 
 use quinn::{ApplicationClose, ConnectionError, TransportErrorCode};
 use rustls::AlertDescription;
@@ -9,10 +9,10 @@ use crate::{
     tls::Verdict,
 };
 
-/// QUIC carries TLS alerts as error codes from this number on (RFC 9001, section 4.8).
+/// QUIC encodes a TLS alert as an error code by adding this offset (RFC 9001, section 4.8).
 const ALERTS: u64 = 0x100;
 
-/// Why a session ended that this side did not close.
+/// Converts the error of a session that this side did not close.
 pub(super) fn session_closed(error: &ConnectionError) -> SessionClosed {
     match error {
         ConnectionError::ApplicationClosed(close) => {
@@ -27,7 +27,7 @@ pub(super) fn session_closed(error: &ConnectionError) -> SessionClosed {
     }
 }
 
-/// Why a dial to `address` failed.
+/// Converts the error of a failed dial to `address`.
 pub(super) fn dial_error(error: &ConnectionError, verdict: &Verdict, address: &Address) -> DialError {
     if let Some(Err(refusal)) = verdict.get() {
         return refusal.clone().into_dial_error(address);
@@ -51,7 +51,7 @@ pub(super) fn dial_error(error: &ConnectionError, verdict: &Verdict, address: &A
     }
 }
 
-/// Why the node at `address` gave a new host no certificate.
+/// Converts the error of a failed join request to `address`.
 pub(super) fn join_error(error: &ConnectionError, verdict: &Verdict, address: &Address) -> DialError {
     if peers_alert(error) == Some(AlertDescription::NoApplicationProtocol) {
         return admits_nobody(address);
@@ -59,7 +59,7 @@ pub(super) fn join_error(error: &ConnectionError, verdict: &Verdict, address: &A
     dial_error(error, verdict, address)
 }
 
-/// Why the handshake with the incoming peer `remote` failed.
+/// Converts the error of a failed handshake with the incoming peer `remote`.
 pub(super) fn handshake_error(error: &ConnectionError, verdict: &Verdict, remote: Address) -> HandshakeError {
     if let Some(Err(refusal)) = verdict.get() {
         return refusal.clone().into_handshake_error(remote);
@@ -103,8 +103,7 @@ fn close_code(close: &ApplicationClose) -> CloseCode {
     CloseCode(u32::try_from(close.error_code.into_inner()).unwrap_or(u32::MAX))
 }
 
-/// The close reason of the peer, with control characters replaced so that it fits into one line of
-/// text.
+/// Returns the peer's close reason, with control characters replaced so that it fits on one line.
 fn close_reason(close: &ApplicationClose) -> String {
     String::from_utf8_lossy(&close.reason).replace(char::is_control, " ")
 }

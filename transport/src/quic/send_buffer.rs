@@ -1,8 +1,8 @@
 //! Shares the send buffer of a connection among its channels.
 //!
-//! quinn applies priorities and round robin only to bytes in its buffer, and gives free room to whoever
-//! writes first. On a saturated link a few bulk channels would keep all others out. So a write that finds
-//! the buffer full may use a reserve above it.
+//! quinn applies priorities and round robin only to bytes already in its buffer, and gives free capacity to
+//! the first writer. On a saturated link, a few bulk channels would starve all others. So a write that finds
+//! the buffer full may use a reserve above the limit.
 
 use std::{
     pin::pin,
@@ -19,17 +19,18 @@ const QUANTUM_BYTES: usize = 4096;
 
 pub(super) struct SendBuffer {
     connection: Connection,
-    /// The size without the reserve. Locked for each write, so that none sees the limit of another.
+    /// The buffer size without the reserve. Locked during each write, so that no write sees the limit raised
+    /// for another.
     window: Mutex<u64>,
 }
 
-/// What decides how much of the reserve a channel may use.
+/// The per-channel state that determines how much of the reserve the channel may use.
 #[derive(Debug, Default)]
 pub(super) struct Share {
-    /// Whether its priority is above the initial one.
+    /// Whether the channel's priority is above the default.
     pub(super) is_urgent: bool,
-    /// Whether it has written a quantum of bulk since it last waited. quinn wakes all waiting writers
-    /// when the reserve is empty again, so they take turns.
+    /// Whether the channel has written a quantum of bulk data since it last waited. quinn wakes all waiting
+    /// writers when the reserve is empty again, so they take turns.
     had_turn: bool,
 }
 
@@ -38,7 +39,7 @@ impl SendBuffer {
         Self { connection, window: Mutex::new(window) }
     }
 
-    /// Takes bytes off the front of `bytes`.
+    /// Writes bytes from the front of `bytes`, and advances it.
     #[inline]
     pub(super) fn poll_write(
         &self,
@@ -78,7 +79,7 @@ impl Share {
     }
 }
 
-/// quinn takes as many bytes as it has room for, without a copy.
+/// quinn takes as many bytes as fit, without copying.
 #[inline]
 fn poll_write(
     cx: &mut Context<'_>,

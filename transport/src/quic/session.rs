@@ -28,7 +28,7 @@ pub(super) struct QuicSession {
 // === impl QuicSession ===
 
 impl QuicSession {
-    /// Makes a session of the endpoint `own`.
+    /// Creates a session for the local endpoint `own`.
     pub(super) fn new(connection: Connection, peer: PeerIdentity, own: &BoundSocket) -> Self {
         let allowance = Arc::new(Allowance::new(own.config.channels_max));
         let shared = Arc::new(SharedConnection::new(connection, own.config.send_window));

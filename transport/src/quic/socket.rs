@@ -12,8 +12,8 @@ use tracing::warn;
 /// doubled size: socket(7).
 const REPORTED_PER_BYTE: usize = if cfg!(any(target_os = "linux", target_os = "android")) { 2 } else { 1 };
 
-/// Binds a socket to `address` and asks the system for buffers of `buffer` bytes. A socket on
-/// `[::]` serves IPv6 and IPv4.
+/// Binds a socket to `address`, and requests buffers of `buffer` bytes. A socket on `[::]` serves IPv6 and
+/// IPv4.
 pub(super) fn bind(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> {
     let socket = open(address)?;
     let given = request_buffers(&socket, buffer)?;
@@ -29,20 +29,19 @@ pub(super) fn bind(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> 
     Ok(socket.into())
 }
 
-/// Binds a socket to a port that the system chooses, for IPv6 and IPv4 if the system supports both.
+/// Binds a socket to an ephemeral port, for both IPv6 and IPv4 if the OS supports that.
 pub(super) fn bind_any(buffer: usize) -> io::Result<UdpSocket> {
     bind((Ipv6Addr::UNSPECIFIED, 0).into(), buffer)
         .or_else(|_no_ipv6| bind((Ipv4Addr::UNSPECIFIED, 0).into(), buffer))
 }
 
-/// Checks whether packets from a socket bound to `own` can reach `there`, as far as this host
-/// knows. Sends nothing.
+/// Checks whether this host has a route from a socket bound to `own` to `there`. Sends nothing.
 ///
-/// quinn drops a packet that the system refuses to send and then waits for an answer that never
-/// comes, so the check has to come first.
+/// The check has to come first, because quinn drops a packet that the OS refuses to send, and then waits for
+/// a response that never comes.
 ///
 /// # Errors
-/// The reason why the system would refuse to send packets.
+/// The reason why the OS would refuse to send packets.
 pub(super) fn check_route(own: SocketAddr, there: SocketAddr) -> io::Result<()> {
     let there = match (own, there.ip()) {
         (SocketAddr::V4(_), IpAddr::V6(_)) => {
@@ -66,9 +65,9 @@ fn open(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Asks for buffers of `wanted` bytes and returns the size of the smaller one.
+/// Requests send and receive buffers of `wanted` bytes, and returns the smaller of the granted sizes.
 fn request_buffers(socket: &Socket, wanted: usize) -> io::Result<usize> {
-    // A system with a lower limit returns an error or gives less. The node can run with either.
+    // An OS with a lower limit either returns an error or grants less. The node works in both cases.
     drop(socket.set_recv_buffer_size(wanted));
     drop(socket.set_send_buffer_size(wanted));
     Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / REPORTED_PER_BYTE)

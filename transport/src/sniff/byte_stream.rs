@@ -1,4 +1,4 @@
-//! A connection as a stream of bytes, and one whose first bytes are read again.
+//! The byte stream trait, and a wrapper that replays bytes that were already read.
 
 use std::{
     io,
@@ -9,12 +9,12 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream of bytes in both directions, such as a TCP connection.
+/// A bidirectional byte stream, such as a TCP connection.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
-/// A stream of which the first bytes were read already. They are read again before the others.
+/// A stream that replays its first bytes, which were already read, before the rest.
 pub(crate) struct Rewound<S> {
     first: Bytes,
     stream: S,
@@ -41,7 +41,7 @@ impl<S: ByteStream> AsyncRead for Rewound<S> {
         buffer.put_slice(&self.first[..length]);
         self.first.advance(length);
         if self.first.is_empty() {
-            // The memory is not needed any more.
+            // Free the buffer.
             self.first = Bytes::new();
         }
         Poll::Ready(Ok(()))

@@ -1,4 +1,4 @@
-//! Answers one connection: finds out what its peer wants, layer by layer.
+//! Handles one connection: detects its protocol, layer by layer, and dispatches it.
 
 use std::{fmt, io, sync::Arc};
 
@@ -33,23 +33,23 @@ const OPENING_TIME: Duration = Duration::from_secs(5);
 /// Maximum protocol layers in a connection: outer TLS, WebSocket, and mesh TLS. A connection with more is
 /// closed.
 const LAYERS_MAX: usize = 3;
-/// What is read first. The offers of most peers fit in.
+/// The size of the first read, which fits the ClientHello of most peers.
 const READ_BYTES: usize = 2 << 10;
 
-/// What the listeners of an endpoint know in order to answer connections.
+/// The state that an endpoint's listeners need to dispatch connections.
 pub(crate) struct Dispatcher {
     pub(crate) protocols: RwLock<Protocols>,
-    /// Where the console of this node is.
+    /// The URL of this node's console.
     pub(crate) console: RwLock<Option<String>>,
     pub(crate) tls: Arc<Tls>,
     #[cfg(feature = "websocket")]
     pub(crate) web: Web,
 }
 
-/// How a connection ended that was not for a session.
+/// The outcome of a connection that did not request a session.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
-    #[error("it did not say in time what it wants")]
+    #[error("protocol detection timed out")]
     Silent,
     #[error("it closed")]
     Gone,
@@ -57,9 +57,9 @@ enum Ended {
     Unknown,
     #[error("it was told that this port is for nodes")]
     Answered,
-    #[error("it went to a program")]
+    #[error("it was handed to a program")]
     Visitor,
-    #[error("the program did not take it in time")]
+    #[error("the program did not accept it in time")]
     NotTaken,
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
@@ -67,23 +67,23 @@ enum Ended {
     Tls(#[from] rustls::Error),
 }
 
-/// The stream of a visitor, and who has proven to be there.
+/// A visitor's stream, and its authenticated identity, if any.
 struct GreetedVisitor {
     stream: Box<dyn ByteStream>,
     peer: Option<PeerIdentity>,
 }
 
-/// The first bytes of a peer, and what they mean.
+/// A peer's first bytes, and the protocol detected in them.
 struct Opening {
     detected: DetectedProtocol,
     program: Option<Program>,
     stream: Box<dyn ByteStream>,
 }
 
-/// What is inside of a connection.
+/// The next protocol layer of a connection.
 #[cfg(feature = "websocket")]
 enum Layer {
-    /// A layer of the web, with this inside.
+    /// A web layer (outer TLS or WebSocket), with the stream that it carries.
     Web(Box<dyn ByteStream>),
     Last(Opening),
 }
@@ -107,7 +107,7 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that a listener can serve this address, and returns it with the socket that was bound.
+    /// Checks that a listener can serve `wanted`, and combines that address with the bound socket address.
     #[cfg(feature = "websocket")]
     pub(crate) fn local_address(&self, wanted: &Address, bound: &Address) -> Result<Address, BindError> {
         match wanted {
@@ -123,7 +123,7 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that a listener can serve this address, and returns it with the socket that was bound.
+    /// Checks that a listener can serve `wanted`, and combines that address with the bound socket address.
     #[cfg(not(feature = "websocket"))]
     pub(crate) fn local_address(&self, wanted: &Address, bound: &Address) -> Result<Address, BindError> {
         match wanted {
@@ -132,7 +132,7 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the peer if it wants a session. Every other connection is answered and ended here.
+    /// Returns the peer if it requests a session. All other connections are fully handled here.
     pub(super) async fn receive(&self, stream: Box<dyn ByteStream>, ends: Ends) -> Option<Caller> {
         let remote = ends.remote.clone();
         match self.answer(stream, ends).await {
@@ -171,7 +171,7 @@ impl Dispatcher {
         Err(Ended::Unknown)
     }
 
-    /// Accepts the outer TLS of `wss`, or an upgrade to WebSocket, if the peer wants that.
+    /// Accepts the outer TLS of `wss` or a WebSocket upgrade, if the peer requests either.
     #[cfg(feature = "websocket")]
     async fn enter_web(&self, opening: Opening, ends: &mut Ends) -> io::Result<Layer> {
         let inner: Box<dyn ByteStream> = match &opening.detected {
@@ -188,7 +188,7 @@ impl Dispatcher {
         Ok(Layer::Web(inner))
     }
 
-    /// Lets a node through, and answers others.
+    /// Passes a node on to the listener, and handles all other peers.
     async fn settle(&self, opening: Opening, ends: Ends) -> Result<Caller, Ended> {
         let Opening { detected, mut stream, .. } = opening;
         match detected {
@@ -208,7 +208,7 @@ impl Dispatcher {
         }
     }
 
-    /// Reads until it is clear what the peer wants.
+    /// Reads until the protocol is detected.
     async fn open(&self, mut stream: Box<dyn ByteStream>) -> Result<Opening, Ended> {
         let mut bytes = BytesMut::with_capacity(READ_BYTES);
         loop {
@@ -224,7 +224,7 @@ impl Dispatcher {
         }
     }
 
-    /// Hands a visitor over to the program that it wants.
+    /// Hands a visitor to the program that serves its protocol.
     async fn introduce(
         &self,
         stream: Box<dyn ByteStream>,
@@ -247,7 +247,7 @@ impl Dispatcher {
         }
     }
 
-    /// Speaks TLS with a visitor, who may prove who it is.
+    /// Performs the TLS handshake with a visitor, which may present a certificate.
     async fn greet(&self, stream: Box<dyn ByteStream>, protocol: &[u8]) -> Result<GreetedVisitor, Ended> {
         let HandshakeSetup { config, verdict } = self.tls.visitor_acceptor(protocol)?;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;

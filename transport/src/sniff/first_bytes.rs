@@ -1,4 +1,4 @@
-//! Tells by the first bytes of a connection what its peer wants.
+//! Detects a connection's protocol from its first bytes.
 
 use rustls::server::Acceptor;
 
@@ -7,35 +7,34 @@ use super::{gopher_pipe, http};
 /// Maximum bytes read for protocol detection. Beyond it, the connection is closed, after an error response
 /// for HTTP. Real HTTP headers and TLS hellos are shorter.
 pub(super) const FIRST_BYTES_MAX: usize = 16 << 10;
-/// What a TLS record begins with that has a handshake in it: its type, and the first half of its
-/// version.
+/// The first bytes of a TLS handshake record: its type, and the major version.
 pub(super) const TLS: [u8; 2] = [0x16, 0x03];
-/// The type, the version and the length of a TLS record.
+/// The size of a TLS record header: type, version and length.
 const RECORD_HEADER_BYTES: usize = 5;
 
-/// What a peer wants.
+/// The result of protocol detection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DetectedProtocol {
     /// More bytes are needed.
     Undecided,
-    /// TLS, with one of these protocols (ALPN).
+    /// TLS, offering these ALPN protocols.
     Tls(Vec<Vec<u8>>),
-    /// A node that wants a session in WebSocket messages.
+    /// A node that requests a session over WebSocket.
     WebSocket,
-    /// Anything else over HTTP.
+    /// Any other HTTP request.
     Http,
-    /// A call by GopherPipe.
+    /// A GopherPipe call.
     GopherPipe,
-    /// The protocol of a program that has this place in the list.
+    /// The custom protocol at this index in the list.
     Program(usize),
-    /// Nothing that is known here.
+    /// An unknown protocol.
     Unknown,
 }
 
-/// Tells what the peer wants who sent `bytes` first. `programs` are the beginnings by which programs
-/// know their own protocols; they count more than what this crate knows itself.
+/// Detects the protocol of a connection that starts with `bytes`. `programs` holds the prefixes of custom
+/// protocols, which take precedence over the built-in ones.
 ///
-/// What was decided stays so, whatever follows.
+/// Once a protocol is detected, further bytes never change the result.
 pub(super) fn read(bytes: &[u8], programs: &[&[u8]]) -> DetectedProtocol {
     if let Some(found) = programs.iter().position(|first| bytes.starts_with(first)) {
         return DetectedProtocol::Program(found);
@@ -52,9 +51,9 @@ pub(super) fn read(bytes: &[u8], programs: &[&[u8]]) -> DetectedProtocol {
     }
 }
 
-/// Reads the first message of TLS, record by record.
+/// Parses the ClientHello, record by record.
 fn read_tls(bytes: &[u8]) -> DetectedProtocol {
-    // Whoever answers an offer that cannot be read sends the alert.
+    // For a malformed ClientHello, the TLS handler that gets the connection sends the alert.
     let unreadable = DetectedProtocol::Tls(Vec::new());
     let (mut acceptor, mut read) = (Acceptor::default(), 0);
     while let Some([_, _, _, high, low]) = bytes[read..].first_chunk::<RECORD_HEADER_BYTES>() {

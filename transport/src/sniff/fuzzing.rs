@@ -1,4 +1,4 @@
-//! Fuzz targets: what any peer may send first. See [`crate::fuzzing`].
+//! Fuzz targets for the first bytes that any peer may send. See [`crate::fuzzing`].
 
 #![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
 
@@ -7,11 +7,10 @@ use super::{
     gopher_pipe::Header,
 };
 
-/// How many beginnings of an input are compared with the whole.
+/// Maximum number of prefixes of an input to compare with the whole input.
 const CUTS_MAX: usize = 64;
 
-/// The first bytes of a connection, while two programs have protocols of their own. What was decided
-/// stays so.
+/// Fuzzes protocol detection with two custom protocols. Further bytes must never change a detected protocol.
 pub fn transport_first_bytes(bytes: &[u8]) {
     let programs: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
     let whole = first_bytes::read(bytes, &programs);
@@ -24,7 +23,7 @@ pub fn transport_first_bytes(bytes: &[u8]) {
     }
 }
 
-/// The headers of frames of GopherPipe, one after the other.
+/// Fuzzes the GopherPipe decoder with consecutive frame headers.
 pub fn transport_gopher_pipe(bytes: &[u8]) {
     let (headers, _) = bytes.as_chunks();
     for header in headers {

@@ -1,6 +1,6 @@
 //! Frames of GopherPipe (`TCP_LITE`): a type, a length (u32, big-endian) and a payload.
 //!
-//! This port serves no GopherPipe calls. Its clients hear that by an error, in place of silence.
+//! This port does not serve GopherPipe calls. Its clients get an error instead of no response.
 
 use std::io;
 
@@ -11,58 +11,58 @@ use tokio::{
 
 use super::ByteStream;
 
-/// The type and the length of a frame.
+/// The size of a frame header: type and length.
 pub const HEADER_BYTES: usize = 5;
-/// The longest payload. GopherPipe has the same limit. A larger frame closes the connection, at the gateway
+/// Maximum payload size. GopherPipe has the same limit. A larger frame closes the connection, at the gateway
 /// after an Error frame.
 pub const PAYLOAD_BYTES_MAX: u32 = 10 << 20;
-/// How long the next frame may take, with its payload and our answer.
+/// Time limit for receiving the next frame, including its payload, and sending our response.
 const FRAME_TIME: Duration = Duration::from_secs(5);
-/// What a caller hears.
+/// The error message sent to a caller.
 const NO_CALLS: &str = "this port serves no GopherPipe calls";
 
 /// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// A call or its answer.
+    /// A call or its response.
     Data = 1,
-    /// A sign of life.
+    /// A heartbeat.
     Heartbeat = 2,
-    /// A failure, as a text.
+    /// An error message.
     Error = 3,
     /// The last frame.
     Close = 4,
-    /// Reserved for the registration of a service.
+    /// Reserved for service registration.
     Register = 5,
-    /// Reserved for the search for a service.
+    /// Reserved for service lookup.
     LookUp = 6,
 }
 
-/// The first bytes of a frame.
+/// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The type of the frame.
     pub kind: Kind,
-    /// How many bytes follow.
+    /// The length of the payload that follows.
     pub payload_bytes: u32,
 }
 
 const KINDS: [Kind; 6] =
     [Kind::Data, Kind::Heartbeat, Kind::Error, Kind::Close, Kind::Register, Kind::LookUp];
 
-/// Whether a frame can begin with this byte.
+/// Whether `byte` is a valid frame type.
 pub(super) fn is_kind(byte: u8) -> bool {
     KINDS.iter().any(|kind| *kind as u8 == byte)
 }
 
-/// Answers frames until the peer closes, breaks the protocol, or falls silent.
+/// Responds to frames until the peer closes the connection, violates the protocol, or times out.
 pub(super) async fn serve(stream: &mut impl ByteStream) -> io::Result<()> {
     while timeout(FRAME_TIME, serve_one(stream)).await?? {}
     Ok(())
 }
 
-/// Answers the next frame. Returns false if it was the last one.
+/// Responds to the next frame. Returns `false` if it was the last one.
 async fn serve_one(stream: &mut impl ByteStream) -> io::Result<bool> {
     let mut header = [0; HEADER_BYTES];
     stream.read_exact(&mut header).await?;
@@ -78,7 +78,7 @@ async fn serve_one(stream: &mut impl ByteStream) -> io::Result<bool> {
 // === impl Header, Kind ===
 
 impl Header {
-    /// Reads a header, unless its type is unknown or its payload too long.
+    /// Decodes a header. Returns `None` if its type is unknown or its payload is too long.
     #[must_use]
     pub fn decode([kind, length @ ..]: [u8; HEADER_BYTES]) -> Option<Self> {
         let payload_bytes = u32::from_be_bytes(length);
@@ -86,7 +86,7 @@ impl Header {
         (payload_bytes <= PAYLOAD_BYTES_MAX).then_some(Self { kind, payload_bytes })
     }
 
-    /// Writes the header.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(self) -> [u8; HEADER_BYTES] {
         let [a, b, c, d] = self.payload_bytes.to_be_bytes();
@@ -95,7 +95,7 @@ impl Header {
 }
 
 impl Kind {
-    /// The frame that answers one of this type.
+    /// Returns the response to a frame of this type, if it needs one.
     pub(crate) fn answer(self) -> Option<Vec<u8>> {
         match self {
             Self::Heartbeat => Some(Self::Heartbeat.frame("")),
@@ -104,7 +104,7 @@ impl Kind {
         }
     }
 
-    /// A frame with a short text.
+    /// Builds a frame whose payload is a short string.
     fn frame(self, text: &str) -> Vec<u8> {
         let payload_bytes = u32::try_from(text.len()).expect("the texts above are short");
         [&Header { kind: self, payload_bytes }.encode(), text.as_bytes()].concat()

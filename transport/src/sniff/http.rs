@@ -1,4 +1,4 @@
-//! HTTP at the port of a mesh: which requests come from nodes, and the answer to all others.
+//! HTTP on a mesh port: detects requests from nodes, and responds to all other requests.
 
 use std::io;
 
@@ -12,9 +12,9 @@ use super::{
     first_bytes::{DetectedProtocol, FIRST_BYTES_MAX},
 };
 
-/// The protocol that a node asks for in its upgrade to WebSocket (`Sec-WebSocket-Protocol`).
+/// The subprotocol that a node requests in its WebSocket upgrade (`Sec-WebSocket-Protocol`).
 pub(crate) const WEBSOCKET_PROTOCOL: &str = "qmesh-node.v1";
-/// What requests begin with. `PRI` is HTTP/2.
+/// The prefixes of HTTP requests. `PRI` is HTTP/2.
 pub(super) const METHODS: [&[u8]; 10] = [
     b"GET ",
     b"HEAD ",
@@ -27,12 +27,12 @@ pub(super) const METHODS: [&[u8]; 10] = [
     b"PATCH ",
     b"PRI ",
 ];
-/// How long a client may take to read its answer, and to close.
+/// Time limit for a client to read the response and close the connection.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
-/// How much of a request's body is read, so that its sender gets to the answer.
+/// Maximum number of request body bytes to discard, so that the client can go on to read the response.
 const BODY_BYTES_MAX: u64 = 1 << 20;
 
-/// Tells what the peer wants who sent `bytes`, if they are HTTP.
+/// Detects whether `bytes` start an HTTP request, and of which kind.
 pub(super) fn read(bytes: &[u8]) -> DetectedProtocol {
     if METHODS.iter().any(|method| method.len() > bytes.len() && method.starts_with(bytes)) {
         return DetectedProtocol::Undecided;
@@ -49,14 +49,14 @@ pub(super) fn read(bytes: &[u8]) -> DetectedProtocol {
     }
 }
 
-/// Whether a request is that of a node for a session.
+/// Whether this is a node's request for a session.
 fn is_node(head: &[u8]) -> bool {
     head.starts_with(b"GET ")
         && has(head, "upgrade", "websocket")
         && has(head, "sec-websocket-protocol", WEBSOCKET_PROTOCOL)
 }
 
-/// Whether a header of this name has `value` in its list.
+/// Whether the header `name` lists `value`.
 fn has(head: &[u8], name: &str, value: &str) -> bool {
     let lines = head.split(|byte| *byte == b'\n').skip(1);
     let headers = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(':'));
@@ -66,14 +66,13 @@ fn has(head: &[u8], name: &str, value: &str) -> bool {
         .any(|found| found.trim().eq_ignore_ascii_case(value))
 }
 
-/// Says what this port is, and ends the connection.
+/// Responds with an explanation of what this port is for, and closes the connection.
 pub(super) async fn answer(stream: &mut impl ByteStream, console: Option<&str>) -> io::Result<()> {
     let answer = answer_text(console);
     let answering = async {
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await?;
-        // The system resets a connection that is closed with unread bytes, and the answer would be
-        // lost.
+        // Closing a connection with unread bytes makes the OS reset it, which would lose the response.
         copy(&mut (&mut *stream).take(BODY_BYTES_MAX), &mut sink()).await
     };
     timeout(ANSWER_TIME, answering).await?.map(drop)

@@ -1,4 +1,4 @@
-//! Protocols that programs add to the listeners of a node.
+//! Custom protocols that programs add to a node's listeners.
 
 use std::{
     fmt,
@@ -20,17 +20,17 @@ use super::{
 };
 use crate::{Address, PeerIdentity};
 
-/// How many visitors of one protocol may wait for the program. Further ones wait for a moment, and
-/// are then turned away.
+/// Maximum number of connections per protocol that are queued for the program. Further connections wait
+/// briefly, and are then rejected.
 const WAITING_MAX: usize = 64;
 /// Maximum length of the prefix that identifies a custom protocol. A protocol with a longer prefix cannot be
 /// registered.
 const BEGINNING_BYTES_MAX: usize = 64;
-/// What the names of qmesh's own protocols begin with.
+/// The prefix of qmesh's own protocol names.
 const OWN_NAMES: &[u8] = b"qmesh";
 
-/// The protocols that a program speaks on the listeners of a node, beside qmesh's own. All listeners
-/// for byte streams have them: `tcp`, `unix`, `ws` and `wss`. Cheap to clone.
+/// The custom protocols that a program serves on a node's listeners, alongside qmesh's own. They apply to all
+/// byte stream listeners: `tcp`, `unix`, `ws` and `wss`. Cheap to clone.
 ///
 /// ```
 /// # use qmesh_transport::{Protocol, Protocols};
@@ -46,49 +46,51 @@ const OWN_NAMES: &[u8] = b"qmesh";
 #[derive(Clone, Debug, Default)]
 pub struct Protocols(Arc<RwLock<Vec<Entry>>>);
 
-/// How a program's protocol is known.
+/// A rule for detecting a custom protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Protocol(Mark);
+pub struct Protocol(Matcher);
 
-/// The visitors of one protocol. When this value is dropped, the protocol is no longer spoken.
+/// The incoming connections of one custom protocol. Dropping this value unregisters the protocol.
 #[derive(Debug)]
+#[doc(alias = "ProtocolListener")]
 pub struct Visitors(mpsc::Receiver<Visitor>);
 
-/// A connection for a program's protocol. Dropping the stream ends the connection.
+/// An incoming connection for a custom protocol. Dropping the stream closes the connection.
 #[derive(Debug)]
 #[non_exhaustive]
+#[doc(alias = "IncomingConnection")]
 pub struct Visitor {
-    /// The connection, from the first byte of the protocol on.
+    /// The connection, starting at the first byte of the protocol.
     pub stream: VisitorStream,
-    /// Who the peer is, if it has proven that. Only protocols by ALPN are spoken inside TLS, where a
-    /// peer may present its certificate of the mesh.
+    /// The peer's identity, if it authenticated. Only ALPN protocols run inside TLS, where a peer may present
+    /// its mesh certificate.
     pub peer: Option<PeerIdentity>,
-    /// The address of the peer, unproven.
+    /// The peer's address, which is not authenticated.
     pub remote_address: Address,
 }
 
-/// The bytes of a visitor.
+/// The byte stream of a [`Visitor`] connection.
 pub struct VisitorStream(Box<dyn ByteStream>);
 
-/// Why a protocol was not added.
+/// An error from adding a protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProtocolError {
-    /// The same protocol is spoken already, or the beginnings of both are alike.
+    /// The protocol is already registered, or its prefix overlaps that of a registered protocol.
     #[error("{0} is spoken here already, or begins like one that is")]
     Taken(Protocol),
-    /// The name or the first bytes cannot be told from those of qmesh itself, or have a wrong length.
+    /// The name or prefix conflicts with qmesh's own protocols, or has an invalid length.
     #[error("{protocol} cannot be added: {rule}")]
     Invalid {
-        /// The protocol that was to be added.
+        /// The rejected protocol.
         protocol: Protocol,
-        /// The rule that it breaks.
+        /// The rule that it violates.
         rule: &'static str,
     },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Mark {
+enum Matcher {
     Alpn(Vec<u8>),
     FirstBytes(Vec<u8>),
     Http,
@@ -100,14 +102,14 @@ struct Entry {
     program: mpsc::Sender<Visitor>,
 }
 
-/// The program that a peer wants.
+/// The program that serves a peer's protocol.
 pub(super) struct Program {
-    /// The name of its protocol in the handshake of TLS, if it is known by that.
+    /// The ALPN name of the protocol, if it is detected by ALPN.
     pub(super) alpn: Option<Vec<u8>>,
     pub(super) visitors: mpsc::Sender<Visitor>,
 }
 
-/// What a peer wants, and the program that speaks it, if there is one.
+/// The detected protocol, and the program that serves it, if any.
 pub(super) struct ProtocolMatch {
     pub(super) detected: DetectedProtocol,
     pub(super) program: Option<Program>,
@@ -116,10 +118,10 @@ pub(super) struct ProtocolMatch {
 // === impl Protocols ===
 
 impl Protocols {
-    /// Speaks a protocol from now on.
+    /// Registers a protocol, and returns its incoming connections.
     ///
     /// # Errors
-    /// [`ProtocolError`]; nothing has changed.
+    /// [`ProtocolError`]; the registered protocols are unchanged.
     pub fn add(&self, protocol: Protocol) -> Result<Visitors, ProtocolError> {
         protocol.0.validate().map_err(|rule| ProtocolError::Invalid { protocol: protocol.clone(), rule })?;
         let mut entries = self.0.write();
@@ -132,21 +134,21 @@ impl Protocols {
         Ok(Visitors(visitors))
     }
 
-    /// Reads the first bytes of a peer. Also returns the program that it wants, if there is one.
+    /// Detects the protocol in a peer's first bytes, and finds the program that serves it, if any.
     pub(super) fn read(&self, bytes: &[u8]) -> ProtocolMatch {
         let entries = self.0.read();
         let is_spoken = |entry: &&Entry| !entry.program.is_closed();
         let by_bytes = entries.iter().filter(is_spoken).filter_map(|entry| match &entry.protocol.0 {
-            Mark::FirstBytes(first) => Some((&first[..], entry)),
-            Mark::Alpn(_) | Mark::Http => None,
+            Matcher::FirstBytes(first) => Some((&first[..], entry)),
+            Matcher::Alpn(_) | Matcher::Http => None,
         });
         let (firsts, by_bytes): (Vec<_>, Vec<_>) = by_bytes.unzip();
         let detected = super::first_bytes::read(bytes, &firsts);
         let is_wanted = |entry: &&Entry| match (&entry.protocol.0, &detected) {
-            (Mark::Alpn(name), DetectedProtocol::Tls(offered)) => {
+            (Matcher::Alpn(name), DetectedProtocol::Tls(offered)) => {
                 offered.contains(name) && !Self::has_own(offered)
             }
-            (Mark::Http, DetectedProtocol::Http) => true,
+            (Matcher::Http, DetectedProtocol::Http) => true,
             _ => false,
         };
         let entry = match &detected {
@@ -157,51 +159,50 @@ impl Protocols {
         ProtocolMatch { detected, program }
     }
 
-    /// Whether a peer offers a protocol of qmesh itself. Then it is no visitor.
+    /// Whether a peer offers one of qmesh's own protocols, in which case it is not a visitor.
     pub(super) fn has_own(offered: &[Vec<u8>]) -> bool {
         offered.iter().any(|name| name.starts_with(OWN_NAMES))
     }
 
-    /// Speaks none of them any more: [`Visitors::accept`] returns `None`.
+    /// Unregisters all protocols, so that [`Visitors::accept`] returns `None`.
     pub fn close(&self) {
         self.0.write().clear();
     }
 }
 
-// === impl Entry, Protocol, Mark ===
+// === impl Entry, Protocol, Matcher ===
 
 impl Entry {
     fn program(&self) -> Program {
         let alpn = match &self.protocol.0 {
-            Mark::Alpn(name) => Some(name.clone()),
-            Mark::FirstBytes(_) | Mark::Http => None,
+            Matcher::Alpn(name) => Some(name.clone()),
+            Matcher::FirstBytes(_) | Matcher::Http => None,
         };
         Program { alpn, visitors: self.program.clone() }
     }
 }
 
 impl Protocol {
-    /// A protocol inside TLS, known by its name in the handshake (ALPN), such as `chat/1`. This node
-    /// presents its certificate of the mesh. The peer may present its own: see [`Visitor::peer`].
+    /// A protocol inside TLS, detected by its ALPN name, such as `chat/1`. This node presents its mesh
+    /// certificate. The peer may present its own: see [`Visitor::peer`].
     pub fn alpn(name: impl Into<Vec<u8>>) -> Self {
-        Self(Mark::Alpn(name.into()))
+        Self(Matcher::Alpn(name.into()))
     }
 
-    /// A protocol known by the first bytes that a peer sends. It is not encrypted, and nobody is
-    /// proven.
+    /// A protocol detected by the first bytes that a peer sends. It is neither encrypted nor authenticated.
     pub fn first_bytes(bytes: impl Into<Vec<u8>>) -> Self {
-        Self(Mark::FirstBytes(bytes.into()))
+        Self(Matcher::FirstBytes(bytes.into()))
     }
 
-    /// All requests of HTTP/1 and HTTP/2, but for those of nodes that want a session over WebSocket.
-    /// They are encrypted only where the listener has a certificate for `wss`.
+    /// All HTTP/1 and HTTP/2 requests, except the WebSocket upgrades of nodes that request a session. They
+    /// are encrypted only if the listener has a certificate for `wss`.
     #[must_use]
     pub const fn http() -> Self {
-        Self(Mark::Http)
+        Self(Matcher::Http)
     }
 }
 
-impl Mark {
+impl Matcher {
     fn validate(&self) -> Result<(), &'static str> {
         match self {
             Self::Http => Ok(()),
@@ -211,9 +212,11 @@ impl Mark {
             Self::FirstBytes(first) if first.is_empty() || first.len() > BEGINNING_BYTES_MAX => {
                 Err("first bytes are 1 to 64 bytes")
             }
-            Self::FirstBytes(first) if are_alike(first, &TLS) => Err("TLS begins so: use `Protocol::alpn`"),
+            Self::FirstBytes(first) if are_alike(first, &TLS) => {
+                Err("TLS starts with these bytes: use `Protocol::alpn`")
+            }
             Self::FirstBytes(first) if METHODS.iter().any(|method| are_alike(first, method)) => {
-                Err("HTTP begins so: use `Protocol::http`")
+                Err("HTTP starts with these bytes: use `Protocol::http`")
             }
             Self::FirstBytes(_) => Ok(()),
         }
@@ -227,7 +230,7 @@ impl Mark {
     }
 }
 
-/// Whether a peer may begin with both.
+/// Whether one connection could match both prefixes.
 fn are_alike(one: &[u8], other: &[u8]) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
@@ -235,11 +238,11 @@ fn are_alike(one: &[u8], other: &[u8]) -> bool {
 impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Mark::Alpn(name) => write!(f, "the protocol `{}`", name.escape_ascii()),
-            Mark::FirstBytes(first) => {
+            Matcher::Alpn(name) => write!(f, "the protocol `{}`", name.escape_ascii()),
+            Matcher::FirstBytes(first) => {
                 write!(f, "the protocol that begins with `{}`", first.escape_ascii())
             }
-            Mark::Http => f.write_str("HTTP"),
+            Matcher::Http => f.write_str("HTTP"),
         }
     }
 }
@@ -247,10 +250,10 @@ impl fmt::Display for Protocol {
 // === impl Visitors, VisitorStream ===
 
 impl Visitors {
-    /// Waits for the next visitor. Returns `None` once the node that it would come to has ended.
+    /// Waits for the next connection. Returns `None` once the node has shut down.
     ///
     /// # Cancel safety
-    /// Cancelling loses no visitor.
+    /// Cancel safe: no connection is lost.
     pub async fn accept(&mut self) -> Option<Visitor> {
         self.0.recv().await
     }

@@ -1,4 +1,4 @@
-//! Who comes to a port, and what everybody gets.
+//! Tests of how a port handles each kind of client.
 
 use qmesh_test_support::golden;
 use rustls::{SignatureScheme, client::ResolvesClientCert, sign::CertifiedKey};
@@ -38,7 +38,7 @@ impl Port {
         peer
     }
 
-    /// Goes on until `what` is done. Nobody wants a session meanwhile.
+    /// Drives the port until `what` completes. No peer may request a session in that time.
     async fn serve<T>(&mut self, what: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
@@ -47,7 +47,7 @@ impl Port {
         }
     }
 
-    /// Sends `bytes`, and returns all that is answered before the connection ends.
+    /// Sends `bytes`, and returns everything received until the connection closes.
     async fn ask(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut peer = self.connect();
         self.serve(async {
@@ -79,7 +79,7 @@ async fn a_browser_reads_what_this_port_is_and_where_the_console_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn gopher_pipe_hears_its_heartbeat_and_that_there_are_no_calls() {
+async fn gopher_pipe_gets_a_heartbeat_reply_and_an_error_for_calls() {
     let heartbeat = golden::vector("gopher_pipe", "gopher_heartbeat");
     let no_calls = golden::vector("gopher_pipe", "gopher_no_calls");
     let call = golden::vector("gopher_pipe", "gopher_call");
@@ -163,7 +163,7 @@ async fn a_node_comes_through_inside_of_websocket_messages() {
     tokio::join!(dialing, came);
 }
 
-/// A visitor who has no certificate.
+/// A client without a certificate.
 #[derive(Debug)]
 struct Nobody;
 

@@ -14,12 +14,12 @@ use tokio::{
 
 use super::pipes::Pipes;
 
-/// The types of TLS records: what a node writes first is one of them.
+/// The TLS record types. The first byte that a node writes is one of them.
 const TLS_RECORDS: RangeInclusive<u8> = 0x14..=0x17;
-/// How much is shown of what a child wrote in place of that.
+/// Maximum length of unexpected child output to quote in an error.
 const EXCERPT_BYTES_MAX: usize = 80;
 
-/// Reads what a child writes, and writes what it reads. The stream ends with the child.
+/// A byte stream over a child's standard input and output. It ends when the child exits.
 pub(super) struct ChildStream {
     child: Child,
     pipes: Pipes<ChildStdout, ChildStdin>,
@@ -29,7 +29,7 @@ pub(super) struct ChildStream {
 // === impl ChildStream ===
 
 impl ChildStream {
-    /// Takes the two pipes of a child. Returns `None` if they were not both asked for, or taken.
+    /// Takes a child's two pipes. Returns `None` if either is not piped or was already taken.
     pub(super) fn new(mut child: Child) -> Option<Self> {
         let (input, output) = (child.stdin.take()?, child.stdout.take()?);
         Some(Self { child, pipes: Pipes::new(output, input), has_spoken: false })
@@ -39,7 +39,7 @@ impl ChildStream {
         if let Poll::Ready(read) = Pin::new(&mut self.pipes).poll_read(cx, buffer) {
             return Poll::Ready(read);
         }
-        // Children of the child may hold its output open after its end.
+        // The child's own children may keep its output open after it exits.
         let _status = ready!(pin!(self.child.wait()).poll(cx))?;
         match Pin::new(&mut self.pipes).poll_read(cx, buffer) {
             Poll::Ready(read) => Poll::Ready(read),
@@ -48,7 +48,7 @@ impl ChildStream {
     }
 }
 
-/// Says what a child wrote that is no node, or that printed something before it became one.
+/// Builds the error for a child that is not a node, or that printed something before starting its node.
 fn not_a_node(read: &[u8]) -> io::Error {
     let line = read.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let excerpt = String::from_utf8_lossy(&line[..line.len().min(EXCERPT_BYTES_MAX)]);

@@ -10,11 +10,11 @@ use tokio::{
 
 use super::pipes::Pipes;
 
-/// Takes the standard input and output of this process. From now on others read nothing from standard
-/// input, and what they write to standard output goes to standard error.
+/// Takes over this process's standard input and output. Afterwards, other code reads nothing from standard
+/// input, and its writes to standard output go to standard error.
 ///
 /// # Errors
-/// One of the two is no pipe, or this was done before. Nothing has changed.
+/// Either stream is not a pipe, or both were already taken. They are then left unchanged.
 pub(super) fn take() -> io::Result<Pipes<Receiver, Sender>> {
     let no_pipe = |error: io::Error| {
         let why = "standard input and output are not pipes to a parent process that is a node";

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Reads from one pipe, and writes to another.
 pub(super) struct Pipes<R, W> {
     input: R,
-    /// Closed when this side has written all. A pipe has no other way to say so.
+    /// Closed when this side has finished writing, which is the only way to signal the end of a pipe.
     output: Option<W>,
 }
 

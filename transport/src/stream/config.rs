@@ -18,64 +18,61 @@ use crate::{ConfigError, QuicConfig};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamConfig {
-    /// A session ends if nothing is received for this long. Default 5 s (local 1 s, wan 30 s). A
-    /// killed peer is mostly noticed at once, because its system closes the stream. Cost of a small
-    /// value: false alarms on a bad network.
+    /// A session closes if nothing is received for this long. Default 5 s (local 1 s, wan 30 s). A killed
+    /// peer is usually detected immediately, because its OS closes the stream. Cost of a small value: false
+    /// positives on a bad network.
     pub idle_timeout: Duration,
-    /// After this time without a word from the peer, the peer is asked whether it lives. Default
-    /// 1.5 s (local 300 ms, wan 9 s). At most half of `idle_timeout`. Cost: about 30 bytes each way,
-    /// per interval and idle session.
+    /// The peer is pinged if nothing is received for this long. Default 1.5 s (local 300 ms, wan 9 s). At
+    /// most half of `idle_timeout`. Cost: about 30 bytes each way, per interval and idle session.
     pub keep_alive: Duration,
-    /// A handshake that takes longer fails, on either side. The lookup of a host name before the
-    /// handshake has the same limit. Default 5 s (wan 10 s).
+    /// The time limit for a handshake, on either side. The DNS lookup before the handshake has the same
+    /// limit. Default 5 s (wan 10 s).
     pub handshake_timeout: Duration,
-    /// How many channels the peer may have open at once. Default 4096. Cost: about 1 KiB for each
+    /// Maximum number of channels that the peer may have open at once. Default 4096. Cost: about 1 KiB per
     /// open channel.
     pub channels_max: u32,
-    /// How many bytes of one channel may be under way or unread. Default 1,250,000 (wan 6,000,000).
-    /// Choose the bandwidth of the path times its round-trip time. If a reader stalls, its writer
-    /// stops at this limit and `send_window`.
+    /// Maximum number of in-flight or unread bytes per channel. Default 1,250,000 (wan 6,000,000). Set it to
+    /// the bandwidth-delay product of the path. If a reader stalls, its writer blocks at this limit and
+    /// `send_window`.
     pub channel_window: u32,
-    /// How many bytes of one session may be under way or unread, over all channels. Default 64 MiB
-    /// (wan 256 MiB). Cost: the memory that a peer can make us hold. Stalled readers share this
-    /// window, each with up to one `channel_window`.
+    /// Maximum number of in-flight or unread bytes across all channels of a session. Default 64 MiB (wan 256
+    /// MiB). Cost: the memory that a peer can make us hold. Each stalled reader occupies up to one
+    /// `channel_window` of this window.
     pub session_window: u32,
-    /// How many bytes of one session may be written but not handed to the system, over all
-    /// channels, besides 16 KiB for each channel. Default 1 MiB.
-    /// Cost: the memory that a slow peer can make us hold.
+    /// Maximum number of bytes written but not yet passed to the OS, across all channels of a session, plus
+    /// 16 KiB per channel. Default 1 MiB. Cost: the memory that a slow peer can make us hold.
     pub send_window: u32,
-    /// How many incoming peers may wait for the start of their handshake. Default 1024. Further
-    /// peers are turned away and try again.
+    /// Maximum number of incoming peers waiting for their handshake to start. Default 1024. Further peers are
+    /// turned away, and retry.
     pub incoming_max: usize,
-    /// The proxy and the certificates of the web, for `ws` and `wss`.
+    /// The HTTP proxy and web certificates for `ws` and `wss`.
     #[cfg(feature = "websocket")]
     pub web: WebConfig,
 }
 
 impl StreamConfig {
-    /// For nodes on one host, and for tests: a peer that hangs is noticed after little more than a
-    /// second.
+    /// The preset for nodes on one host, and for tests. A hung peer is detected in just over a second.
     #[must_use]
     pub fn local() -> Self {
         Self::from(&QuicConfig::local())
     }
 
-    /// For nodes in one network. The default.
+    /// The preset for nodes in one network. This is the default.
     #[must_use]
     pub fn lan() -> Self {
         Self::from(&QuicConfig::lan())
     }
 
-    /// For nodes at several sites: longer timeouts, and windows for long round trips.
+    /// The preset for nodes at several sites: longer timeouts, and larger windows for long round trips.
     #[must_use]
     pub fn wan() -> Self {
         Self::from(&QuicConfig::wan())
     }
 
-    /// Checks that the settings are valid together.
+    /// Checks that the settings are valid and consistent.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// The first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let idle_range = Duration::from_millis(100)..=Duration::from_secs(3600);
         ConfigError::check(
@@ -105,7 +102,7 @@ impl Default for StreamConfig {
     }
 }
 
-/// The same timeouts and windows, so that a session behaves alike whichever path it takes.
+/// Copies the timeouts and windows, so that a session behaves the same on every path.
 impl From<&QuicConfig> for StreamConfig {
     fn from(quic: &QuicConfig) -> Self {
         Self {

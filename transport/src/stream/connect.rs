@@ -1,4 +1,4 @@
-//! Opens a byte stream to an address, whatever carries it.
+//! Opens a byte stream to an address of any supported scheme.
 
 #[cfg(feature = "websocket")]
 use tokio::time::timeout;
@@ -14,14 +14,14 @@ use crate::{
     sniff::ByteStream,
 };
 
-/// A stream to somebody who has not proven anything yet.
+/// A stream to a peer that is not authenticated yet.
 pub(super) struct Connected {
     pub(super) stream: Box<dyn ByteStream>,
     pub(super) ends: Ends,
 }
 
-/// Connects to `address` and greets whoever answers. If the host has several IP addresses, they are
-/// tried until one greeting succeeds.
+/// Connects to `address` and runs the handshake. If the host has several IP addresses, they are tried until
+/// one handshake succeeds.
 pub(super) async fn reach<T, F>(
     address: &Address,
     config: &StreamConfig,

@@ -1,7 +1,7 @@
-//! The task of a session: moves bytes between the stream and the multiplexer until the session ends.
+//! The task of a session, which moves bytes between the stream and the multiplexer until the session closes.
 //!
-//! It sleeps while nothing moves. Handles wake it once when there is something to send; what is
-//! written before it runs goes out together.
+//! The task sleeps while the session is idle. Handles wake it once when there is something to send, and
+//! everything written before it runs is sent in one batch.
 
 use std::{
     future::poll_fn,
@@ -25,22 +25,22 @@ use crate::{
     mux::{Batch, Mux, Side as _},
 };
 
-/// After a read of this many bytes, the channels read before the driver does again. The bytes are still in the
-/// processor's cache then, and no buffer grows.
+/// After a read of this many bytes, the driver yields so that channel readers run before it reads again. The
+/// bytes are then still in the CPU cache, and no buffer grows.
 const LARGE_READ_BYTES: u64 = 32 << 10;
 
 pub(super) struct Driver {
     wire: Wire,
     side: StreamSide,
-    /// What is being sent.
+    /// The batch that is being sent.
     batch: Batch,
-    /// The tasks that a read wakes. Empty between two reads.
+    /// The tasks to wake after a read. Empty between reads.
     woken: Vec<Waker>,
     liveness: Liveness,
-    /// When to check the liveness next, unless the session rests.
+    /// The timer for the next liveness check, unless checks are suspended.
     timer: Pin<Box<Sleep>>,
-    is_resting: bool,
-    /// The ping that measures the round trip, and when it was asked.
+    checks_suspended: bool,
+    /// The ping that measures the round-trip time, and when it was sent.
     asked: Option<(u64, Instant)>,
 }
 
@@ -56,20 +56,20 @@ impl Driver {
             woken: Vec::new(),
             liveness,
             timer,
-            is_resting: false,
+            checks_suspended: false,
             asked: None,
         }
     }
 
     pub(super) async fn run(mut self) {
-        // The handshake says little about the path: most of it is computing.
+        // The handshake is mostly computation, so its duration is a poor estimate of the round-trip time.
         self.ask(Instant::now());
         poll_fn(|cx| self.poll(cx)).await;
         self.side.take_last(&mut self.batch);
-        self.wire.part(self.batch).await;
+        self.wire.close_gracefully(self.batch).await;
     }
 
-    /// Ready when the session has ended.
+    /// Ready when the session has closed.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let (sent, received) = (self.wire.sent, self.wire.received);
@@ -83,7 +83,7 @@ impl Driver {
             }
             let is_large = self.wire.received - received >= LARGE_READ_BYTES;
             if is_large {
-                // Wakes this task again once the others have run.
+                // Wakes this task again after the other tasks have run.
                 let _pending = pin!(yield_now()).poll(cx);
             }
             if !has_received || is_large {
@@ -92,7 +92,7 @@ impl Driver {
         }
     }
 
-    /// Reads once. Returns whether something has arrived.
+    /// Reads once. Returns whether any bytes arrived.
     fn receive(&mut self, cx: &mut Context<'_>) -> bool {
         let (side, woken) = (&self.side, &mut self.woken);
         let received = self.wire.poll_receive(cx, |bytes| side.receive(bytes, woken));
@@ -107,8 +107,7 @@ impl Driver {
         }
     }
 
-    /// Sends until there is nothing to send, or the stream takes no more. Ready when the session has
-    /// ended.
+    /// Sends until there is nothing left or the stream would block. Ready when the session has closed.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             if self.wire.poll_send(cx, &mut self.batch).is_pending() {
@@ -118,7 +117,7 @@ impl Driver {
                 Poll::Ready(true) => {}
                 Poll::Ready(false) => return Poll::Ready(()),
                 Poll::Pending => {
-                    // If this is pending, the stream wakes this task to go on.
+                    // If this is pending, the stream wakes this task to continue.
                     ready!(self.wire.poll_flush(cx));
                     return Poll::Pending;
                 }
@@ -130,20 +129,20 @@ impl Driver {
         let now = Instant::now();
         self.side.count(self.wire.sent, self.wire.received);
         if has_sent {
-            self.liveness.sent(now, self.is_resting);
+            self.liveness.sent(now, self.checks_suspended);
         }
         if has_received {
             self.liveness.heard(now);
             self.measure(now);
         }
-        if std::mem::take(&mut self.is_resting) {
+        if std::mem::take(&mut self.checks_suspended) {
             self.timer.as_mut().reset(self.liveness.first_check());
         }
     }
 
-    /// Finds out whether the peer is gone. Ready when it is.
+    /// Runs the liveness check. Ready when the peer is declared dead.
     fn poll_liveness(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while !self.is_resting && self.timer.as_mut().poll(cx).is_ready() {
+        while !self.checks_suspended && self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
             match self.liveness.check(now) {
                 Check::Wait(until) => self.timer.as_mut().reset(until),
@@ -151,7 +150,7 @@ impl Driver {
                     self.timer.as_mut().reset(until);
                     self.ask(now);
                 }
-                Check::Rest => self.is_resting = true,
+                Check::Suspend => self.checks_suspended = true,
                 Check::Silent => {
                     self.side.end(SessionClosed::Silent);
                     return Poll::Ready(());
@@ -165,7 +164,7 @@ impl Driver {
         self.asked = Some((self.side.act(Mux::ping), now));
     }
 
-    /// Measures the round trip if the ping was answered.
+    /// Records the round-trip time if the ping has been answered.
     fn measure(&mut self, now: Instant) {
         if let Some((number, asked)) = self.asked
             && self.side.act(|mux| mux.answered()) >= number

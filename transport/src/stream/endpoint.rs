@@ -1,4 +1,4 @@
-//! One socket for byte streams that accepts and dials sessions.
+//! An endpoint that accepts and dials sessions over byte streams.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -17,11 +17,11 @@ use crate::{
     Protocols, Visitor, identity::JoinAnswer, sniff::Dispatcher, tls::Tls,
 };
 
-/// A socket for byte streams that serves both directions: peers dial its listener, and its dialer
-/// dials peers by every scheme for byte streams. Cheap to clone.
+/// An endpoint for sessions over byte streams. It listens on one socket, and dials addresses of every byte
+/// stream scheme. Cheap to clone.
 ///
-/// Dropping it ends no session; [`close`](Self::close) does. It needs a tokio runtime with I/O and
-/// time enabled, in which each session has one task.
+/// Dropping it does not close its sessions; [`close`](Self::close) does. It needs a tokio runtime with I/O
+/// and time enabled, and runs one task per session.
 #[derive(Clone, Debug)]
 pub struct StreamEndpoint {
     sessions: Arc<Sessions>,
@@ -34,13 +34,12 @@ pub struct StreamEndpoint {
 impl StreamEndpoint {
     /// Binds an endpoint to `address`.
     ///
-    /// - `tcp://host:port`: the host must be an IP address of this machine or `localhost`
-    ///   (127.0.0.1). With port 0 the system chooses the port. `tcp://[::]:port` serves IPv6 and IPv4.
-    /// - `unix:///path`: only processes of the same user, and of root, can connect. A socket that a
-    ///   dead process has left there is replaced. The file is removed when the endpoint is closed or
-    ///   dropped.
-    /// - `ws://host:port`: the same as `tcp`, which serves WebSocket, too.
-    /// - `wss://host:port`: the same, and needs [`WebConfig::certificate`](crate::WebConfig).
+    /// - `tcp://host:port`: the host must be an IP address of this machine or `localhost` (127.0.0.1). With
+    ///   port 0, the OS assigns a port. `tcp://[::]:port` serves IPv6 and IPv4.
+    /// - `unix:///path`: only processes of the same user or root can connect. A stale socket left by a dead
+    ///   process is replaced. The file is removed when the endpoint is closed or dropped.
+    /// - `ws://host:port`: the same as `tcp`, which also serves WebSocket.
+    /// - `wss://host:port`: like `ws`, but requires [`WebConfig::certificate`](crate::WebConfig).
     ///
     /// # Errors
     /// [`BindError`]; no socket or task is left behind.
@@ -56,7 +55,7 @@ impl StreamEndpoint {
         Ok(Self::with(listening, dispatcher, tls, config))
     }
 
-    /// Makes an endpoint that only dials.
+    /// Creates a dial-only endpoint.
     ///
     /// # Errors
     /// [`BindError::Config`] if a setting is invalid.
@@ -72,52 +71,51 @@ impl StreamEndpoint {
         Self { sessions, listening: Arc::new(listening), dispatcher }
     }
 
-    /// Accepts peers. The listener of an endpoint made by [`client`](Self::client) never returns
-    /// any.
+    /// Returns a listener that accepts peers. For an endpoint created by [`client`](Self::client), it never
+    /// returns a peer.
     #[must_use]
     pub fn listener(&self) -> Arc<dyn Listener> {
         let (sessions, listening) = (Arc::clone(&self.sessions), Arc::clone(&self.listening));
         Arc::new(StreamListener { sessions, listening })
     }
 
-    /// Dials peers.
+    /// Returns a dialer that opens sessions from this endpoint.
     #[must_use]
     pub fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(StreamDialer(Arc::clone(&self.sessions)))
     }
 
-    /// The bound address, with the port that the system chose.
+    /// The bound address, including the port that the OS assigned.
     #[must_use]
     pub fn local_address(&self) -> Address {
         self.listening.local.clone()
     }
 
-    /// Sets whether hosts without a certificate may ask for one here (default no). They come as
-    /// [`Arrival::Newcomer`](crate::Arrival::Newcomer), never as a session.
+    /// Sets whether joining hosts may request a certificate from this endpoint (default `false`). They arrive
+    /// as [`Arrival::Newcomer`](crate::Arrival::Newcomer), never as a session.
     pub fn admit_newcomers(&self, are_admitted: bool) {
         self.sessions.admits_newcomers.store(are_admitted, Relaxed);
     }
 
-    /// Speaks the protocols of programs, too, that are in `protocols` now or later (default none).
+    /// Also serves the custom protocols in `protocols`, including any that are added later (default: none).
     pub fn speak(&self, protocols: &Protocols) {
         *self.dispatcher.protocols.write() = protocols.clone();
     }
 
-    /// Says where the console of this node is to those who come here with a browser (default
-    /// nowhere).
+    /// Sets the console URL that is shown to browsers that connect to this port (default: none).
     pub fn show_console(&self, url: Option<String>) {
         *self.dispatcher.console.write() = url;
     }
 
-    /// Connects to a program at the node at `address`, which speaks `protocol` there (ALPN): see
-    /// [`Protocol::alpn`](crate::Protocol::alpn). Both sides prove themselves, as for a session. If the
-    /// node refuses this side, the first read fails.
+    /// Connects to a program that serves the custom `protocol` (ALPN) on the node at `address`: see
+    /// [`Protocol::alpn`](crate::Protocol::alpn). Both sides authenticate, as for a session. If the node
+    /// rejects this side, the first read fails.
     ///
     /// # Errors
-    /// As [`Dialer::dial`].
+    /// See [`Dialer::dial`].
     ///
     /// # Cancel safety
-    /// Cancelling gives up the connection.
+    /// Cancelling aborts the connection.
     pub async fn visit(
         &self,
         address: &Address,
@@ -127,11 +125,11 @@ impl StreamEndpoint {
         visit::dial(&self.sessions, address, protocol.as_bytes(), expected).await
     }
 
-    /// Asks the node at `address` for a new certificate in place of our own, which has expired. The
-    /// answer is the certificate as PEM, or a sentence that says why there is none.
+    /// Asks the node at `address` to renew our expired certificate. The inner result is the new certificate
+    /// as PEM, or the reason why the request was rejected.
     ///
     /// # Errors
-    /// As [`Dialer::dial`].
+    /// See [`Dialer::dial`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -146,31 +144,31 @@ impl StreamEndpoint {
     /// Uses a renewed certificate from the next handshake on. Existing sessions stay open.
     ///
     /// # Errors
-    /// [`IdentityError::OtherKey`] if the certificate belongs to another key. Nothing has changed
-    /// then.
+    /// [`IdentityError::OtherKey`] if the certificate belongs to another key. The old certificate stays in
+    /// use.
     pub fn renew(&self, credentials: Credentials) -> Result<(), IdentityError> {
         self.sessions.renew(credentials)
     }
 
-    /// Ends all sessions with [`CloseCode::SHUTDOWN`](crate::CloseCode::SHUTDOWN) and accepts no
-    /// more. Peers learn of it only if the runtime keeps running for a moment: see
+    /// Closes all sessions with [`CloseCode::SHUTDOWN`](crate::CloseCode::SHUTDOWN) and stops accepting new
+    /// ones. Peers are only notified if the runtime keeps running briefly: see
     /// [`wait_idle`](Self::wait_idle).
     pub fn close(&self) {
         self.listening.close();
         self.sessions.close();
     }
 
-    /// Resolves once all sessions have ended and their peers have been informed: at most a second
+    /// Waits until all sessions have closed and their peers have been notified, which takes at most a second
     /// after [`close`](Self::close).
     ///
     /// # Cancel safety
-    /// Cancelling changes nothing.
+    /// Cancel safe.
     pub async fn wait_idle(&self) {
         self.sessions.wait_idle().await;
     }
 }
 
-/// Answers all who come to the ports of an endpoint.
+/// Creates the dispatcher for all connections to an endpoint's ports.
 #[cfg_attr(
     not(feature = "websocket"),
     expect(clippy::unnecessary_wraps, unused_variables, reason = "only WebSocket has settings")

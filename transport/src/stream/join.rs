@@ -1,5 +1,5 @@
-//! How a host without a certificate gets one over a byte stream. Both sides speak TLS as for a session,
-//! with the protocol `qmesh-join/1`; then each sends one message.
+//! The join protocol over a byte stream. Both sides run the same TLS handshake as for a session, with the
+//! protocol `qmesh-join/1`, and then send one message each.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{
     StreamConfig,
     connect::{Connected, reach},
-    greeting::shake_hands,
+    greeting::tls_handshake,
     reason::{self, GreetError},
     sessions::client,
     wire::Wire,
@@ -24,14 +24,14 @@ use crate::{
     tls::{HandshakeSetup, JOIN_PROTOCOL, JoinSetup, Proven, Tls, Verdict, joining},
 };
 
-/// How long a node may take to prove that it belongs to the mesh.
+/// Time limit for a node to prove that it belongs to the mesh.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// How long a node may take to find the authority and to answer.
+/// Time limit for a node to reach the CA and respond.
 const ANSWER_TIME: Duration = Duration::from_secs(15);
 
-// === the node that is asked ===
+// === the responding node ===
 
-/// Reads the request of a new host.
+/// Reads a joining host's request.
 pub(super) async fn receive(
     wire: &mut Wire,
     received: &mut BytesMut,
@@ -41,21 +41,21 @@ pub(super) async fn receive(
     proven.request(&request).ok_or(GreetError::NoRequest)
 }
 
-/// The host that has sent `request`, and waits for its answer.
+/// Builds the handle for a joining host that has sent `request` and is waiting for the response.
 pub(super) fn arrived(wire: Wire, request: CertificateRequest, remote: Address) -> Newcomer {
-    // The answer may come from another thread.
+    // The response may be sent from another thread.
     let wire = Mutex::new(wire);
     Newcomer::new(request, remote, move |answer| {
         let mut wire = wire.into_inner();
         write(&mut wire, &answer.encode());
-        Box::pin(wire.part(Batch::default()))
+        Box::pin(wire.close_gracefully(Batch::default()))
     })
 }
 
-// === the host that asks ===
+// === the joining host ===
 
-/// Asks the node at `address` for a certificate for `key`. The node learns the request only after
-/// it has proven that it belongs to the mesh of the invitation.
+/// Requests a certificate for `key` from the node at `address`. The request is sent only after the node has
+/// proven that it belongs to the invitation's mesh.
 pub(crate) async fn ask_for_certificate(
     address: &Address,
     invitation: &Invitation,
@@ -64,17 +64,17 @@ pub(crate) async fn ask_for_certificate(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let config = StreamConfig::lan();
     reach(address, &config, |connected| async {
-        let JoinSetup { config: tls, judge } =
+        let JoinSetup { config: tls, verifier } =
             joining(invitation, key).map_err(|error| failed(error.to_string()))?;
         let request = invitation.request(&key.public_key()).encode();
-        let answer = ask_over(connected, tls, judge.verdict(), address, &request).await?;
-        let authority = judge.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
+        let answer = ask_over(connected, tls, verifier.verdict(), address, &request).await?;
+        let authority = verifier.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
         Ok(Answered { answer, authority })
     })
     .await
 }
 
-/// Asks the node at `address` for a new certificate in place of our own, which has expired.
+/// Asks the node at `address` to renew our expired certificate.
 pub(super) async fn ask_again(
     address: &Address,
     tls: &Tls,
@@ -99,7 +99,7 @@ async fn ask_over(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let tls = client(config).map_err(|error| failed(error.to_string()))?;
     let mut wire = Wire::new(connected.stream, tls);
-    let greeted = timeout(HANDSHAKE_TIME, shake_hands(&mut wire)).await;
+    let greeted = timeout(HANDSHAKE_TIME, tls_handshake(&mut wire)).await;
     let greeted = greeted.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
     let refused = |error, received| reason::join_error(&error, verdict, received, address);
     let mut received = greeted.map_err(|error| refused(error, wire.received))?;

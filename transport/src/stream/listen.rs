@@ -20,16 +20,16 @@ use crate::{
     sniff::{Acceptor, Caller, Dispatcher},
 };
 
-/// How long to wait after the system could not accept a connection, mostly because this process has
-/// too many files open. The peers wait in the system.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Backoff after `accept` fails, usually because this process has too many open files. Peers wait in the OS
+/// backlog.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The socket on which an endpoint listens.
 #[derive(Debug)]
 pub(super) struct Listening {
-    /// `None` after it was closed, and for an endpoint that only dials.
+    /// `None` after closing, and for a dial-only endpoint.
     socket: Mutex<Option<Arc<Socket>>>,
-    /// Who has connected, and has not shown yet what it wants.
+    /// The connections whose protocol has not been detected yet.
     acceptor: AsyncMutex<Acceptor>,
     pub(super) local: Address,
     closed: CancellationToken,
@@ -41,7 +41,7 @@ enum Socket {
     #[cfg(unix)]
     Unix {
         listener: UnixListener,
-        /// Removes the file when the listener ends.
+        /// Removes the socket file when the listener is dropped.
         _file: SocketFile,
     },
 }
@@ -52,7 +52,7 @@ pub(super) struct StreamListener {
     pub(super) listening: Arc<Listening>,
 }
 
-/// Somebody who has connected, or was turned away at once.
+/// An incoming peer that has connected, or was rejected immediately.
 struct Accepted {
     remote: Address,
     connected: Result<Connected, HandshakeError>,
@@ -93,7 +93,7 @@ impl Listening {
         }
     }
 
-    /// Nobody comes here.
+    /// Creates a listener without a socket, which never accepts a peer.
     pub(super) fn nowhere(dispatcher: Arc<Dispatcher>) -> Self {
         Self::new(None, Address::tcp(([0; 8], 0).into()), dispatcher)
     }
@@ -109,7 +109,8 @@ impl Listening {
 
     pub(super) fn close(&self) {
         self.closed.cancel();
-        // Whoever waits for a peer drops the socket, too, and ends the connections at the door.
+        // A task that is waiting in `accept` also drops the socket, and closes the connections that are in
+        // protocol detection.
         *self.socket.lock() = None;
         if let Ok(mut acceptor) = self.acceptor.try_lock() {
             acceptor.close();
@@ -144,14 +145,14 @@ impl Listening {
                 Err(error) if is_of_one_peer(&error) => {}
                 Err(error) => {
                     warn!(target: "qmesh::transport", address = %self.local, %error, "cannot accept a connection");
-                    sleep(PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 }
 
-/// Whether an error concerns a peer that has gone again, and not the socket.
+/// Whether an error affects only one peer that has already disconnected, rather than the socket.
 fn is_of_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, NotConnected};
     [ConnectionAborted, ConnectionReset, NotConnected].contains(&error.kind())

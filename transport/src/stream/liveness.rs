@@ -1,4 +1,4 @@
-//! Decides when to ask whether a peer lives, and when to give it up. Knows no clock.
+//! Decides when to ping a peer, and when to declare it dead. Sans-I/O: the caller passes in the time.
 
 use std::time::Duration;
 
@@ -6,48 +6,48 @@ use tokio::time::Instant;
 
 use super::StreamConfig;
 
-/// How many silent intervals pass before the round trip of a busy session is measured again.
+/// How many keep-alive intervals pass before the round-trip time of a busy session is measured again.
 const MEASURED_EVERY: u32 = 10;
 
 #[derive(Debug)]
 pub(super) struct Liveness {
     idle_timeout: Duration,
     keep_alive: Duration,
-    /// Whether a session at rest has to be asked about. On one host the system tells the end of a
-    /// process at once, so only a peer that owes an answer can be hung.
-    asks_at_rest: bool,
-    /// Since when the peer is silent.
+    /// Whether to ping the peer while the session is idle. On one host the OS reports a process exit
+    /// immediately, so a check for a hung peer is only needed while a response is due.
+    pings_when_idle: bool,
+    /// The time since which nothing has been received from the peer.
     silent_since: Instant,
-    /// Whether something was sent since.
+    /// Whether we have sent anything since `silent_since`.
     is_answer_due: bool,
-    /// Whether the peer was asked since.
-    has_asked: bool,
+    /// Whether we have pinged the peer since `silent_since`.
+    has_pinged: bool,
     measured_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
-    /// Ask the peer, and check again at this time.
+    /// Ping the peer, and check again at this time.
     Ask(Instant),
     /// Check again at this time.
     Wait(Instant),
-    /// Check again after something was sent.
-    Rest,
-    /// The peer is gone.
+    /// Suspend checks until something is sent.
+    Suspend,
+    /// The peer is unresponsive: declare it dead.
     Silent,
 }
 
 // === impl Liveness ===
 
 impl Liveness {
-    pub(super) const fn new(config: &StreamConfig, asks_at_rest: bool, now: Instant) -> Self {
+    pub(super) const fn new(config: &StreamConfig, pings_when_idle: bool, now: Instant) -> Self {
         Self {
             idle_timeout: config.idle_timeout,
             keep_alive: config.keep_alive,
-            asks_at_rest,
+            pings_when_idle,
             silent_since: now,
             is_answer_due: false,
-            has_asked: false,
+            has_pinged: false,
             measured_at: now,
         }
     }
@@ -55,18 +55,18 @@ impl Liveness {
     pub(super) const fn heard(&mut self, now: Instant) {
         self.silent_since = now;
         self.is_answer_due = false;
-        self.has_asked = false;
+        self.has_pinged = false;
     }
 
-    /// Something was sent. After a rest, the silence begins now.
-    pub(super) const fn sent(&mut self, now: Instant, has_rested: bool) {
-        if has_rested {
+    /// Records that something was sent. If checks were suspended, the idle timeout starts now.
+    pub(super) const fn sent(&mut self, now: Instant, was_suspended: bool) {
+        if was_suspended {
             self.silent_since = now;
         }
         self.is_answer_due = true;
     }
 
-    /// When to check first.
+    /// The time of the first check.
     pub(super) fn first_check(&self) -> Instant {
         self.silent_since + self.keep_alive
     }
@@ -74,15 +74,15 @@ impl Liveness {
     pub(super) fn check(&mut self, now: Instant) -> Check {
         let (silence, gone_at) =
             (now.saturating_duration_since(self.silent_since), self.silent_since + self.idle_timeout);
-        if !self.asks_at_rest && !self.is_answer_due {
-            Check::Rest
-        } else if self.has_asked && now >= gone_at {
+        if !self.pings_when_idle && !self.is_answer_due {
+            Check::Suspend
+        } else if self.has_pinged && now >= gone_at {
             Check::Silent
         } else if silence >= self.keep_alive || now >= self.measured_at + MEASURED_EVERY * self.keep_alive {
             self.measured_at = now;
-            self.has_asked = true;
+            self.has_pinged = true;
             let next = now + self.keep_alive;
-            // If this process stood still, the peer gets time for an answer all the same.
+            // Even if this process was suspended past the deadline, give the peer time to respond.
             Check::Ask(if gone_at > now { next.min(gone_at) } else { next })
         } else {
             Check::Wait(self.silent_since + self.keep_alive)
@@ -98,14 +98,14 @@ mod tests {
         Duration::from_secs(secs)
     }
 
-    fn liveness(asks_at_rest: bool, now: Instant) -> Liveness {
+    fn liveness(pings_when_idle: bool, now: Instant) -> Liveness {
         let mut config = StreamConfig::lan();
         (config.idle_timeout, config.keep_alive) = (secs(10), secs(3));
-        Liveness::new(&config, asks_at_rest, now)
+        Liveness::new(&config, pings_when_idle, now)
     }
 
     #[test]
-    fn a_silent_peer_is_asked_and_given_up() {
+    fn a_silent_peer_is_pinged_and_then_declared_dead() {
         let begin = Instant::now();
         let mut liveness = liveness(true, begin);
         assert_eq!(liveness.first_check(), begin + secs(3));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_stood_still_asks_before_it_gives_up() {
+    fn a_suspended_process_pings_before_it_times_out() {
         let begin = Instant::now();
         let mut liveness = liveness(true, begin);
         assert_eq!(liveness.check(begin + secs(60)), Check::Ask(begin + secs(63)));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_talks_is_asked_now_and_then() {
+    fn a_busy_peer_is_pinged_occasionally() {
         let begin = Instant::now();
         let mut liveness = liveness(true, begin);
         let asked = (1..=90).filter(|second| {
@@ -136,15 +136,15 @@ mod tests {
     }
 
     #[test]
-    fn a_session_on_one_host_rests_until_an_answer_is_due() {
+    fn a_local_session_is_not_checked_until_a_response_is_due() {
         let begin = Instant::now();
         let mut liveness = liveness(false, begin);
-        assert_eq!(liveness.check(begin + secs(3)), Check::Rest);
+        assert_eq!(liveness.check(begin + secs(3)), Check::Suspend);
         let later = begin + secs(1000);
         liveness.sent(later, true);
         assert_eq!(liveness.check(later + secs(3)), Check::Ask(later + secs(6)));
         assert_eq!(liveness.check(later + secs(10)), Check::Silent);
         liveness.heard(later + secs(10));
-        assert_eq!(liveness.check(later + secs(13)), Check::Rest);
+        assert_eq!(liveness.check(later + secs(13)), Check::Suspend);
     }
 }

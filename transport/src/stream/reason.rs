@@ -1,4 +1,4 @@
-//! Why a stream or a handshake failed, in the words that all transports use.
+//! Converts stream and handshake failures to the errors that all transports share.
 
 use std::io::ErrorKind;
 
@@ -12,7 +12,7 @@ use crate::{
     tls::Verdict,
 };
 
-/// Why two sides have not come to a session.
+/// An error from the handshake or the hello exchange.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GreetError {
     #[error(transparent)]
@@ -23,7 +23,7 @@ pub(super) enum GreetError {
     NoRequest,
 }
 
-/// Why a session ended that no side has closed.
+/// Converts the error of a session that neither side closed deliberately.
 pub(super) fn session_closed(error: &WireError) -> SessionClosed {
     match peers_alert(error) {
         Some(alert) => SessionClosed::Refused(describe_alert(alert)),
@@ -32,7 +32,7 @@ pub(super) fn session_closed(error: &WireError) -> SessionClosed {
     }
 }
 
-/// Why a dial to `address` failed, after `received` bytes had come from there.
+/// Converts the error of a dial to `address` that failed after receiving `received` bytes.
 pub(super) fn dial_error(
     error: &GreetError,
     verdict: &Verdict,
@@ -55,7 +55,7 @@ pub(super) fn dial_error(
     }
 }
 
-/// Why the node at `address` gave a new host no certificate.
+/// Converts the error of a failed join request to `address`.
 pub(super) fn join_error(
     error: &GreetError,
     verdict: &Verdict,
@@ -70,7 +70,7 @@ pub(super) fn join_error(
     dial_error(error, verdict, received, address)
 }
 
-/// Why the handshake with the incoming peer `remote` failed.
+/// Converts the error of a failed handshake with the incoming peer `remote`.
 pub(super) fn handshake_error(error: &GreetError, verdict: &Verdict, remote: Address) -> HandshakeError {
     if let Some(Err(refusal)) = verdict.get() {
         return refusal.clone().into_handshake_error(remote);

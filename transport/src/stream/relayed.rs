@@ -1,4 +1,4 @@
-//! Sessions over a channel of another session, whose bytes a relay passes on.
+//! Sessions tunnelled through a relay, over a channel of another session.
 
 use std::{
     fmt, io,
@@ -18,15 +18,15 @@ use crate::{
     Address, ChannelReader, ChannelWriter, Credentials, DialError, Incoming, NodeId, Session, tls::Tls,
 };
 
-/// One end of a channel that leads through a relay to another node. The two ends speak TLS with each other, as
-/// over TCP, so the relay can neither read nor change their session.
+/// One end of a channel that leads through a relay to another node. The two ends use end-to-end TLS, as over
+/// TCP, so the relay can neither read nor modify their session.
 #[derive(Debug)]
 pub struct RelayedChannel {
     address: Address,
     stream: ChannelStream,
 }
 
-/// A channel as a stream of bytes.
+/// Adapts a channel to a byte stream.
 #[derive(Debug)]
 struct ChannelStream {
     reader: ChannelReader,
@@ -36,7 +36,7 @@ struct ChannelStream {
 }
 
 impl RelayedChannel {
-    /// A channel to the relay of this name. `guard` is dropped with the channel, and can keep the session
+    /// Wraps a channel to the named relay. `guard` is dropped with the channel, so it can keep the session
     /// with the relay open until then.
     pub fn new(
         relay: &str,
@@ -51,7 +51,7 @@ impl RelayedChannel {
     /// Opens a session with the node at the other end.
     ///
     /// # Errors
-    /// As [`Dialer::dial`](crate::Dialer::dial).
+    /// See [`Dialer::dial`](crate::Dialer::dial).
     ///
     /// # Cancel safety
     /// Cancelling resets the channel.
@@ -65,7 +65,7 @@ impl RelayedChannel {
         sessions.dial_over(Box::new(self.stream), ends, &self.address, expected).await
     }
 
-    /// The peer that dials from the other end. A host without a certificate is refused.
+    /// Returns the incoming peer that dials from the other end. A host without a certificate is rejected.
     #[must_use]
     pub fn accept(self, credentials: Credentials, config: StreamConfig) -> Incoming {
         let (sessions, ends) = (Sessions::new(Arc::new(Tls::new(credentials)), config), self.ends());
@@ -74,7 +74,7 @@ impl RelayedChannel {
         Incoming { remote_address: address, handshake }
     }
 
-    /// Without a process at the other end, TLS stays on after the handshake.
+    /// No peer process id is set, so TLS stays on after the handshake.
     fn ends(&self) -> Ends {
         Ends { local: self.address.clone(), remote: self.address.clone(), process: None }
     }

@@ -1,17 +1,17 @@
-//! One buffer for each thread, into which sessions read. So an idle session needs none.
+//! A per-thread read buffer, so that an idle session needs no buffer of its own.
 
 use std::cell::Cell;
 
-/// How many bytes are read at once.
+/// Maximum number of bytes per read.
 const READ_BYTES: usize = 256 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Lends the buffer of this thread. Its content has no meaning.
+/// Calls `read` with this thread's buffer, whose contents are unspecified.
 pub(super) fn with_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
-    // A stream may lie in another one: then the inner one has a buffer of its own for a moment.
+    // Streams can be nested. The inner one then gets a temporary buffer of its own.
     let mut buffer = BUFFER.take();
     if buffer.is_empty() {
         buffer = vec![0; READ_BYTES];

@@ -1,4 +1,4 @@
-//! Makes sessions over byte streams, for one identity, and ends them together.
+//! Creates the byte stream sessions of one identity, and closes them together.
 
 use std::{
     fmt,
@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use super::{
     StreamConfig,
     driver::Driver,
-    greeting::{self, Greeted, shake_hands},
+    greeting::{self, Greeted, tls_handshake},
     join,
     liveness::Liveness,
     reason,
@@ -36,35 +36,35 @@ use crate::{
 /// TLS requires a server name. This one has no meaning and is not sent.
 pub(super) const SERVER_NAME: &str = "qmesh";
 
-/// What the listener, the dialer and the sessions of one endpoint share.
+/// State shared by the listener, the dialer and the sessions of one endpoint.
 pub(crate) struct Sessions {
     pub(crate) tls: Arc<Tls>,
     pub(crate) config: StreamConfig,
-    /// Whether hosts without a certificate may ask for one.
+    /// Whether joining hosts may request a certificate.
     pub(crate) admits_newcomers: AtomicBool,
     open: Mutex<Open>,
     tasks: TaskTracker,
 }
 
-/// The sessions that may be open.
+/// The sessions that may still be open.
 #[derive(Default)]
 struct Open {
     sides: Vec<WeakSide>,
-    /// How many there were when those that are gone were removed.
+    /// The number of sessions after closed ones were last removed.
     cleared_at: usize,
     is_closed: bool,
 }
 
-/// Both ends of a byte stream.
+/// The addresses of both ends of a byte stream.
 #[derive(Clone, Debug)]
 pub(crate) struct Ends {
     pub(crate) local: Address,
     pub(crate) remote: Address,
-    /// The process at the other end, if the system knows it.
+    /// The id of the process at the other end, if the OS reports it.
     pub(crate) process: Option<u32>,
 }
 
-/// Who has come after the handshake of TLS.
+/// The kind of peer that completed the TLS handshake.
 enum Greeting {
     Member(Greeted),
     Newcomer(CertificateRequest),
@@ -115,14 +115,14 @@ impl Sessions {
             },
             Ok(Err(error)) => {
                 let error = reason::dial_error(&error, &verdict, wire.received, address);
-                self.part(wire);
+                self.close_gracefully(wire);
                 Err(error)
             }
             Err(_elapsed) => Err(DialError::Unreachable(address.clone())),
         }
     }
 
-    /// Completes the handshake with a peer that has dialled.
+    /// Completes the handshake with an incoming peer.
     pub(crate) async fn accept_over(
         &self,
         stream: Box<dyn ByteStream>,
@@ -136,7 +136,7 @@ impl Sessions {
         let tls = ServerConnection::new(Arc::new(config)).map_err(|error| failed(error.to_string()))?;
         let mut wire = Wire::new(stream, tls.into());
         let greeting = async {
-            let mut received = shake_hands(&mut wire).await?;
+            let mut received = tls_handshake(&mut wire).await?;
             let newcomer = admission.as_ref().and_then(|admission| admission.newcomer(wire.protocol()));
             match newcomer {
                 Some(proven) => join::receive(&mut wire, &mut received, proven).await.map(Greeting::Newcomer),
@@ -159,14 +159,14 @@ impl Sessions {
                 Ok(Arrival::Newcomer(join::arrived(wire, request, ends.remote)))
             }
             Ok(Err(error)) => {
-                self.part(wire);
+                self.close_gracefully(wire);
                 Err(reason::handshake_error(&error, &verdict, ends.remote))
             }
             Err(_elapsed) => Err(HandshakeError::TimedOut { remote: ends.remote }),
         }
     }
 
-    /// Ends all sessions, and each one that begins later.
+    /// Closes all sessions, including any that start later.
     pub(crate) fn close(&self) {
         let sides = {
             let mut open = self.open.lock();
@@ -176,7 +176,7 @@ impl Sessions {
         sides.iter().filter_map(WeakSide::side).for_each(|side| shut_down(&side));
     }
 
-    /// Resolves once all sessions have ended and their peers have been informed.
+    /// Waits until all sessions have closed and their peers have been notified.
     pub(crate) async fn wait_idle(&self) {
         self.tasks.close();
         self.tasks.wait().await;
@@ -195,9 +195,9 @@ impl Sessions {
         let mut mux = Mux::new(role, self.allowed(), theirs, queued_max);
         mux.receive(&early);
         let side = StreamSide::new(mux);
-        // Between processes of one host, the system tells the end of a peer at once.
-        let asks_at_rest = !matches!(remote, Address::Unix(_) | Address::Stdio);
-        let liveness = Liveness::new(&self.config, asks_at_rest, Instant::now());
+        // Between processes on one host, the OS reports a peer's exit immediately.
+        let pings_when_idle = !matches!(remote, Address::Unix(_) | Address::Stdio);
+        let liveness = Liveness::new(&self.config, pings_when_idle, Instant::now());
         if self.open.lock().add(&side) {
             shut_down(&side);
         }
@@ -205,9 +205,10 @@ impl Sessions {
         Arc::new(MuxSession { side, peer, local, remote })
     }
 
-    /// Lets the last words of a handshake arrive, while its result is known already.
-    fn part(&self, wire: Wire) {
-        drop(self.tasks.spawn(wire.part(Batch::default())));
+    /// Closes a connection gracefully in the background, so that the last handshake messages arrive without
+    /// delaying the result.
+    fn close_gracefully(&self, wire: Wire) {
+        drop(self.tasks.spawn(wire.close_gracefully(Batch::default())));
     }
 
     const fn allowed(&self) -> Allowed {
@@ -225,7 +226,7 @@ impl fmt::Debug for Sessions {
 // === impl Open ===
 
 impl Open {
-    /// Adds a session. Returns whether it has to end at once.
+    /// Adds a session. Returns whether it must be closed immediately.
     fn add(&mut self, side: &StreamSide) -> bool {
         if self.sides.len() > 2 * self.cleared_at {
             self.sides.retain(|side| !side.is_gone());

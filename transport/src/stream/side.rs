@@ -1,4 +1,4 @@
-//! One side of a session as its handles and its driver share it.
+//! The state of one side of a session, shared by its handles and its driver.
 
 use std::{
     sync::{
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct StreamSide(Arc<Shared>);
 
-/// A side, for somebody who does not keep it alive.
+/// A weak reference to a side.
 pub(super) struct WeakSide(Weak<Shared>);
 
 struct Shared {
@@ -31,9 +31,9 @@ struct Shared {
 
 struct State {
     mux: Mux,
-    /// Wakes the driver. There is none while the driver is at work.
+    /// The driver's waker. `None` while the driver is running.
     driver: Option<Waker>,
-    /// Whether the driver waits for the stream to take what it has already.
+    /// Whether the driver is blocked on writing its current batch to the stream.
     is_blocked: bool,
 }
 
@@ -73,15 +73,15 @@ impl StreamSide {
         }))
     }
 
-    /// Handles bytes from the peer. Adds the tasks that have something to do now.
+    /// Handles bytes from the peer, and appends the wakers of tasks that can now make progress to `woken`.
     pub(super) fn receive(&self, bytes: &[u8], woken: &mut Vec<Waker>) {
         let mut state = self.0.state.lock();
         state.mux.receive(bytes);
         state.mux.move_woken(woken);
     }
 
-    /// Takes about `limit` bytes to be sent next. If there are none, this is pending until there are.
-    /// Ready with `false` when the session has ended.
+    /// Moves about `limit` bytes of output into `batch`. Pending while there is no output, and ready with
+    /// `false` when the session has closed.
     pub(super) fn poll_take(&self, cx: &Context<'_>, batch: &mut Batch, limit: usize) -> Poll<bool> {
         let mut state = self.0.state.lock();
         if state.mux.ended().is_some() {
@@ -99,7 +99,7 @@ impl StreamSide {
         if batch.is_empty() { Poll::Pending } else { Poll::Ready(true) }
     }
 
-    /// Waits for the end of the session alone, while the stream takes nothing.
+    /// Waits only for the session to close. Used while the stream is blocked.
     pub(super) fn poll_ended(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.0.state.lock();
         if state.mux.ended().is_some() {
@@ -109,12 +109,12 @@ impl StreamSide {
         Poll::Pending
     }
 
-    /// The last word of a side that has closed the session.
+    /// Takes the close frame of a side that has closed the session.
     pub(super) fn take_last(&self, batch: &mut Batch) {
         self.0.state.lock().mux.take(batch, 0);
     }
 
-    /// Ends the session without informing the peer.
+    /// Closes the session without notifying the peer.
     pub(super) fn end(&self, reason: SessionClosed) {
         self.act(|mux| mux.end(reason));
     }
@@ -122,7 +122,7 @@ impl StreamSide {
     pub(super) fn set_round_trip(&self, measured: Duration) {
         let measured = u64::try_from(measured.as_micros()).unwrap_or(u64::MAX).max(1);
         let before = self.0.round_trip_us.load(Relaxed);
-        // As TCP does it: an eighth of the new value, so that one delay changes little.
+        // As in TCP, a new sample has a weight of one eighth, so a single delay has little effect.
         let smoothed = if before == 0 { measured } else { before - before / 8 + measured / 8 };
         self.0.round_trip_us.store(smoothed, Relaxed);
     }

@@ -17,8 +17,7 @@ use tokio::{
 use super::{connect::Connected, sessions::Ends};
 use crate::{Address, DialError};
 
-/// How many bytes wait in the system before they are on their way. What waits there goes before a
-/// small write that comes later.
+/// Maximum number of unsent bytes queued in the kernel. Anything queued there delays a later small write.
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const UNSENT_BYTES: u32 = 128 << 10;
 
@@ -28,8 +27,8 @@ pub(super) fn listen(address: SocketAddr, waiting_max: usize) -> io::Result<TcpL
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
-    // Otherwise a restarted node would wait for minutes until its old connections are forgotten. On
-    // Windows, this option would let two listeners share the port.
+    // Otherwise a restarted node would wait minutes for its old connections to leave `TIME_WAIT`. On Windows,
+    // this option would let two listeners share the port.
     if cfg!(unix) {
         socket.set_reuse_address(true)?;
     }
@@ -39,7 +38,7 @@ pub(super) fn listen(address: SocketAddr, waiting_max: usize) -> io::Result<TcpL
     TcpListener::from_std(StdListener::from(socket))
 }
 
-/// Connects to `socket`, an address of the host in `address`.
+/// Connects to `socket`, one of the resolved addresses of `address`.
 pub(super) async fn connect(
     address: &Address,
     socket: SocketAddr,
@@ -57,17 +56,17 @@ pub(super) async fn connect(
     Ok(Connected { stream: Box::new(stream), ends })
 }
 
-/// Prepares a new connection, and returns its addresses.
+/// Configures a new connection, and returns its addresses.
 pub(super) fn ends(stream: &TcpStream) -> io::Result<Ends> {
-    // What is to be sent is collected before. Waiting for more would only delay it.
+    // Writes are already batched, so Nagle's algorithm would only delay them.
     stream.set_nodelay(true)?;
     #[cfg(any(target_os = "android", target_os = "linux"))]
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;
     Ok(Ends { local: address(stream.local_addr()?), remote: address(stream.peer_addr()?), process: None })
 }
 
-/// Converts a socket address to the form that people write. A socket that serves both families
-/// reports IPv4 peers as mapped IPv6 addresses.
+/// Converts a socket address to its canonical form. A dual-stack socket reports IPv4 peers as IPv4-mapped
+/// IPv6 addresses.
 pub(super) fn address(mut socket: SocketAddr) -> Address {
     socket.set_ip(socket.ip().to_canonical());
     Address::tcp(socket)

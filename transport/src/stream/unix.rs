@@ -1,4 +1,4 @@
-//! Unix sockets as byte streams: whose they are, and which of them are alive.
+//! Unix sockets as byte streams, with peer credential checks and removal of stale socket files.
 
 use std::{
     fs::{self, Permissions},
@@ -16,36 +16,36 @@ use tokio::net::{UnixListener, UnixStream};
 use super::{connect::Connected, sessions::Ends, unix_stream::QuietStream};
 use crate::{Address, DialError, mux::SideRole};
 
-/// The mode of a socket: for processes of our own user alone.
+/// The mode of a socket file: accessible only to our own user.
 const MODE: u32 = 0o600;
 /// The user id of root.
 const ROOT: u32 = 0;
-/// How often a path is taken over from a dead process before somebody else's luck is accepted.
+/// Maximum number of attempts to take over a path from a dead process, when other processes race for it.
 const ATTEMPTS: usize = 3;
 
-/// The file of a listener. It is removed with this value, unless another socket has taken its place.
+/// A listener's socket file. It is removed on drop, unless another socket has replaced it.
 #[derive(Debug)]
 pub(super) struct SocketFile {
     path: PathBuf,
     number: FileNumber,
 }
 
-/// Tells a file from another one that has taken its path.
+/// Distinguishes a file from a later file at the same path.
 #[derive(Debug, PartialEq)]
 struct FileNumber {
     device: u64,
     inode: u64,
 }
 
-/// A listener, and the file of its socket.
+/// A listener and its socket file.
 #[derive(Debug)]
 pub(crate) struct ListeningSocket {
     pub(crate) listener: UnixListener,
     pub(super) file: SocketFile,
 }
 
-/// Listens on the socket `path`. A file that a dead process has left there is replaced; the socket of
-/// a living one is [`ErrorKind::AddrInUse`].
+/// Listens on the socket `path`, replacing a stale socket left by a dead process. Fails with
+/// [`ErrorKind::AddrInUse`] if another process is listening there.
 pub(crate) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSocket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
@@ -57,7 +57,7 @@ pub(crate) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSoc
         }
     }
     let file = SocketFile { path: path.to_owned(), number: number(path)? };
-    // Nobody can connect before `listen`, so the file never serves others.
+    // Connections are impossible before `listen`, so other users never have access.
     fs::set_permissions(path, Permissions::from_mode(MODE))?;
     socket.listen(i32::try_from(waiting_max).unwrap_or(i32::MAX))?;
     Ok(ListeningSocket { listener: UnixListener::from_std(StdListener::from(socket))?, file })
@@ -71,7 +71,7 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
             address: address.clone(),
             reason: "its socket is for processes of its own user".to_owned(),
         },
-        // The queue of the listener is full.
+        // The listener's backlog is full.
         ErrorKind::WouldBlock => DialError::Unreachable(address.clone()),
         _ => DialError::Transport { address: address.clone(), reason: error.to_string() },
     })?;
@@ -84,15 +84,15 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
     }
 }
 
-/// The ends of a connection, if the process at the other one belongs to a trusted user. Otherwise
-/// says why not.
+/// Returns the ends of a connection if the peer process belongs to a trusted user, and otherwise the reason
+/// for rejecting it.
 pub(super) fn ends(
     stream: &UnixStream,
     address: &Address,
     role: SideRole,
 ) -> io::Result<Result<Ends, String>> {
     let peer = stream.peer_cred()?;
-    // Both ends of this pair are ours.
+    // Get our own user id from a socket pair, both ends of which are ours.
     let (theirs, ours) = (peer.uid(), UnixStream::pair()?.0.peer_cred()?.uid());
     if !trusts(ours, theirs, role) {
         return Ok(Err(format!("its process belongs to user {theirs}, ours to user {ours}")));
@@ -126,11 +126,11 @@ fn open(path: &Path) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Removes the socket of a process that has ended.
+/// Removes a stale socket left by a process that has exited.
 ///
 /// # Errors
-/// [`ErrorKind::AddrInUse`] if the process lives, and [`ErrorKind::AlreadyExists`] if the file is no
-/// socket.
+/// [`ErrorKind::AddrInUse`] if a process is still listening, and [`ErrorKind::AlreadyExists`] if the file is
+/// not a socket.
 fn remove_dead(path: &Path) -> io::Result<()> {
     let inode = match fs::symlink_metadata(path) {
         Ok(file) if file.file_type().is_socket() => file.ino(),
@@ -139,8 +139,8 @@ fn remove_dead(path: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     check_dead(path)?;
-    // A living socket may have taken the place since. So the file is moved away first, and comes back
-    // if somebody listens there.
+    // A live socket may have replaced the file since the check. So move the file aside first, and restore it
+    // if a process is listening on it.
     let aside = path.with_file_name(format!(".{inode:x}"));
     match fs::rename(path, &aside) {
         Ok(()) => {}
@@ -155,7 +155,7 @@ fn remove_dead(path: &Path) -> io::Result<()> {
     checked
 }
 
-/// Checks that nobody listens on a socket.
+/// Checks that no process is listening on a socket.
 fn check_dead(path: &Path) -> io::Result<()> {
     match open(path) {
         Err(error) if [ErrorKind::ConnectionRefused, ErrorKind::NotFound].contains(&error.kind()) => Ok(()),
@@ -169,15 +169,15 @@ fn number(path: &Path) -> io::Result<FileNumber> {
     Ok(FileNumber { device: file.dev(), inode: file.ino() })
 }
 
-/// A path as the system takes it for a socket. It takes about a hundred bytes; on Linux a longer path
-/// is reached through its opened directory.
+/// A socket path that fits the OS limit of about a hundred bytes. On Linux, a longer path is reached through
+/// an open descriptor of its directory.
 struct Reachable {
     path: PathBuf,
-    /// Open as long as the path is used.
+    /// Kept open while the path is in use.
     _directory: Option<fs::File>,
 }
 
-/// The longest path of a socket on all systems, in bytes. Longer paths can be bound only on Linux.
+/// Maximum portable length of a socket path, in bytes. Longer paths can be bound only on Linux.
 const PATH_BYTES_MAX: usize = 100;
 
 // === impl Reachable ===
@@ -202,7 +202,7 @@ impl Reachable {
         Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 
-    /// Does something with the path, while it can be used.
+    /// Calls `act` with the path, which stays valid during the call.
     fn act<T>(&self, act: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         act(&self.path)
     }

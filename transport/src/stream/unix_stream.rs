@@ -1,7 +1,7 @@
-//! A connected Unix socket that wakes its task only for what the task waits for.
+//! A connected Unix socket that avoids spurious wake-ups.
 //!
-//! Linux reports "writable" each time that the peer has read something. tokio's own stream always listens
-//! for that, so each message would wake its sender once more for nothing.
+//! Linux reports "writable" every time the peer reads something. tokio's own stream is always registered for
+//! that event, so every message would cause a spurious wake-up of its sender.
 
 use std::{
     io::{self, ErrorKind, IoSlice, Read as _, Write as _},
@@ -15,16 +15,16 @@ use std::{
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, unix::AsyncFd};
 
-/// With the usual 208 KiB, the sender of bulk would sleep and wake for every few messages.
+/// The send buffer size. With the default of 208 KiB, a bulk sender would sleep and wake every few messages.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
-/// After a write of fewer bytes, the socket is not likely to be full again soon.
+/// After a write smaller than this, the socket is unlikely to fill up again soon.
 const BULK_BYTES: usize = 16 << 10;
 
 pub(super) struct QuietStream {
     reading: AsyncFd<Arc<UnixStream>>,
-    /// A second descriptor of the same socket, since each one can be registered only once.
+    /// A duplicate descriptor of the socket, since each descriptor can only be registered once.
     writing: Arc<UnixStream>,
-    /// Listens for room in the socket, since a write has found none.
+    /// The registration for write readiness, created when a write finds the socket full.
     room: Option<AsyncFd<Arc<UnixStream>>>,
 }
 
@@ -38,7 +38,7 @@ fn register(socket: Arc<UnixStream>, interest: Interest) -> io::Result<AsyncFd<A
 impl QuietStream {
     pub(super) fn new(stream: tokio::net::UnixStream) -> io::Result<Self> {
         let stream = stream.into_std()?;
-        // The system may give less, which only makes bulk slower.
+        // The OS may grant less, which only slows bulk transfers.
         drop(SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES));
         let writing = Arc::new(stream.try_clone()?);
         Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, room: None })
@@ -66,7 +66,8 @@ impl AsyncRead for QuietStream {
                 continue;
             };
             let read = read?;
-            // A short read has emptied the socket. That saves the read which would say so.
+            // A short read means that the socket is empty. Clearing readiness now saves a read that would
+            // block.
             if 0 < read && read < buffer.remaining() {
                 readable.clear_ready();
             }

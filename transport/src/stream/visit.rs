@@ -1,4 +1,4 @@
-//! Connects to programs that speak protocols of their own at other nodes.
+//! Connects to custom protocols that programs serve on other nodes.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
     tls::HandshakeSetup,
 };
 
-/// Connects to the program that speaks `protocol` at the node at `address`.
+/// Connects to the program that serves `protocol` on the node at `address`.
 pub(super) async fn dial(
     sessions: &Sessions,
     address: &Address,
@@ -41,7 +41,7 @@ pub(super) async fn dial(
     .await
 }
 
-/// The error of TLS, if that has failed and not the stream.
+/// Converts an I/O error, extracting the TLS error if TLS failed rather than the stream.
 fn greet_error(error: std::io::Error) -> GreetError {
     match error.downcast::<rustls::Error>() {
         Ok(error) => WireError::Tls(error).into(),

@@ -1,4 +1,4 @@
-//! A byte stream with TLS in it, or with nothing else after a beginning in TLS.
+//! A byte stream with TLS, which can switch to plaintext after the handshake.
 
 use std::{
     future::poll_fn,
@@ -18,36 +18,37 @@ use tokio::{
 use super::scratch::with_buffer;
 use crate::{mux::Batch, sniff::ByteStream};
 
-/// How long the last words may take to arrive, and the peer to end the stream as well.
+/// Time limit for a graceful close: sending the last bytes, and waiting for the peer to close the stream too.
 const PARTING_TIME: Duration = Duration::from_secs(1);
-/// How much is sent at once, in bytes. What is written meanwhile waits for the next time, so a small
-/// write waits no longer than this takes.
+/// Maximum size of one batch, in bytes. Later writes wait for the next batch, so this limits how long a small
+/// write is delayed.
 const BATCH_BYTES: usize = 64 << 10;
-/// The same within one host, where it takes a few microseconds.
+/// The batch size for plaintext within one host, where a batch takes a few microseconds.
 const PLAIN_BATCH_BYTES: usize = 256 << 10;
-/// How many pieces of a batch are encrypted at once.
+/// Maximum number of pieces of a batch to encrypt at once.
 const PIECES: usize = 32;
 
 pub(super) struct Wire {
     stream: Box<dyn ByteStream>,
-    /// `None` after it has ended.
+    /// `None` once TLS has been switched off.
     tls: Option<Box<Connection>>,
-    /// Whether everything after the records that TLS still has is sent and read as it is.
+    /// Whether the stream is plaintext, apart from records that TLS still has buffered.
     is_plain: bool,
-    /// Whether TLS may end between two records, so that one is read at a time.
+    /// Whether to read one record at a time, because the stream may switch to plaintext after any record.
     reads_records: bool,
-    /// What was read and not decrypted yet.
+    /// Bytes that were read but not decrypted yet.
     held: BytesMut,
-    /// Whether the peer takes nothing any more. What it has sent can still be read, and says why.
-    is_deaf: bool,
-    /// Whether something was written since the stream was flushed.
+    /// Whether the peer has stopped accepting data. Its earlier data can still be read, and may give the
+    /// reason.
+    is_write_closed: bool,
+    /// Whether anything was written since the last flush.
     is_unflushed: bool,
-    /// Bytes that were sent and received, those of TLS included.
+    /// The number of bytes sent and received, including TLS overhead.
     pub(super) sent: u64,
     pub(super) received: u64,
 }
 
-/// Why nothing more arrives.
+/// The reason why nothing more can be received.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WireError {
     #[error("the connection has ended")]
@@ -58,7 +59,7 @@ pub(super) enum WireError {
     Tls(#[from] rustls::Error),
 }
 
-/// The stream, as TLS writes to it.
+/// Adapts the stream for rustls to write to.
 struct Output<'a, 'b> {
     stream: &'a mut Box<dyn ByteStream>,
     cx: &'a mut Context<'b>,
@@ -68,7 +69,7 @@ struct Output<'a, 'b> {
 
 impl Wire {
     pub(super) fn new(stream: Box<dyn ByteStream>, mut tls: Connection) -> Self {
-        // What is written at once is bounded before.
+        // The batch size already limits how much is written at once.
         tls.set_buffer_limit(None);
         Self {
             stream,
@@ -76,7 +77,7 @@ impl Wire {
             is_plain: false,
             reads_records: false,
             held: BytesMut::new(),
-            is_deaf: false,
+            is_write_closed: false,
             is_unflushed: false,
             sent: 0,
             received: 0,
@@ -84,7 +85,7 @@ impl Wire {
     }
 
     /// Reads one record at a time until [`stay_encrypted`](Self::stay_encrypted) or
-    /// [`go_on_plain`](Self::go_on_plain).
+    /// [`switch_to_plaintext`](Self::switch_to_plaintext).
     pub(super) const fn read_records(&mut self) {
         self.reads_records = true;
     }
@@ -93,12 +94,12 @@ impl Wire {
         self.reads_records = false;
     }
 
-    /// Ends TLS on both directions. What was written before is still encrypted.
-    pub(super) const fn go_on_plain(&mut self) {
+    /// Switches both directions to plaintext. Earlier writes are still encrypted.
+    pub(super) const fn switch_to_plaintext(&mut self) {
         (self.reads_records, self.is_plain) = (false, true);
     }
 
-    /// How much to send at once, in bytes.
+    /// The maximum size of one batch, in bytes.
     pub(super) const fn batch_bytes(&self) -> usize {
         if self.is_plain { PLAIN_BATCH_BYTES } else { BATCH_BYTES }
     }
@@ -107,7 +108,7 @@ impl Wire {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// The protocol on which both sides have agreed.
+    /// The protocol negotiated with ALPN.
     pub(super) fn protocol(&self) -> Option<&[u8]> {
         self.tls.as_ref()?.alpn_protocol()
     }
@@ -118,7 +119,7 @@ impl Wire {
         tls.writer().write_all(bytes).expect("TLS writes to memory without a limit");
     }
 
-    /// Reads once, and delivers what has arrived.
+    /// Reads once, and passes the received data to `deliver`.
     pub(super) fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -131,7 +132,7 @@ impl Wire {
         self.poll_read(cx, |wire, bytes| wire.open(bytes, &mut deliver))
     }
 
-    /// Reads one record of TLS, and delivers what is in it.
+    /// Reads one TLS record, and passes its plaintext to `deliver`.
     fn poll_record(
         &mut self,
         cx: &mut Context<'_>,
@@ -165,7 +166,7 @@ impl Wire {
         })
     }
 
-    /// Delivers what is in bytes from the stream.
+    /// Decrypts bytes from the stream if necessary, and passes them to `deliver`.
     fn open(&mut self, mut bytes: &[u8], deliver: &mut impl FnMut(&[u8])) -> Result<(), WireError> {
         let Some(tls) = self.tls.as_mut().filter(|_| !self.is_plain) else {
             deliver(bytes);
@@ -189,7 +190,7 @@ impl Wire {
         Ok(())
     }
 
-    /// Sends a batch whole. If this is pending, the rest goes with the next call.
+    /// Sends a whole batch. If this returns `Pending`, the next call sends the rest.
     pub(super) fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Batch) -> Poll<()> {
         while !batch.is_empty()
             && let Some(tls) = self.tls.as_mut().filter(|_| !self.is_plain)
@@ -200,7 +201,7 @@ impl Wire {
             let written = tls.writer().write_vectored(&slices[..count]);
             batch.advance(written.unwrap_or(batch.len()));
         }
-        while !self.is_deaf
+        while !self.is_write_closed
             && let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write())
         {
             match tls.write_tls(&mut Output { stream: &mut self.stream, cx: &mut *cx }) {
@@ -212,42 +213,42 @@ impl Wire {
         }
         if self.is_plain {
             self.tls = None;
-            while !batch.is_empty() && !self.is_deaf {
+            while !batch.is_empty() && !self.is_write_closed {
                 let mut slices = [IoSlice::new(&[]); PIECES];
                 let count = batch.slices(&mut slices);
                 let written = Pin::new(&mut self.stream).poll_write_vectored(cx, &slices[..count]);
                 batch.advance(self.count(ready!(written)));
             }
         }
-        if self.is_deaf {
+        if self.is_write_closed {
             batch.advance(batch.len());
         }
         Poll::Ready(())
     }
 
-    /// Counts what the stream has taken. A peer that takes nothing is deaf.
+    /// Records the result of a write. If it failed or wrote nothing, the peer has stopped accepting data.
     fn count(&mut self, written: io::Result<usize>) -> usize {
         let written = written.unwrap_or(0);
-        self.is_deaf = written == 0;
+        self.is_write_closed = written == 0;
         self.is_unflushed = true;
         self.sent += written as u64;
         written
     }
 
-    /// Sends what the stream itself may hold back.
+    /// Flushes any data buffered by the stream itself.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.is_unflushed && !self.is_deaf {
-            self.is_deaf = ready!(Pin::new(&mut self.stream).poll_flush(cx)).is_err();
+        if self.is_unflushed && !self.is_write_closed {
+            self.is_write_closed = ready!(Pin::new(&mut self.stream).poll_flush(cx)).is_err();
         }
         self.is_unflushed = false;
         Poll::Ready(())
     }
 
-    /// Sends everything that is there, and reads once.
+    /// Sends all pending data, and reads once.
     pub(super) async fn step(&mut self, received: &mut BytesMut) -> Result<(), WireError> {
         poll_fn(|cx| {
             let sent = self.poll_send(cx, &mut Batch::default());
-            // If either waits, the stream wakes this task to go on.
+            // If either is pending, the stream wakes this task to continue.
             let _may_wait = sent.is_pending() || self.poll_flush(cx).is_pending();
             let deliver = |bytes: &[u8]| received.extend_from_slice(bytes);
             if self.reads_records { self.poll_record(cx, deliver) } else { self.poll_receive(cx, deliver) }
@@ -255,9 +256,9 @@ impl Wire {
         .await
     }
 
-    /// Says the last words, and waits until the peer has ended the stream, too. If the stream were
-    /// closed before, the system could drop what is on its way.
-    pub(super) async fn part(mut self, mut last: Batch) {
+    /// Sends the last batch, and waits for the peer to close the stream too. Closing it earlier could make
+    /// the OS drop data in flight.
+    pub(super) async fn close_gracefully(mut self, mut last: Batch) {
         let parting = async {
             poll_fn(|cx| self.poll_send(cx, &mut last)).await;
             if let Some(tls) = &mut self.tls {
@@ -274,7 +275,7 @@ impl Wire {
     }
 }
 
-/// The length of the record at the front of `bytes`, if its header is there.
+/// The length of the record at the front of `bytes`, if its header is complete.
 fn record_length(bytes: &[u8]) -> Option<usize> {
     let [_kind, _, _, high, low] = *bytes.first_chunk::<5>()?;
     Some(5 + usize::from(u16::from_be_bytes([high, low])))

@@ -1,5 +1,5 @@
-//! How hosts that have no certificate yet are admitted: the protocol `qmesh-join/1` on the port of
-//! the mesh, here over QUIC.
+//! Admits joining hosts, which have no certificate yet, with the protocol `qmesh-join/1` on the mesh port.
+//! Over QUIC, the exchange is:
 //!
 //! ```text
 //! new host                                               node
@@ -12,11 +12,11 @@
 //!   |<-- the answer, and the end of the connection --------|
 //! ```
 //!
-//! A node whose certificate has expired comes here, too. It presents that certificate, and its request
-//! is empty.
+//! A node whose certificate has expired uses this protocol too. It presents the expired certificate, and
+//! sends an empty request.
 //!
-//! A peer that offers `qmesh/1` is judged as ever, whatever else it offers. A new host gets
-//! no session: one request of a few bytes is read, and nothing else.
+//! A peer that offers `qmesh/1` always gets the normal verification, even if it also offers other protocols.
+//! A joining host gets no session: the node reads one small request from it, and nothing else.
 
 use std::sync::{
     Arc, OnceLock,
@@ -40,22 +40,22 @@ use crate::{
     join::CertificateRequest,
 };
 
-/// One handshake, as far as the peer may be a new host.
+/// The state of one handshake in which the peer may be a joining host.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     is_newcomer: AtomicBool,
-    /// What the host has proven.
+    /// The key and certificates that the joining host presented.
     proven: OnceLock<Proven>,
 }
 
-/// The key of a host, and the certificates that it presents for the key.
+/// A joining host's key, and the certificates that it presented for that key.
 #[derive(Debug)]
 pub(crate) struct Proven {
     public_key: Vec<u8>,
     certificates: Vec<Vec<u8>>,
 }
 
-/// Presents the authority's certificate, too, to a host that does not have it.
+/// Adds the CA certificate to the chain presented to a joining host, which does not have it yet.
 #[derive(Debug)]
 struct Presented {
     admission: Arc<Admission>,
@@ -63,7 +63,7 @@ struct Presented {
     to_newcomers: Arc<CertifiedKey>,
 }
 
-/// Lets a new host prove its key, and leaves every other peer to the usual check.
+/// Lets a joining host prove possession of its key, and applies the normal verification to all other peers.
 #[derive(Debug)]
 struct AdmissionVerifier<V> {
     admission: Arc<Admission>,
@@ -73,7 +73,7 @@ struct AdmissionVerifier<V> {
 // === impl Admission ===
 
 impl Admission {
-    /// What this side presents in the handshake.
+    /// Returns the resolver for the certificates that this side presents.
     pub(crate) fn presented(self: &Arc<Self>, credentials: &Credentials) -> Arc<dyn ResolvesServerCert> {
         let member = credentials.certified();
         let chain = [&member.cert[..], credentials.authorities()].concat();
@@ -81,7 +81,7 @@ impl Admission {
         Arc::new(Presented { admission: Arc::clone(self), to_members: Arc::clone(member), to_newcomers })
     }
 
-    /// Checks new hosts here, and other peers by `members`.
+    /// Returns a verifier that handles joining hosts itself, and delegates other peers to `members`.
     pub(crate) fn verifier(
         self: &Arc<Self>,
         members: Arc<impl ClientCertVerifier + 'static>,
@@ -89,7 +89,7 @@ impl Admission {
         Arc::new(AdmissionVerifier { admission: Arc::clone(self), members })
     }
 
-    /// What the new host has proven, if the handshake was that of one: it agreed on `protocol`.
+    /// Returns the joining host's key and certificates, if the negotiated `protocol` is the join protocol.
     pub(crate) fn newcomer(&self, protocol: Option<&[u8]>) -> Option<&Proven> {
         self.proven.get().filter(|_| protocol == Some(JOIN_PROTOCOL))
     }
@@ -98,7 +98,8 @@ impl Admission {
 // === impl Proven ===
 
 impl Proven {
-    /// The request in these bytes, unless it is for a key that the host has not proven.
+    /// Decodes a request. Returns `None` if it is invalid, or is for a key that the host has not proven to
+    /// own.
     pub(crate) fn request(&self, bytes: &[u8]) -> Option<CertificateRequest> {
         if bytes.is_empty() {
             return Some(CertificateRequest::Again(self.certificates.clone()));
@@ -113,8 +114,8 @@ impl Proven {
 impl ResolvesServerCert for Presented {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let offers = |protocol: &[u8]| hello.alpn().into_iter().flatten().any(|offered| offered == protocol);
-        // This agrees with the choice of TLS, which prefers `PROTOCOL`. A peer may be asked for a
-        // second hello, and then the second one counts.
+        // This matches the ALPN negotiation, which prefers `PROTOCOL`. After a HelloRetryRequest, the second
+        // ClientHello counts.
         let is_newcomer = offers(JOIN_PROTOCOL) && !offers(PROTOCOL);
         self.admission.is_newcomer.store(is_newcomer, Relaxed);
         Some(Arc::clone(if is_newcomer { &self.to_newcomers } else { &self.to_members }))
@@ -135,7 +136,8 @@ impl<V: ClientCertVerifier> ClientCertVerifier for AdmissionVerifier<V> {
         if !self.admission.is_newcomer.load(Relaxed) {
             return self.members.verify_client_cert(end_entity, intermediates, now);
         }
-        // The certificates are judged with the request. TLS checks that the peer has the private key.
+        // The certificates are verified later, with the request. TLS checks that the peer has the private
+        // key.
         let refused =
             |refused: CertificateRefused| Error::InvalidCertificate(Refusal::from(refused).as_tls());
         let public_key = public_key(end_entity).map_err(refused)?;

@@ -1,4 +1,4 @@
-//! How a host without a certificate knows a node of the mesh: by the fingerprint in its invitation.
+//! Lets a joining host verify a node of the mesh, using the CA fingerprint in its invitation.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,38 +17,38 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::{JOIN_PROTOCOL, Verdict, chain, only_tls13};
 use crate::{Invitation, PrivateKey, crypto::default_provider, handshake::Refusal};
 
-/// The configuration for the handshake of a joining host, and its judge of nodes.
+/// The TLS configuration for a joining host's handshake, and its verifier.
 pub(crate) struct JoinSetup {
     pub(crate) config: ClientConfig,
-    pub(crate) judge: Arc<JoinVerifier>,
+    pub(crate) verifier: Arc<JoinVerifier>,
 }
 
-/// The configuration of a host that asks for a certificate for `key`, and its judge of nodes.
+/// Builds the TLS configuration and verifier for a host that requests a certificate for `key`.
 pub(crate) fn joining(invitation: &Invitation, key: &PrivateKey) -> Result<JoinSetup, Error> {
     let own = key.self_signed().map_err(|error| Error::General(error.to_string()))?;
-    let judge = Arc::new(JoinVerifier {
+    let verifier = Arc::new(JoinVerifier {
         invitation: invitation.clone(),
         provider: Arc::new(default_provider()),
         verdict: Verdict::default(),
         authority: OnceLock::new(),
     });
-    let mut config = ClientConfig::builder_with_provider(Arc::clone(&judge.provider))
+    let mut config = ClientConfig::builder_with_provider(Arc::clone(&verifier.provider))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::<JoinVerifier>::clone(&judge))
+        .with_custom_certificate_verifier(Arc::<JoinVerifier>::clone(&verifier))
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
     config.enable_sni = false;
     config.resumption = Resumption::disabled();
-    Ok(JoinSetup { config, judge })
+    Ok(JoinSetup { config, verifier })
 }
 
-/// Checks by the fingerprint in the invitation that a node belongs to the mesh.
+/// Verifies that a node belongs to the mesh, using the CA fingerprint in the invitation.
 #[derive(Debug)]
 pub(crate) struct JoinVerifier {
     invitation: Invitation,
     provider: Arc<CryptoProvider>,
-    /// Why the node was refused.
+    /// The reason for rejecting the node, if it was rejected.
     verdict: Verdict,
     authority: OnceLock<CertificateDer<'static>>,
 }
@@ -56,12 +56,12 @@ pub(crate) struct JoinVerifier {
 // === impl JoinVerifier ===
 
 impl JoinVerifier {
-    /// Why the node was refused.
+    /// The reason for rejecting the node, if it was rejected.
     pub(crate) const fn verdict(&self) -> &Verdict {
         &self.verdict
     }
 
-    /// The certificate of the mesh's authority, if a node has proven that it belongs to the mesh.
+    /// The root CA certificate, once a node has proven that it belongs to the mesh.
     pub(crate) fn authority(&self) -> Option<CertificateDer<'static>> {
         self.authority.get().cloned()
     }

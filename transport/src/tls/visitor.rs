@@ -1,4 +1,4 @@
-//! The visitors of programs' own protocols: a certificate is welcome, and not needed.
+//! Optional client certificates, for the clients (visitors) of custom protocols.
 
 use std::sync::Arc;
 
@@ -9,11 +9,12 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-/// Checks a certificate as that of a member, if there is one.
+/// Verifies the client's certificate as a mesh certificate, if it presents one.
 #[derive(Debug)]
 pub(super) struct VisitorVerifier<V> {
     pub(super) verifier: Arc<V>,
-    /// The authorities whose certificates the visitor is asked for. Without any, it may present any.
+    /// The CA hints sent in the certificate request. If there are none, the client may present any
+    /// certificate.
     pub(super) hints: Vec<DistinguishedName>,
 }
 

@@ -1,4 +1,4 @@
-//! The settings of `ws` and `wss`: the proxy, and whom the outer TLS trusts.
+//! The settings of `ws` and `wss`: the proxy, and the certificates of the outer TLS.
 
 use std::fmt;
 
@@ -10,23 +10,23 @@ use crate::{
 
 /// The settings of sessions over WebSocket (`ws` and `wss`).
 ///
-/// The outer TLS of `wss` is that of the web: it satisfies proxies and load balancers, which may end
-/// it. Inside, both nodes prove themselves by their certificates of the mesh, as over any path.
+/// The outer TLS of `wss` is ordinary web TLS, which proxies and load balancers expect and may terminate.
+/// Inside it, both nodes authenticate with their mesh certificates, as on any other path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WebConfig {
     /// The HTTP proxy through which `ws` and `wss` are dialled (default: none). No environment
     /// variable is read.
     pub proxy: Option<HttpProxy>,
-    /// The authorities, as PEM, that may vouch for the web servers of `wss` addresses. Default: the
-    /// public ones, as Mozilla lists them.
+    /// The CA certificates, as PEM, used to verify the web servers of `wss` addresses. Default: Mozilla's
+    /// public root certificates.
     pub authorities: Option<String>,
-    /// With a certificate, a listener for byte streams speaks `wss` by itself. Default: none. Then a
-    /// web server in front of it can.
+    /// The certificate with which a byte stream listener terminates the TLS of `wss` itself. Default: none,
+    /// in which case a web server in front of the listener can terminate it.
     pub certificate: Option<WebCertificate>,
 }
 
-/// The certificate of a web server with its key.
+/// A web server certificate and its key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WebCertificate {
     chain: String,
@@ -36,10 +36,10 @@ pub struct WebCertificate {
 // === impl WebConfig, WebCertificate ===
 
 impl WebConfig {
-    /// Checks that the certificates can be read.
+    /// Checks that the certificates can be parsed.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// The first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let are_certificates = |pem: &String| !pem_certificates(pem).is_empty();
         ConfigError::check(
@@ -55,7 +55,8 @@ impl WebConfig {
 }
 
 impl WebCertificate {
-    /// A certificate with those between it and its authority, and its private key, both as PEM.
+    /// Creates a web certificate from a PEM certificate (followed by any intermediate certificates) and its
+    /// PEM private key.
     pub fn from_pem(chain: impl Into<String>, key: impl Into<String>) -> Self {
         Self { chain: chain.into(), key: key.into() }
     }

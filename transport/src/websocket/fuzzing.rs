@@ -1,4 +1,5 @@
-//! Fuzz targets: what proxies, web servers and peers send around a session. See [`crate::fuzzing`].
+//! Fuzz targets for the HTTP and WebSocket bytes that proxies, web servers and peers send. See
+//! [`crate::fuzzing`].
 
 #![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
 
@@ -17,14 +18,14 @@ use super::{
 };
 use crate::sniff::ByteStream;
 
-/// The address of a proxy, as text.
+/// Fuzzes proxy address parsing.
 pub fn transport_http_proxy(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let Ok(proxy) = text.parse::<HttpProxy>() else { return };
     assert!(proxy.to_string().parse::<HttpProxy>().is_ok_and(|again| again.to_string() == proxy.to_string()));
 }
 
-/// What a proxy answers to a request for a connection, and what the server behind it sends.
+/// Fuzzes a proxy's response to `CONNECT`, followed by bytes from the server behind it.
 pub fn transport_proxy_answer(bytes: &[u8]) {
     let proxy: HttpProxy = "http://user:password@proxy:1".parse().expect("it is a proxy");
     let connected = proxy.connect(peer(bytes), "host", 443).now_or_never().expect("nothing waits");
@@ -35,7 +36,7 @@ pub fn transport_proxy_answer(bytes: &[u8]) {
     }
 }
 
-/// The messages of a peer, as an acceptor reads them.
+/// Fuzzes the WebSocket messages that an acceptor reads from a peer.
 pub fn transport_websocket(bytes: &[u8]) {
     let runtime = Builder::new_current_thread().enable_time().build().expect("there is memory for a runtime");
     runtime.block_on(async {

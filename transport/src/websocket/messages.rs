@@ -19,19 +19,20 @@ use tokio_tungstenite::{
 
 use crate::sniff::ByteStream;
 
-/// The most bytes that are sent in one message.
+/// Maximum size of an outgoing message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// The longest message that is read. Proxies may join those of a peer. A longer message closes the session.
+/// Maximum size of an incoming message. Proxies may merge a peer's messages. A longer message closes the
+/// session.
 const INCOMING_BYTES_MAX: usize = 128 << 10;
-/// The memory in which messages arrive, for each connection.
+/// The size of each connection's read buffer.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// Reads and writes the bytes in binary messages. Where the messages begin has no meaning.
+/// A byte stream over binary messages. Message boundaries have no meaning.
 pub(super) struct MessageBytes<S> {
     messages: WebSocketStream<S>,
-    /// What is left of the last message.
+    /// The unread remainder of the last message.
     unread: Bytes,
-    /// Proxies close connections on which nothing moves.
+    /// Keep-alive pings, because proxies close idle connections.
     ping: Interval,
 }
 
@@ -39,7 +40,7 @@ pub(super) struct MessageBytes<S> {
 pub(super) fn limits() -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
-        // What was written is on its way, as with TCP.
+        // Send writes immediately, as with TCP.
         .write_buffer_size(0)
         .max_write_buffer_size(INCOMING_BYTES_MAX)
         .max_message_size(Some(INCOMING_BYTES_MAX))
@@ -55,10 +56,10 @@ impl<S: ByteStream> MessageBytes<S> {
         Self { messages, unread: Bytes::new(), ping }
     }
 
-    /// Sends a ping if it is time. The task that reads does so, since it always waits.
+    /// Sends a ping if one is due. The reading task does this, because it is always polling.
     fn ping(&mut self, cx: &mut Context<'_>) {
         while self.ping.poll_tick(cx).is_ready() {
-            // If the connection is broken or full, the next read or write says so.
+            // If the connection is broken or full, the next read or write reports it.
             drop(Pin::new(&mut self.messages).start_send(Message::Ping(Bytes::new())));
         }
     }

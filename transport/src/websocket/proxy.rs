@@ -1,4 +1,4 @@
-//! HTTP proxies: how their addresses are written, and how they are asked for a connection.
+//! HTTP proxies: parsing their addresses, and tunnelling through them with `CONNECT`.
 
 use std::{fmt, io, str::FromStr};
 
@@ -11,20 +11,21 @@ use crate::{
     sniff::{ByteStream, Rewound},
 };
 
-/// The longest answer of a proxy, without what its server sends. A longer answer fails the dial.
+/// Maximum size of a proxy's response, excluding data from the server behind it. A longer response fails the
+/// dial.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
-/// An HTTP proxy, written `http://host:port` or `http://user:password@host:port`. In a name and a
-/// password, characters can be written as `%40`.
+/// An HTTP proxy, written `http://host:port` or `http://user:password@host:port`. The user name and password
+/// may be percent-encoded, as in `%40`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HttpProxy {
     host: String,
     port: u16,
-    /// The user and the password, with a colon between them.
+    /// The user name and password, separated by a colon.
     user: Option<String>,
 }
 
-/// The text is not the address of an HTTP proxy.
+/// An error from parsing the address of an HTTP proxy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is not an HTTP proxy: {0}; write for example http://10.0.0.1:3128")]
 pub struct ParseProxyError(&'static str);
@@ -57,7 +58,7 @@ impl HttpProxy {
             }
             let room = ANSWER_BYTES_MAX.saturating_sub(answer.len());
             if (&mut proxy).take(room as u64).read_buf(&mut answer).await? == 0 {
-                return Err(io::Error::other("the proxy gave no answer that can be read"));
+                return Err(io::Error::other("the proxy sent an invalid response"));
             }
         };
         let status =
@@ -83,7 +84,7 @@ impl FromStr for HttpProxy {
         let typed = text.trim();
         let (scheme, place) = typed.split_once("://").unwrap_or(("http", typed));
         if !scheme.eq_ignore_ascii_case("http") {
-            return Err(ParseProxyError("only proxies that are reached by http:// are known"));
+            return Err(ParseProxyError("only http:// proxies are supported"));
         }
         let place = place.strip_suffix('/').unwrap_or(place);
         let (user, place) = place.rsplit_once('@').map_or((None, place), |(user, place)| (Some(user), place));
@@ -100,7 +101,7 @@ impl FromStr for HttpProxy {
     }
 }
 
-/// Reads characters that are written as `%40`.
+/// Decodes percent-encoded characters, such as `%40`.
 fn decode(text: &str) -> Result<String, ParseProxyError> {
     let wrong = ParseProxyError("write a percent sign in its user or password as %25");
     let mut parts = text.split('%');
@@ -124,7 +125,7 @@ impl fmt::Display for HttpProxy {
     }
 }
 
-/// Without the user and the password.
+/// Omits the user name and password.
 impl fmt::Debug for HttpProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,4 +1,4 @@
-//! A WebSocket connection with a program outside of the mesh.
+//! WebSocket connections with external programs.
 
 mod metered;
 mod upgrade;
@@ -24,53 +24,53 @@ use tokio_tungstenite::{
 use self::metered::Metered;
 use super::messages::broken;
 
-/// The memory in which messages arrive, and in which small messages wait for a flush.
+/// The size of the read buffer, and of the write buffer in which small messages wait for a flush.
 const BUFFER_BYTES: usize = 16 << 10;
-/// How many answers to pings may wait for a client that does not read. Beyond it, the client is disconnected.
+/// Maximum number of pongs queued for a client that does not read. Beyond it, the client is disconnected.
 const WAITING_PONGS_MAX: usize = 1024;
-/// What a frame that closes has room for.
+/// Maximum length of the reason in a close frame, in bytes.
 const REASON_BYTES: usize = 123;
-/// The code for a close that has none.
+/// The code reported for a close frame without a code.
 const NO_CODE: u16 = 1005;
 
-/// One end of a WebSocket connection: a [`Stream`] and a [`Sink`] of messages. It answers pings and
-/// closes by itself, while it is read.
+/// One end of a WebSocket connection: a [`Stream`] and a [`Sink`] of messages. While it is being read, it
+/// responds to pings and close frames automatically.
 ///
 /// A message that is too long is an error of the kind [`FileTooLarge`](io::ErrorKind::FileTooLarge).
 pub struct WebSocket {
     messages: WebSocketStream<Metered>,
-    /// How many pings have come since everything was written.
+    /// The number of pings received since the last complete flush.
     waiting_pongs: usize,
 }
 
 /// One message of a [`WebSocket`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WebSocketMessage {
-    /// A text.
+    /// A text message.
     Text(String),
-    /// Bytes.
+    /// A binary message.
     Binary(Bytes),
-    /// A request for a sign of life.
+    /// A ping, which requests a pong.
     Ping(Bytes),
-    /// A sign of life.
+    /// A pong: the reply to a ping.
     Pong(Bytes),
-    /// The last message.
+    /// A close frame, which is the last message.
     Close {
         /// The code, as in RFC 6455.
         code: u16,
-        /// For people. Only the first 123 bytes are sent.
+        /// A human-readable reason. Only the first 123 bytes are sent.
         reason: String,
     },
 }
 
 impl WebSocket {
-    /// The value of `Sec-WebSocket-Accept` that answers this `Sec-WebSocket-Key`.
+    /// Computes the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key`.
     #[must_use]
     pub fn accept_key(key: &[u8]) -> String {
         derive_accept_key(key)
     }
 
-    /// Takes over a connection whose upgrade the server has answered with 101.
+    /// Takes over a connection after the server has accepted its upgrade with status 101.
     pub async fn upgraded(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         message_bytes_max: usize,
@@ -80,19 +80,19 @@ impl WebSocket {
         Self { messages, waiting_pongs: 0 }
     }
 
-    /// How many bytes have come, also of a message that is not complete.
+    /// The number of bytes read so far, including any incomplete message.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
         self.messages.get_ref().bytes_read
     }
 
-    /// Sets or lifts a bound for [`bytes_read`](Self::bytes_read). A client that reaches the bound counts as one
-    /// whose message is too long.
+    /// Sets or removes a limit on [`bytes_read`](Self::bytes_read). Reaching the limit causes the same error
+    /// as a message that is too long.
     pub fn limit_reading(&mut self, bytes_max: Option<u64>) {
         self.messages.get_mut().bytes_max = bytes_max;
     }
 
-    /// Writes the answer to a ping, or counts it as waiting.
+    /// Flushes the pong for a ping, or counts it as queued.
     fn answer_ping(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.waiting_pongs += 1;
         match Pin::new(&mut *self).poll_flush(cx) {
@@ -104,7 +104,7 @@ impl WebSocket {
 }
 
 fn config(message_bytes_max: usize) -> WebSocketConfig {
-    // The buffer for writing needs no bound: the sink takes no message while a large one waits.
+    // The write buffer needs no limit, because the sink accepts no message while a large one is queued.
     WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
@@ -132,7 +132,7 @@ impl Stream for WebSocket {
                 code: frame.as_ref().map_or(NO_CODE, |frame| frame.code.into()),
                 reason: frame.map(|frame| frame.reason.as_str().to_owned()).unwrap_or_default(),
             }),
-            // Only a writer has raw frames.
+            // Raw frames only occur when writing.
             Ok(tungstenite::Message::Frame(_)) => Err(io::ErrorKind::InvalidData.into()),
             Err(tungstenite::Error::Capacity(why)) => Err(io::Error::new(io::ErrorKind::FileTooLarge, why)),
             Err(error) => Err(broken(error)),

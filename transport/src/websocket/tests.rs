@@ -1,4 +1,4 @@
-//! Proxies, web servers and upgrades, without a network.
+//! Tests of proxies, web servers and upgrades, without a network.
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
@@ -13,7 +13,7 @@ fn address(text: &str) -> Address {
     text.parse().unwrap()
 }
 
-/// An authority of the web, and the certificate of `example.com`.
+/// Returns a web CA certificate, and a certificate for `example.com`.
 fn certificate() -> (String, WebCertificate) {
     let mut params = CertificateParams::new([]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -25,7 +25,7 @@ fn certificate() -> (String, WebCertificate) {
     (authority.pem(), WebCertificate::from_pem(certificate.pem(), key.serialize_pem()))
 }
 
-/// Reads the head of a request or of an answer.
+/// Reads the head of a request or response.
 async fn head(stream: &mut (impl ByteStream + ?Sized)) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -84,7 +84,7 @@ async fn a_web_server_without_a_trusted_certificate_is_refused() {
 }
 
 #[tokio::test]
-async fn what_a_proxy_or_a_web_server_refuses_is_said() {
+async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
     let proxied = WebConfig { proxy: Some("10.0.0.1:3128".parse().unwrap()), ..WebConfig::default() };
     for (config, answer, said) in [
         (
@@ -122,7 +122,7 @@ fn the_address_of_a_proxy_is_read_and_never_shows_its_password() {
         assert_eq!((proxy.to_string(), format!("{proxy:?}")), (read.to_owned(), read.to_owned()));
     }
     for (text, problem) in [
-        ("https://proxy:80", "by http://"),
+        ("https://proxy:80", "only http://"),
         ("proxy", "no port"),
         ("http://:80", "host"),
         ("http://proxy:http", "port"),

@@ -1,4 +1,4 @@
-//! The outer TLS of `wss`, which follows the rules of the web.
+//! The outer TLS of `wss`, verified with the Web PKI.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::{
     identity::{pem_certificates, pem_private_key},
 };
 
-/// What both sides speak inside.
+/// The ALPN protocol inside the outer TLS.
 pub(super) const PROTOCOL: &[u8] = b"http/1.1";
 
-/// The configuration of a side that dials, and asks for `protocol`. It trusts `authorities`, as PEM, or else the
-/// public ones.
+/// Builds a client configuration that requests `protocol`. It trusts the PEM `authorities` if given, and the
+/// public root certificates otherwise.
 pub(crate) fn client(authorities: Option<&str>, protocol: &[u8]) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut roots = RootCertStore::empty();
     match authorities {
@@ -30,7 +30,7 @@ pub(crate) fn client(authorities: Option<&str>, protocol: &[u8]) -> Result<Arc<C
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
     }
     let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        // Some proxies of the web have not learnt TLS 1.3.
+        // Some web proxies do not support TLS 1.3.
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_root_certificates(roots)
         .with_no_client_auth();
@@ -39,7 +39,7 @@ pub(crate) fn client(authorities: Option<&str>, protocol: &[u8]) -> Result<Arc<C
     Ok(Arc::new(tls))
 }
 
-/// The configuration of a listener that speaks `wss` by itself.
+/// Builds the configuration of a listener that terminates the TLS of `wss` itself.
 pub(super) fn server(certificate: &WebCertificate) -> Result<Arc<ServerConfig>, rustls::Error> {
     let key = pem_private_key(certificate.key())
         .ok_or_else(|| rustls::Error::General("the private key cannot be read".to_owned()))?;

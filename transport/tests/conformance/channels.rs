@@ -1,4 +1,4 @@
-//! What every channel promises.
+//! The guarantees of every channel.
 
 use std::{sync::Arc, task::Context, time::Duration};
 
@@ -15,7 +15,7 @@ fn bytes(length: usize) -> Bytes {
     (0..length).map(|n| u8::try_from(n % 251).unwrap()).collect()
 }
 
-/// Sends back everything that a channel brings.
+/// Echoes everything received on a channel.
 async fn echo(mut channel: Channel) {
     let heard = read_all(&mut channel.reader).await.unwrap();
     channel.writer.write_all(heard).await.unwrap();
@@ -148,7 +148,7 @@ pub(crate) async fn a_stalled_reader_stops_its_writer_and_nobody_else<F: Fixture
     let (mut ours, mut theirs) = pair.channel().await;
     let mut written = 0;
     let chunk = bytes(1024);
-    // A writer that waits this long, in a session that answers at once, waits for its reader.
+    // The session responds quickly, so a writer that blocks this long is blocked by flow control.
     while timeout(Duration::from_millis(200), ours.writer.write_all(chunk.clone())).await.is_ok() {
         written += chunk.len();
         assert!(written <= F::STALL_BYTES_MAX, "{written} bytes were taken and none was read");
@@ -204,7 +204,7 @@ pub(crate) async fn a_cancelled_accept_loses_no_channel(fixture: &impl Fixture) 
         assert!(pair.accepted.accept().now_or_never().is_none());
         let mut channel = pair.dialed.open().await.unwrap();
         channel.writer.write_all(Bytes::from_static(b"x")).await.unwrap();
-        // Cancel `accept` again and again while the channel arrives.
+        // Cancel `accept` repeatedly while the channel arrives.
         let accepted = loop {
             if let Ok(accepted) = timeout(Duration::from_micros(50), pair.accepted.accept()).await {
                 break accepted.unwrap();

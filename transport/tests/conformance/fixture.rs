@@ -1,4 +1,4 @@
-//! What a transport provides for the suite, and helpers that the tests share.
+//! The fixture that each transport provides for the suite, and shared test helpers.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -9,36 +9,36 @@ use qmesh_transport::{
 };
 use tokio::{runtime::Handle, time::timeout};
 
-/// A transport under test: a network in which endpoints meet.
+/// A transport under test: a network in which endpoints can connect to each other.
 pub(crate) trait Fixture: Default {
-    /// How many channels one side may have open at once.
+    /// Maximum number of channels that one side may have open at once.
     const CHANNELS_MAX: usize;
-    /// How many bytes a writer can hand over at most while its reader stalls.
+    /// Maximum number of bytes that a writer can write while its reader stalls.
     const STALL_BYTES_MAX: usize;
-    /// The time without a packet after which a session ends.
+    /// The idle timeout of a session.
     const IDLE: Duration;
-    /// How a session ends whose peer was killed, and one whose peer has started again since.
+    /// The close reasons of a session whose peer was killed, and of one whose peer has since restarted.
     const KILLED: SessionClosed = SessionClosed::Silent;
     const RESTARTED: SessionClosed = SessionClosed::Restarted;
-    /// Whether a session shows the address on which its dialer listens.
+    /// Whether a session reports the dialer's listening address.
     const SHOWS_DIALERS_ADDRESS: bool = true;
 
-    /// Whether the error of a dial says that nobody is there.
+    /// Whether a dial error means that nothing is listening.
     fn is_nobody(error: &DialError) -> bool {
         matches!(error, DialError::Unreachable(_) | DialError::NobodyListens(_))
     }
 
-    /// A new endpoint.
+    /// Binds a new endpoint.
     fn bind(&self, name: &str, credentials: Credentials) -> Endpoint;
 
     /// Binds an endpoint to the address of one that crashed.
     fn rebind(&self, crashed: &Address, credentials: Credentials) -> Endpoint;
 
-    /// An address where nobody listens.
+    /// Returns an address where nothing is listening.
     fn nowhere(&self) -> Address;
 
-    /// Dials `address` and goes silent in the middle of the handshake.
-    fn knock_and_fall_silent(&self, address: &Address) -> impl Future<Output = ()>;
+    /// Dials `address` and stops responding in the middle of the handshake.
+    fn stall_handshake(&self, address: &Address) -> impl Future<Output = ()>;
 }
 
 /// An endpoint under test, with its runtime if it has one of its own.
@@ -46,7 +46,7 @@ pub(crate) struct Endpoint {
     pub(crate) listener: Arc<dyn Listener>,
     pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) runtime: Handle,
-    /// Kills the endpoint without informing anybody.
+    /// Kills the endpoint without notifying its peers.
     pub(crate) kill: Box<dyn FnOnce() + Send>,
 }
 
@@ -75,7 +75,7 @@ impl Endpoint {
         async { dialing.await.unwrap() }
     }
 
-    /// Kills the endpoint without informing anybody.
+    /// Kills the endpoint without notifying its peers.
     pub(crate) fn crash(self) {
         (self.kill)();
     }
@@ -106,7 +106,7 @@ impl Pair {
         Self { a, b, dialed: dialed.unwrap(), accepted: accepted.unwrap() }
     }
 
-    /// Opens a channel from `a`, and returns it as both sides hold it.
+    /// Opens a channel from `a`, and returns both of its ends.
     pub(crate) async fn channel(&self) -> (Channel, Channel) {
         let mut ours = self.dialed.open().await.unwrap();
         ours.writer.write_all(Bytes::from_static(b"!")).await.unwrap();

@@ -1,4 +1,4 @@
-//! Which peers are accepted, which are refused, and what both sides learn.
+//! Tests of which peers are accepted or rejected, and of the errors on both sides.
 
 use std::{
     sync::Arc,
@@ -99,8 +99,7 @@ pub(crate) async fn a_dialer_refuses_another_authority(fixture: &impl Fixture) {
 pub(crate) async fn an_acceptor_refuses_another_authority(fixture: &impl Fixture) {
     let (ours, theirs) = (authority(), authority());
     let issued = ours.issue("a", Role::Node).unwrap();
-    // The dialer trusts the acceptor's authority besides its own, as during a change of
-    // authorities.
+    // The dialer trusts the acceptor's CA as well as its own, as during a CA rotation.
     let both = [ours.certificate_pem(), theirs.certificate_pem()].concat();
     let trusting = Credentials::from_pem(issued.certificate_pem(), &issued.key().to_pem(), &both).unwrap();
     let (dialer, acceptor) = refusals(fixture, trusting, issue(&theirs, "b", Role::Node)).await;
@@ -194,8 +193,8 @@ pub(crate) async fn a_handshake_that_never_finishes_ends_and_holds_up_no_other(f
         taken_tx.send(()).unwrap();
         silent.handshake().await
     });
-    fixture.knock_and_fall_silent(&b.address()).await;
-    // Two accepts that wait at once get their peers in any order.
+    fixture.stall_handshake(&b.address()).await;
+    // Two concurrent accepts may get their peers in either order.
     taken_rx.await.unwrap();
     let (dialed, accepted) = b.meet(&a, None).await;
     talk(&dialed.unwrap(), &accepted.unwrap(), "hello").await;

@@ -1,4 +1,4 @@
-//! Endpoints on real sockets, each in a runtime of its own, so that one can be killed alone.
+//! Endpoints on real sockets, each in its own runtime, so that they can be killed individually.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,11 +7,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::Endpoint;
 
-/// The runtime of an endpoint. When it ends, its tasks and sockets are dropped at once, and nothing
-/// more is sent.
-struct Life(Option<Runtime>);
+/// The runtime of an endpoint. Dropping it drops its tasks and sockets immediately, and nothing more is sent.
+struct EndpointRuntime(Option<Runtime>);
 
-impl Drop for Life {
+impl Drop for EndpointRuntime {
     fn drop(&mut self) {
         let runtime = self.0.take().unwrap();
         // Shutting down a runtime blocks on its threads, which is not allowed in an asynchronous
@@ -21,13 +20,13 @@ impl Drop for Life {
 }
 
 /// Binds an endpoint in a new runtime.
-pub(crate) fn alive(bind: impl FnOnce() -> (Arc<dyn Listener>, Arc<dyn Dialer>)) -> Endpoint {
+pub(crate) fn bind_in_runtime(bind: impl FnOnce() -> (Arc<dyn Listener>, Arc<dyn Dialer>)) -> Endpoint {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (listener, dialer) = {
         let _inside = runtime.enter();
         bind()
     };
     let handle = runtime.handle().clone();
-    let life = Life(Some(runtime));
+    let life = EndpointRuntime(Some(runtime));
     Endpoint { listener, dialer, runtime: handle, kill: Box::new(move || drop(life)) }
 }

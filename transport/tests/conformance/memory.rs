@@ -45,7 +45,7 @@ impl Fixture for MemoryFixture {
         Address::memory("nowhere")
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
+    async fn stall_handshake(&self, address: &Address) {
         let Address::Memory(name) = address else { panic!("{address} is not in memory") };
         let silent = self.bind("silent", mesh().credentials("silent").unwrap());
         let delay = Duration::from_millis(10);

@@ -8,7 +8,7 @@ use std::{
 use qmesh_transport::{Address, Credentials, QuicConfig, QuicEndpoint};
 use tokio::net::UdpSocket;
 
-use super::{Endpoint, Fixture, alive, mesh};
+use super::{Endpoint, Fixture, bind_in_runtime, mesh};
 
 #[derive(Default)]
 pub(crate) struct QuicFixture;
@@ -23,7 +23,7 @@ fn config() -> QuicConfig {
 }
 
 fn bind(address: &Address, credentials: Credentials) -> Endpoint {
-    alive(|| {
+    bind_in_runtime(|| {
         let endpoint = QuicEndpoint::bind(address, credentials, config()).unwrap();
         (endpoint.listener(), endpoint.dialer())
     })
@@ -44,14 +44,14 @@ impl Fixture for QuicFixture {
     }
 
     fn nowhere(&self) -> Address {
-        // A socket that nobody reads. Its port stays in use until the process ends.
+        // A socket that is never read. Its port stays in use until the process exits.
         let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = Address::quic(socket.local_addr().unwrap());
         std::mem::forget(socket);
         address
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
+    async fn stall_handshake(&self, address: &Address) {
         // Intercept the dialer's first packet and forward only that one.
         let middle = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let dialer = bind(&"quic://127.0.0.1:0".parse().unwrap(), mesh().credentials("silent").unwrap());

@@ -1,4 +1,4 @@
-//! Sessions over a channel under test. A session in memory, of another mesh, stands for the relay.
+//! Relayed sessions under test. An in-memory session of another mesh stands in for the relay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ pub(crate) struct RelayedFixture {
     carriers: Identity,
 }
 
-/// Listens and dials by channels of the carrier's sessions.
+/// Listens and dials over channels of the carrier's sessions.
 #[derive(Debug)]
 struct Relayed {
     name: String,
@@ -58,12 +58,12 @@ impl Fixture for RelayedFixture {
         "relay://nowhere".parse().unwrap()
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
+    async fn stall_handshake(&self, address: &Address) {
         let silent = self.network.bind("silent", self.carriers.credentials("silent").unwrap());
         let carrier = silent.dial(&Address::memory(name_in(address).unwrap()), None).await.unwrap();
         let mut channel = carrier.open().await.unwrap();
         channel.writer.write_all(mesh_offer().into()).await.unwrap();
-        // The channel stays open until the process ends.
+        // The channel stays open until the process exits.
         std::mem::forget((silent, carrier, channel));
     }
 }

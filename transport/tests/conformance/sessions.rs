@@ -1,4 +1,4 @@
-//! What sessions promise.
+//! The guarantees of every session.
 
 use std::{
     sync::{
@@ -16,7 +16,7 @@ use super::{Fixture, Pair, mesh, talk};
 
 const CODE: CloseCode = CloseCode(99);
 
-/// A task that only notes that it was woken.
+/// A task that only records that it was woken.
 #[derive(Default)]
 pub(super) struct Task(AtomicBool);
 
@@ -103,7 +103,7 @@ pub(crate) async fn what_waits_fails_when_the_session_ends(fixture: &impl Fixtur
     assert_eq!(stopped, told.into());
 }
 
-/// A session may serve millions of channels, and the task of each waits for the session's end.
+/// A session may serve millions of channels, each with a task that waits for the session to close.
 pub(crate) async fn a_session_forgets_a_task_that_has_stopped_waiting(fixture: &impl Fixture) {
     let (pair, task) = (Pair::new(fixture).await, Arc::new(Task::default()));
     let waker = Waker::from(Arc::clone(&task));
@@ -112,7 +112,7 @@ pub(crate) async fn a_session_forgets_a_task_that_has_stopped_waiting(fixture: &
     assert!(pair.dialed.accept().as_mut().poll(&mut cx).is_pending());
     assert_eq!(Arc::strong_count(&task), 2, "the session still has the task's waker");
 
-    // The end of one wait leaves another wait of the same task alone.
+    // Cancelling one wait does not affect another wait of the same task.
     let mut closed = pair.dialed.closed();
     assert!(closed.as_mut().poll(&mut cx).is_pending());
     assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());

@@ -1,4 +1,4 @@
-//! Pipes under test, as there are between a process and its child. Each dial makes two of them.
+//! Pipes under test, like those between a process and its child. Each dial creates a pair of pipes.
 
 use std::{
     io::{PipeReader, PipeWriter, Write as _, pipe},
@@ -17,13 +17,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Endpoint, Fixture, TcpFixture, alive, tcp::config, websocket::mesh_offer};
+use super::{Endpoint, Fixture, TcpFixture, bind_in_runtime, tcp::config, websocket::mesh_offer};
 
-/// The endpoints of a test. Whoever dials reaches the newest of the others.
+/// The endpoints of a test. A dial reaches the newest endpoint other than the dialer.
 #[derive(Default)]
 pub(crate) struct StdioFixture(Arc<Mutex<Vec<mpsc::Sender<Pipes>>>>);
 
-/// The end of two pipes.
+/// One end of a pair of pipes.
 #[derive(Debug)]
 struct Pipes {
     input: PipeReader,
@@ -65,7 +65,7 @@ impl Fixture for StdioFixture {
     const RESTARTED: SessionClosed = SessionClosed::Cut;
 
     fn bind(&self, _name: &str, credentials: Credentials) -> Endpoint {
-        alive(|| {
+        bind_in_runtime(|| {
             let (sender, pipes) = mpsc::channel(8);
             let mut endpoints = self.0.lock().unwrap();
             endpoints.push(sender);
@@ -86,16 +86,16 @@ impl Fixture for StdioFixture {
     }
 
     fn is_nobody(error: &DialError) -> bool {
-        // The process at the other end has ended.
+        // The process at the other end has exited.
         matches!(error, DialError::RefusedByPeer { .. })
     }
 
-    async fn knock_and_fall_silent(&self, _address: &Address) {
+    async fn stall_handshake(&self, _address: &Address) {
         let [mut ours, theirs] = Pipes::pair();
         ours.output.write_all(&mesh_offer()).unwrap();
         let newest = self.0.lock().unwrap().last().unwrap().clone();
         newest.send(theirs).await.unwrap();
-        // The pipes stay open until the process ends.
+        // The pipes stay open until the process exits.
         std::mem::forget(ours);
     }
 }
@@ -130,7 +130,7 @@ impl Dialer for PipeDialer {
             others.next_back().map(|(_, other)| other.clone())
         };
         if let Some(other) = other {
-            // Fails if the other one listens no more. Then its end is closed.
+            // This fails if the other endpoint has stopped listening, which closes its end of the pipes.
             drop(other.send(theirs).await);
         } else {
             drop(theirs);

@@ -8,7 +8,7 @@ use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
 };
 
-use super::{Endpoint, Fixture, alive, mesh};
+use super::{Endpoint, Fixture, bind_in_runtime, mesh};
 
 #[derive(Default)]
 pub(crate) struct TcpFixture;
@@ -25,7 +25,7 @@ pub(crate) fn config() -> StreamConfig {
 }
 
 pub(crate) fn bind(address: &Address, credentials: Credentials) -> Endpoint {
-    alive(|| {
+    bind_in_runtime(|| {
         let endpoint = StreamEndpoint::bind(address, credentials, config()).unwrap();
         (endpoint.listener(), endpoint.dialer())
     })
@@ -49,7 +49,7 @@ impl Fixture for TcpFixture {
     }
 
     fn nowhere(&self) -> Address {
-        // A socket that does not listen. Its port stays in use until the process ends.
+        // A socket that does not listen. Its port stays in use until the process exits.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = Address::tcp(socket.local_addr().unwrap());
@@ -57,7 +57,7 @@ impl Fixture for TcpFixture {
         address
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
+    async fn stall_handshake(&self, address: &Address) {
         // Intercept the dialer's first bytes and forward only those.
         let middle = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let dialer = bind(&"tcp://127.0.0.1:0".parse().unwrap(), mesh().credentials("silent").unwrap());
@@ -67,7 +67,7 @@ impl Fixture for TcpFixture {
         let length = from.read(&mut offer).await.unwrap();
         let mut target = TcpStream::connect(address.socket().unwrap()).await.unwrap();
         target.write_all(&offer[..length]).await.unwrap();
-        // The connection stays open until the process ends.
+        // The connection stays open until the process exits.
         std::mem::forget(target);
         drop(dialing);
         dialer.crash();

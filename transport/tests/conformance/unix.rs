@@ -46,7 +46,7 @@ impl Fixture for UnixFixture {
         self.address("nowhere")
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
+    async fn stall_handshake(&self, address: &Address) {
         let Address::Unix(path) = address else { panic!("{address} is no Unix socket") };
         let middle = self.address("middle");
         let Address::Unix(middle_path) = &middle else { unreachable!() };
@@ -58,7 +58,7 @@ impl Fixture for UnixFixture {
         let length = from.read(&mut offer).await.unwrap();
         let mut target = UnixStream::connect(path).await.unwrap();
         target.write_all(&offer[..length]).await.unwrap();
-        // The connection stays open until the process ends.
+        // The connection stays open until the process exits.
         std::mem::forget(target);
         drop(dialing);
         dialer.crash();

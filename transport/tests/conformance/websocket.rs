@@ -1,4 +1,4 @@
-//! WebSocket under test: `ws`, and `wss` with a certificate of the listener's own.
+//! WebSocket under test: `ws`, and `wss` with TLS terminated by the listener.
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -16,13 +16,13 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Endpoint, Fixture, TcpFixture, alive, tcp};
+use super::{Endpoint, Fixture, TcpFixture, bind_in_runtime, tcp};
 
 #[derive(Default)]
 pub(crate) struct WsFixture;
 
 pub(crate) struct WssFixture {
-    /// The authority that vouches for the certificate.
+    /// The CA that issued the certificate.
     authority: String,
     certificate: WebCertificate,
 }
@@ -53,13 +53,13 @@ impl WssFixture {
 }
 
 fn bind(address: &Address, credentials: Credentials, config: StreamConfig) -> Endpoint {
-    alive(|| {
+    bind_in_runtime(|| {
         let endpoint = StreamEndpoint::bind(address, credentials, config).unwrap();
         (endpoint.listener(), endpoint.dialer())
     })
 }
 
-/// An address of which the port does not listen. It stays in use until the process ends.
+/// Returns an address whose port is bound but not listening. It stays in use until the process exits.
 fn nowhere(scheme: &str) -> Address {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -79,7 +79,7 @@ fn client(roots: RootCertStore, protocol: &str) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// What a node sends first, on any byte stream.
+/// The ClientHello that a node sends first on any byte stream.
 pub(crate) fn mesh_offer() -> Vec<u8> {
     let config = client(RootCertStore::empty(), "qmesh/1");
     let mut offer = Vec::new();
@@ -87,8 +87,8 @@ pub(crate) fn mesh_offer() -> Vec<u8> {
     offer
 }
 
-/// Asks for an upgrade, sends the offer of a node in one message, and falls silent.
-async fn knock(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+/// Requests an upgrade, sends a node's ClientHello in one message, and then stops responding.
+async fn start_handshake(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let request = "GET / HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                    Sec-WebSocket-Protocol: qmesh-node.v1\r\n\r\n";
@@ -103,7 +103,7 @@ async fn knock(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let message = [&[0x82_u8, 0xfe][..], &length, &[0; 4], &offer].concat();
     stream.write_all(&message).await.unwrap();
     stream.flush().await.unwrap();
-    // The connection stays open until the process ends.
+    // The connection stays open until the process exits.
     std::mem::forget(stream);
 }
 
@@ -127,8 +127,8 @@ impl Fixture for WsFixture {
         nowhere("ws")
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
-        knock(TcpStream::connect(address.socket().unwrap()).await.unwrap()).await;
+    async fn stall_handshake(&self, address: &Address) {
+        start_handshake(TcpStream::connect(address.socket().unwrap()).await.unwrap()).await;
     }
 }
 
@@ -152,11 +152,11 @@ impl Fixture for WssFixture {
         nowhere("wss")
     }
 
-    async fn knock_and_fall_silent(&self, address: &Address) {
+    async fn stall_handshake(&self, address: &Address) {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.authority.as_bytes()).unwrap()).unwrap();
         let connector = TlsConnector::from(client(roots, "http/1.1"));
         let stream = TcpStream::connect(address.socket().unwrap()).await.unwrap();
-        knock(connector.connect("127.0.0.1".try_into().unwrap(), stream).await.unwrap()).await;
+        start_handshake(connector.connect("127.0.0.1".try_into().unwrap(), stream).await.unwrap()).await;
     }
 }

@@ -1,4 +1,4 @@
-//! How an authority below the mesh's lives on, and what holds when it has ended.
+//! Tests of the renewal and expiry of intermediate CAs.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::{Credentials, Identity, IssueOptions, Issuer};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The root of mesh `home`, and a host whose authority was made this many days ago.
+/// Returns the root CA of the mesh `home`, and an intermediate CA created `days` days ago.
 fn delegated(dir: &Path, days: u32) -> (Authority, Authority) {
     let root = Authority::init(&dir.join("root"), "home").unwrap();
     let attic = root.delegate_at("attic", &dir.join("attic/authority"), SystemTime::now() - DAY * days);
@@ -15,7 +15,7 @@ fn delegated(dir: &Path, days: u32) -> (Authority, Authority) {
 }
 
 #[test]
-fn the_root_extends_what_it_has_made_for_the_same_host_and_key() {
+fn the_root_extends_its_own_intermediate_for_the_same_host_and_key() {
     let dir = tempfile::tempdir().unwrap();
     let (root, attic) = delegated(dir.path(), 200);
     let now = SystemTime::now();
@@ -42,17 +42,17 @@ fn the_root_extends_what_it_has_made_for_the_same_host_and_key() {
 }
 
 #[test]
-fn a_host_whose_authority_has_ended_keeps_its_certificate_and_leaves_the_rest_to_the_mesh() {
+fn a_host_whose_authority_has_expired_keeps_its_certificate_and_leaves_renewal_to_the_mesh() {
     let dir = tempfile::tempdir().unwrap();
     let (root, attic) = delegated(dir.path(), 366);
     let home = dir.path().join("attic");
     let told = Identity::open(&home).unwrap().credentials("attic").unwrap_err().to_string();
-    assert!(told.contains("has ended") && told.contains("qmesh ca delegate attic"), "{told}");
+    assert!(told.contains("has expired") && told.contains("qmesh ca delegate attic"), "{told}");
     assert!(matches!(attic.issue("loft", Role::Node), Err(IdentityError::AuthorityEnded { .. })));
     let invited = Issuer::open(&home.join("authority")).unwrap().invite("loft", Role::Node, Vec::new());
     assert!(matches!(invited, Err(IdentityError::AuthorityEnded { .. })));
 
-    // A certificate of the mesh is as good as one of its own.
+    // The host accepts a certificate issued by the mesh just like one that it issued itself.
     let key = std::fs::read_to_string(home.join("nodes/attic/key.pem")).unwrap();
     let options = IssueOptions {
         key: Some(crate::PrivateKey::from_pem(&key).unwrap()),

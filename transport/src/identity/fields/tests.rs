@@ -1,4 +1,4 @@
-//! Compares what is read with what x509-parser reads.
+//! Differential tests of the certificate parser against x509-parser.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, IsCa, KeyPair, KeyUsagePurpose, SanType,
@@ -13,7 +13,7 @@ use crate::identity::{
 
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
-/// Settings of certificates that differ in all fields that are read.
+/// Certificate parameters that vary every parsed field.
 fn variants() -> impl Iterator<Item = CertificateParams> {
     use KeyUsagePurpose::{CrlSign, DecipherOnly, DigitalSignature, KeyAgreement, KeyCertSign};
     let usages =
@@ -38,7 +38,7 @@ fn variants() -> impl Iterator<Item = CertificateParams> {
 }
 
 #[test]
-fn all_fields_are_those_that_another_parser_reads() {
+fn all_fields_match_another_parser() {
     let key = KeyPair::generate().unwrap();
     for params in variants() {
         let certificate = params.self_signed(&key).unwrap();
@@ -64,7 +64,7 @@ fn all_fields_are_those_that_another_parser_reads() {
 }
 
 #[test]
-fn a_certificate_that_is_cut_or_goes_on_is_none() {
+fn a_certificate_that_is_truncated_or_has_trailing_bytes_is_rejected() {
     let certificate = CertificateParams::default().self_signed(&KeyPair::generate().unwrap()).unwrap();
     let bytes: &[u8] = certificate.der();
     assert!((0..bytes.len()).all(|length| CertificateFields::of(&bytes[..length]).is_none()));
@@ -76,7 +76,7 @@ fn keys_of_three_algorithms_can_be_certified() {
     for algorithm in [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384] {
         let mut info = KeyPair::generate_for(algorithm).unwrap().subject_public_key_info();
         assert_eq!(CertifiableKey::of(&info).unwrap().algorithm(), algorithm);
-        // A byte of the algorithm's identifier.
+        // Corrupt a byte of the algorithm identifier.
         info[8] ^= 1;
         assert!(matches!(CertifiableKey::of(&info), Err(IdentityError::UnsupportedKey)));
     }
@@ -102,7 +102,7 @@ fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
         sign_others(&mut params, 1);
         params.distinguished_name.push(DnType::from_oid(&kind), value);
         let certificate = params.self_signed(&key).unwrap();
-        // The files of this authority are replaced, and keep their permissions.
+        // Create a CA and overwrite its files, which keeps their permissions.
         Authority::init(dir.path(), "house").unwrap();
         std::fs::write(dir.path().join("authority.pem"), certificate.pem()).unwrap();
         std::fs::write(dir.path().join("authority.key.pem"), key.serialize_pem()).unwrap();
@@ -117,7 +117,7 @@ fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
 }
 
 #[test]
-fn an_identifier_that_is_empty_or_cut_or_too_large_has_no_numbers() {
+fn an_identifier_that_is_empty_or_truncated_or_too_large_has_no_numbers() {
     let too_large = [vec![0x81_u8; NUMBER_BYTES_MAX], vec![0]].concat();
     for kind in [vec![], vec![0x55, 0x84], too_large] {
         let entry = Entry { kind: &kind, tag: None, value: &[] };

@@ -1,8 +1,8 @@
-//! Which lists of one authority are believed together.
+//! The set of revocation lists that are in effect for one CA.
 //!
-//! The newest list contains all revocations, as long as there is one copy of the authority. Two copies
-//! may each revoke something before one knows of the other's list. Both lists count then, until a copy
-//! has signed their union. So nothing that was revoked is ever accepted again.
+//! With a single copy of the CA, the latest list contains all revocations. Two copies may each revoke
+//! something before seeing the other's list. Both lists then stay in effect until one copy signs their union,
+//! so a revoked certificate is never accepted again.
 
 use super::{OwnerKey, RevocationList, Revoked, RevokedOwner};
 
@@ -11,17 +11,17 @@ const LISTS_MAX: usize = 4;
 /// Maximum list ids to track as already fetched. The oldest is evicted, and may be fetched again.
 const READ_MAX: usize = 64;
 
-/// The lists of one authority, the newest last.
+/// The lists of one CA, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lists {
     lists: Vec<RevocationList>,
-    /// The numbers of lists that were read, whether they had news or not.
+    /// The numbers of the lists seen so far, including lists that added nothing.
     read: Vec<u64>,
 }
 
 impl Lists {
-    /// Believes a list, too. Returns the owners that the other lists do not revoke. `None` if the list
-    /// is not newer, and has no revocation that they lack.
+    /// Adds a list, and returns the newly revoked owners. Returns `None` if the list is not newer and adds no
+    /// revocation.
     pub(super) fn add(&mut self, list: &RevocationList) -> Option<Vec<RevokedOwner>> {
         if !self.has_read(list.number()) {
             let excess = (self.read.len() + 1).saturating_sub(READ_MAX);
@@ -46,13 +46,13 @@ impl Lists {
         let excess = self.lists.len().saturating_sub(LISTS_MAX);
         if excess > 0 {
             let authority = list.authority();
-            tracing::warn!(target: "qmesh::transport", %authority, "too many copies of this authority revoke certificates: bring them together with `qmesh ca revoke`");
+            tracing::warn!(target: "qmesh::transport", %authority, "too many copies of this authority revoke certificates: merge their lists with `qmesh ca revoke`");
         }
         self.lists.drain(..excess);
         Some(news)
     }
 
-    /// All lists, the newest last.
+    /// All lists, oldest first.
     pub(super) fn all(&self) -> &[RevocationList] {
         &self.lists
     }
@@ -68,7 +68,7 @@ impl Lists {
 }
 
 impl RevocationList {
-    /// Whether this list revokes everything that the other one revokes.
+    /// Whether this list revokes everything that `other` revokes.
     pub(in crate::identity) fn contains(&self, other: &Self) -> bool {
         let is_revoked = |(OwnerKey { role, name }, number): (&OwnerKey, &u64)| {
             *number == 0 || self.revokes_since(*role, name, number - 1)
@@ -76,7 +76,7 @@ impl RevocationList {
         other.owners().iter().all(is_revoked)
     }
 
-    /// Everything that this list or the other one revokes.
+    /// The union of the revocations in this list and `other`.
     pub(in crate::identity) fn united_with(&self, other: &Self) -> Revoked {
         let mut revoked = self.owners().clone();
         for (owner, number) in other.owners() {

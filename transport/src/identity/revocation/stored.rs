@@ -1,5 +1,5 @@
-//! Lists of revoked certificates in a directory: `revoked-AUTHORITY.txt` is the newest one of an
-//! authority. `revoked-AUTHORITY-NUMBER.txt` are older ones with revocations that the newest lacks.
+//! Stores revocation lists in a directory. `revoked-AUTHORITY.txt` is a CA's latest list. Files named
+//! `revoked-AUTHORITY-NUMBER.txt` are older lists with revocations that the latest lacks.
 
 use std::{
     fs,
@@ -12,16 +12,16 @@ use crate::{
     identity::{IdentityError, files, revoke::unix_ms},
 };
 
-/// A list in a file, or what is wrong with the file.
+/// The result of loading one list file.
 pub(in crate::identity) type StoredList = Result<RevocationList, IdentityError>;
 
-/// The file of an authority's newest list.
+/// The path of a CA's latest list.
 pub(in crate::identity) fn path(dir: &Path, authority: NodeId) -> PathBuf {
     dir.join(format!("revoked-{authority}.txt"))
 }
 
-/// Reads the lists of an authority. `read` verifies them. Each is read by itself, so that a damaged one
-/// does not hide the others.
+/// Loads a CA's lists, verifying each with `read`. Each list has its own result, so a corrupt list does not
+/// hide the others.
 pub(in crate::identity) fn read_all(
     dir: &Path,
     authority: NodeId,
@@ -38,7 +38,7 @@ pub(in crate::identity) fn read_all(
     paths.filter_map(|path| read_one(path, &read)).collect()
 }
 
-/// Reads a list, if there is one.
+/// Loads a list, if the file exists.
 fn read_one(
     path: PathBuf,
     read: impl Fn(&str) -> Result<RevocationList, RevocationError>,
@@ -47,18 +47,18 @@ fn read_one(
     Some(text.and_then(|text| read(&text).map_err(|problem| IdentityError::Revocations { path, problem })))
 }
 
-/// Moves a damaged list out of the way of a good one. It may have revocations that the good one lacks,
-/// and people can still read them.
+/// Renames a corrupt list to make way for a valid one. The file is kept because it may contain revocations
+/// that the valid list lacks, which an operator can still read.
 pub(in crate::identity) fn set_aside(damaged: &Path) -> Result<(), IdentityError> {
     let kept = damaged.with_extension(format!("damaged-{}", unix_ms()));
     let (from, to) = (damaged.display(), kept.display());
-    tracing::warn!(target: "qmesh::transport", "{from} is damaged: a newer list takes its place, and it is kept as {to}");
+    tracing::warn!(target: "qmesh::transport", "{from} is damaged: a newer list replaces it, and it is kept as {to}");
     fs::rename(damaged, &kept).map_err(|source| IdentityError::File { path: damaged.to_owned(), source })
 }
 
 impl RevocationList {
-    /// Writes the list to `dir`, unless what it revokes is there already. `read` verifies the lists that
-    /// are there.
+    /// Writes the list to `dir`, unless the stored lists already cover its revocations. `read` verifies the
+    /// stored lists.
     pub(in crate::identity) fn store(
         &self,
         dir: &Path,
@@ -77,7 +77,7 @@ impl RevocationList {
         if lists.add(self).is_none() {
             return Ok(());
         }
-        // The older ones first: at no moment is a revocation in no file.
+        // Write the older lists first, so that every revocation is in some file at all times.
         let older = |list: &Self| dir.join(format!("revoked-{}-{}.txt", list.authority(), list.number()));
         let Some((newest, others)) = lists.all().split_last() else { return Ok(()) };
         for list in others {
@@ -85,7 +85,8 @@ impl RevocationList {
         }
         files::write(&path(dir, newest.authority()), newest.text())?;
         for gone in before.iter().filter(|list| !others.contains(list)) {
-            // The newest one before had another name. What stays is removed with the next list.
+            // The previous latest list has no file under this name. Other leftovers are removed when the next
+            // list is stored.
             drop(fs::remove_file(older(gone)));
         }
         Ok(())

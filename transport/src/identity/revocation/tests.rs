@@ -1,4 +1,4 @@
-//! Which certificates a list ends, and which lists are believed.
+//! Tests of which certificates a list revokes, and which lists are accepted.
 
 use std::time::SystemTime;
 
@@ -13,7 +13,7 @@ fn issue(authority: &Authority, name: &str) -> Credentials {
     authority.issue(name, Role::Node).unwrap().credentials().unwrap()
 }
 
-/// Whether `judging` refuses `other` because its certificate was revoked.
+/// Whether `judging` rejects `other` because its certificate was revoked.
 fn refuses(judging: &Credentials, other: &Credentials) -> bool {
     let judged = judging.verify_peer(other.certificate_chain(), UnixTime::now());
     assert!(matches!(judged, Ok(_) | Err(CertificateRefused::Revoked)), "{judged:?}");
@@ -21,12 +21,12 @@ fn refuses(judging: &Credentials, other: &Credentials) -> bool {
 }
 
 #[test]
-fn a_revocation_ends_what_was_issued_before_it_and_nothing_after_it() {
+fn a_revocation_applies_only_to_certificates_issued_before_it() {
     let authority = Authority::ephemeral("dev").unwrap();
     let revocations = Revocations::default();
     let judging = issue(&authority, "judge").with_revocations(&revocations);
     let mut issued = vec![issue(&authority, "lobby")];
-    // All within a moment, so that no clock could tell them apart.
+    // These run too quickly for timestamps to order them.
     for _ in 0..5 {
         let list = authority.revoke("lobby", Role::Node).unwrap();
         assert_eq!(revocations.replace(&list).unwrap().len(), 1);
@@ -66,7 +66,7 @@ fn an_old_list_never_replaces_a_newer_one() {
 }
 
 #[test]
-fn only_the_whole_list_of_a_trusted_authority_is_believed() {
+fn only_the_whole_list_of_a_trusted_authority_is_accepted() {
     let authority = Authority::ephemeral("dev").unwrap();
     let judging = issue(&authority, "judge");
     let text = authority.revoke("lobby", Role::Node).unwrap().text().to_owned();
@@ -188,7 +188,7 @@ fn a_revoked_host_gets_no_certificate_by_its_old_invitation_or_by_renewal() {
 
 // === two copies of an authority ===
 
-/// An authority, and a copy of its directory on another host.
+/// Returns a CA, and a copy of its directory as it might exist on another host.
 fn two_copies(dir: &std::path::Path) -> [Authority; 2] {
     let homes = ["office", "safe"].map(|name| dir.join(name));
     Authority::init(&homes[0], "dev").unwrap();
@@ -204,7 +204,7 @@ fn names(list: &RevocationList) -> Vec<String> {
 }
 
 #[test]
-fn what_two_copies_of_an_authority_have_revoked_is_brought_together() {
+fn revocations_by_two_copies_of_an_authority_are_merged() {
     let dir = tempfile::tempdir().unwrap();
     let [office, safe] = two_copies(dir.path());
     let [older, newer] = [(&office, "attic"), (&safe, "cellar")].map(|(authority, name)| {
@@ -217,7 +217,7 @@ fn what_two_copies_of_an_authority_have_revoked_is_brought_together() {
     assert_eq!(names(&unions[0]), ["attic", "cellar"]);
     assert!(unions[0].number() > newer.number());
     assert_eq!(office.revocations().unwrap(), Some(unions[0].clone()));
-    // A list that says nothing new changes nothing.
+    // Merging a list with no new revocations changes nothing.
     assert_eq!(office.merge_revocations(&older).unwrap(), unions[0]);
     assert_eq!(names(&office.revoke("loft", Role::Node).unwrap()), ["attic", "cellar", "loft"]);
 }
@@ -285,10 +285,10 @@ fn nothing_is_issued_again_while_nobody_knows_what_was_revoked_and_no_list_is_lo
     assert_eq!(std::fs::read_to_string(aside).unwrap(), "half a fi");
 }
 
-// === what a certificate descends from ===
+// === certificate lineage ===
 
 #[test]
-fn a_renewed_certificate_falls_with_the_authority_that_made_the_first_one() {
+fn a_renewed_certificate_is_revoked_with_the_authority_that_issued_the_first_one() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("root");
     let root = Authority::init(&home, "dev").unwrap();
@@ -336,7 +336,7 @@ fn an_authority_renews_what_it_has_issued_and_the_rest_only_near_its_end() {
         assert!(root.renews(&peers[0], now) && attic.renews(&peers[1], now));
         assert_eq!([root.renews(&peers[1], now), attic.renews(&peers[0], now)], [others; 2], "{days}");
     }
-    // The host gets a new key for its authority.
+    // The host replaces its CA key.
     std::fs::remove_dir_all(dir.path().join("attic")).unwrap();
     root.authority().delegate("attic", &dir.path().join("attic")).unwrap();
     let attic = Issuer::open(&dir.path().join("attic")).unwrap();
@@ -344,14 +344,14 @@ fn an_authority_renews_what_it_has_issued_and_the_rest_only_near_its_end() {
 }
 
 #[test]
-fn a_renewal_by_an_authority_that_has_not_heard_of_a_revocation_is_worth_nothing() {
+fn a_renewal_by_an_authority_that_missed_a_revocation_is_still_revoked() {
     let dir = tempfile::tempdir().unwrap();
     let [office, _safe] = two_copies(dir.path());
     let safe = Issuer::open(&dir.path().join("safe")).unwrap();
     let thief = office.issue("thief", Role::Node).unwrap();
     let list = office.revoke("thief", Role::Node).unwrap();
     std::thread::sleep(std::time::Duration::from_millis(2));
-    // The other copy has a newer list, which does not know the thief.
+    // The other copy has a newer list, which does not revoke the thief.
     safe.authority().revoke("cellar", Role::Node).unwrap();
     let renewed = safe.renew(&thief.credentials().unwrap().peer_identity()).unwrap().certificate;
     let renewed = Credentials::from_pem(&renewed, &thief.key().to_pem(), thief.authority_pem()).unwrap();

@@ -1,9 +1,9 @@
 //! quinn's BBR, with a cap on its window after heavy loss.
 //!
-//! By itself it overflows the queue of a bottleneck, which then drops a fifth of its packets or more. A round
-//! trip with heavy loss shows how much the path holds, so the window is capped near that.
+//! Without the cap, BBR overflows the bottleneck queue, which then drops a fifth of its packets or more. A
+//! round trip with heavy loss reveals the capacity of the path, so the window is capped near that value.
 
-#![expect(clippy::disallowed_types, reason = "the trait of quinn has the time of std")]
+#![expect(clippy::disallowed_types, reason = "quinn's trait uses std's `Instant`")]
 
 use std::{any::Any, sync::Arc, time::Instant};
 
@@ -24,7 +24,7 @@ struct CappedBbr {
     round: Round,
 }
 
-/// A round trip. It ends when a packet is acknowledged that was sent after its beginning.
+/// One round trip. It ends when a packet sent after its start is acknowledged.
 #[derive(Clone, Copy)]
 struct Round {
     began: Instant,
@@ -37,7 +37,8 @@ impl Round {
         Self { began, delivered: 0, lost: 0 }
     }
 
-    /// The cap after this round, which had this window. An outage delivers nothing, and says nothing about the path.
+    /// Computes the cap after this round, given the `window` used in it. An outage delivers nothing, so it
+    /// gives no information about the path's capacity.
     fn next_cap(&self, cap: u64, window: u64) -> u64 {
         if self.lost > FEW_PACKETS_BYTES.max((self.delivered + self.lost) / BYTES_PER_LOST) {
             self.delivered.max(window / 2).max(CAP_BYTES_MIN)

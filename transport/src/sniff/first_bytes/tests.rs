@@ -1,4 +1,4 @@
-//! What peers send first, byte by byte.
+//! Tests of protocol detection, fed byte by byte.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn hello(protocols: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Reads `bytes` as they come, one by one. Returns when the wish was clear, and the wish.
+/// Feeds `bytes` one at a time. Returns how many were needed for detection, and the detected protocol.
 fn read_slowly(bytes: &[u8], programs: &[&[u8]]) -> (usize, DetectedProtocol) {
     let wishes = (0..=bytes.len()).map(|length| (length, read(&bytes[..length], programs)));
     wishes
@@ -34,7 +34,7 @@ fn read_slowly(bytes: &[u8], programs: &[&[u8]]) -> (usize, DetectedProtocol) {
 }
 
 #[test]
-fn tls_tells_its_protocols_with_the_last_byte_of_its_offer() {
+fn tls_protocols_are_detected_at_the_last_byte_of_the_client_hello() {
     for protocols in [&[][..], &["qmesh/1"], &["h2", "http/1.1"]] {
         let hello = hello(protocols);
         let offered = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
@@ -90,7 +90,7 @@ fn a_frame_of_gopher_pipe_is_known_by_its_type() {
 }
 
 #[test]
-fn a_program_is_asked_before_all_others() {
+fn custom_protocols_take_precedence() {
     let programs: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
     assert_eq!(read_slowly(b"SSH-2.0", &programs), (4, DetectedProtocol::Program(0)));
     assert_eq!(read_slowly(b"\x01chat!", &programs), (5, DetectedProtocol::Program(1)));

@@ -1,4 +1,4 @@
-//! What travels on a stream, for whom it is.
+//! Tests of when a stream is encrypted.
 
 use std::{
     io,
@@ -44,8 +44,8 @@ impl AsyncWrite for Tapped {
     }
 }
 
-/// Talks in both directions over one stream, and returns what somebody on the way has heard. The
-/// processes are those that the dialer and the acceptor see at the other end.
+/// Exchanges data in both directions over one stream, and returns what an eavesdropper saw. The arguments are
+/// the process ids that the dialer and the acceptor see at the other end.
 async fn overheard(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
     let mesh = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let [ours, theirs] = ["a", "b"].map(|name| {

@@ -1,4 +1,4 @@
-//! Bytes in messages, over memory.
+//! Tests of the byte stream over WebSocket messages, in memory.
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
@@ -18,7 +18,7 @@ async fn pair() -> (MessageBytes<DuplexStream>, MessageBytes<DuplexStream>) {
 }
 
 #[tokio::test]
-async fn bytes_arrive_in_order_however_they_are_cut() {
+async fn bytes_arrive_in_order_however_they_are_split() {
     let (mut client, mut server) = pair().await;
     let sent: Vec<u8> = (0..300_000_u32).map(|number| number.to_le_bytes()[0]).collect();
     let expected = sent.clone();
@@ -37,7 +37,7 @@ async fn bytes_arrive_in_order_however_they_are_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_on_which_nothing_moves_is_pinged() {
+async fn an_idle_connection_is_pinged() {
     let (client, mut server) = duplex(1024);
     let client = WebSocketStream::from_raw_socket(client, Role::Client, Some(limits())).await;
     let mut client = MessageBytes::new(client, PING_EVERY);

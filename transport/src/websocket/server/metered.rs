@@ -1,4 +1,4 @@
-//! A byte stream that counts what is read from it, and may have a bound for that.
+//! A byte stream that counts the bytes read from it, with an optional limit.
 
 use std::{
     io,

@@ -1,4 +1,4 @@
-//! The two ends of an upgrade, for connections that no HTTP server has looked at.
+//! The client and server sides of a WebSocket upgrade, for connections that no HTTP server has handled.
 
 use std::io;
 
@@ -16,11 +16,11 @@ use super::{Metered, WebSocket, config};
 use crate::websocket::refused;
 
 impl WebSocket {
-    /// Reads the request for an upgrade, and answers it. If `check` returns a text, the client gets that text
-    /// with the status 403. There is no time limit.
+    /// Reads an upgrade request and responds to it. If `check` returns a message, the client gets that
+    /// message with status 403. There is no timeout.
     ///
     /// # Errors
-    /// The request is no upgrade, or `check` has refused it.
+    /// The request is not an upgrade, or `check` rejected it.
     pub async fn accept(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         message_bytes_max: usize,
@@ -47,11 +47,11 @@ impl WebSocket {
         Ok(Self { messages, waiting_pongs: 0 })
     }
 
-    /// Asks a server for the upgrade to `url`, with further `headers`, and returns the client's end. There is
-    /// no time limit.
+    /// Requests an upgrade to `url` with additional `headers`, and returns the client's end. There is no
+    /// timeout.
     ///
     /// # Errors
-    /// The server has not agreed.
+    /// The server did not accept the upgrade.
     pub async fn connect(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         url: &str,
