@@ -3,7 +3,7 @@
 //! ```text
 //! token   = "qmesh_" base64url(content, first 4 bytes of SHA-256(content)), without padding
 //! content = version (1), role (0 node, 1 client), name, mesh, fingerprint (32), secret (16),
-//!           end in seconds since 1970 (8, big-endian), addresses
+//!           expiry in Unix seconds (8, big-endian), addresses
 //! ```
 //!
 //! The name, the mesh and each address have a one-byte length prefix. The fingerprint is the SHA-256 of the

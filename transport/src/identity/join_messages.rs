@@ -5,7 +5,7 @@
 //! id      = first 16 bytes of SHA-256("qmesh invitation 1" 00, secret)
 //! proof   = HMAC-SHA256(secret, "qmesh join 1" 00, public key)
 //! answer  = 00, the certificate as PEM, followed by any intermediate certificates
-//!         | 01, why there is none: a sentence for people; then 0a if asking again may help
+//!         | 01, a human-readable rejection reason, followed by 0a if a retry may succeed
 //! ```
 
 /// Maximum size of the DER public key in a request, in bytes. A P-384 key has 120. A larger key closes the

@@ -4,8 +4,8 @@
 //! qmesh revocations 1
 //! mesh prod
 //! authority 6mrhyw…                 the id of the authority's key
-//! number 1766419200123              of this list; grows with each change
-//! node lobby 1766419200123          what was issued to the node `lobby` under an older list is revoked
+//! number 1766419200123              the sequence number of this list
+//! node lobby 1766419200123          revokes certificates issued to `lobby` under an older list
 //! client ops 1766410000000
 //! signature mKq0…                   by the authority's key, over all lines above; base64
 //! ```

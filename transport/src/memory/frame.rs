@@ -3,8 +3,8 @@
 //! ```text
 //! kind u8 | payload                          all integers big-endian
 //!   1 hello   certificates, each u32 length + DER     both sides, before anything else
-//!   2 accept                                          the session begins
-//!   3 refuse  alert u8                                why not, as a TLS alert
+//!   2 accept                                          the session starts
+//!   3 refuse  alert u8                                the reason, as a TLS alert
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -4,17 +4,17 @@
 //! frame = kind u8 | fields, each a varint | payload
 //!
 //! kind        fields           payload
-//!   1 hello   version, length  what the sender allows: pairs of varints, a number and its value
+//!   1 hello   version, length  the sender's limits: pairs of varints, an id and its value
 //!   2 data    channel, length  bytes; the first frame of a channel opens it
 //!   3 last    channel, length  the last bytes: the sender writes no more on this channel
-//!   4 reset   channel, code    the sender's bytes end here, incomplete
+//!   4 reset   channel, code    the sender aborts its stream on this channel
 //!   5 stop    channel, code    the sender reads no more on this channel
 //!   6 credit  channel, bytes   the receiver may write this many more bytes on this channel
 //!   7 room    bytes            the receiver may write this many more bytes in this session
-//!   8 ping    number           asks for an answer
-//!   9 pong    number           answers all pings up to this number
-//!  10 close   code, length     text: why the session ends
-//!  11 plain   0 or 1           whether TLS ends here, between processes that see each other
+//!   8 ping    number           requests a pong
+//!   9 pong    number           acknowledges all pings up to this number
+//!  10 close   code, length     the close reason, as text
+//!  11 plain   0 or 1           whether to switch to plaintext, between local processes
 //! ```
 
 use bytes::{BufMut, BytesMut};

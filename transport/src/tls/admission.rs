@@ -2,11 +2,11 @@
 //! Over QUIC, the exchange is:
 //!
 //! ```text
-//! new host                                               node
+//! joining host                                           node
 //!   |--- ClientHello, ALPN qmesh-join/1 alone ------------>|
 //!   |<-- the node's certificates, and the authority's -----|
-//!   |    compares the authority with the token             |
-//!   |--- a certificate that its new key has signed ------->|   proves that it has the key
+//!   |    checks the CA against the token                   |
+//!   |--- a self-signed certificate for its new key ------->|   proves that it has the key
 //!   |<-- one byte on a unidirectional stream --------------|
 //!   |--- the request, on one bidirectional stream -------->|
 //!   |<-- the answer, and the end of the connection --------|
