@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The programs of examples/qtalk: docs/interop/qtalk-programs.md shows what their files say, and they do what the page says.
+"""The programs of examples/qtalk: docs/interop/qtalk.md shows what their files say, and they do what the page says.
 
     page_programs.py BUILT
 
@@ -28,8 +28,9 @@ from spelling import SELECTOR, Spelling
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples/qtalk"
-PAGE = (ROOT / "docs/interop/qtalk-programs.md").read_text()
-SHOWN = {"go/echo/main.go", "go/publish/main.go", "javascript/echo.mjs", "javascript/index.html", "javascript/page.mjs", "python/echo.py"}
+PAGE = (ROOT / "docs/interop/qtalk.md").read_text()
+SHOWN = {"go/publish/main.go", "python/echo.py"}
+LINKED = {"README.md", "go/echo/main.go", "javascript/echo.mjs", "javascript/index.html", "javascript/page.mjs"}
 # The browser talks to loopback alone.
 BROWSER = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
 # Go compiles parts of its standard library the first time.
@@ -37,10 +38,11 @@ BUILD_PATIENCE = 120
 
 
 def the_page_shows_the_files() -> None:
-    shown = dict(re.findall(r"\]\(\.\./examples/qtalk/([^)]+)\):\n\n```\w+\n(.*?)```", PAGE, re.DOTALL))
+    agree(set(re.findall(r"\]\(\.\./\.\./examples/qtalk/([^)]+)\)", PAGE)), SHOWN | LINKED)
+    shown = dict(re.findall(r"\]\(\.\./\.\./examples/qtalk/([^)]+)\):\n\n```\w+\n(.*?)```", PAGE, re.DOTALL))
     agree(set(shown), SHOWN)
     for name, text in shown.items():
-        assert text == (EXAMPLES / name).read_text(), f"docs/interop/qtalk-programs.md does not show {name} as it is"
+        assert text == (EXAMPLES / name).read_text(), f"docs/interop/qtalk.md does not show {name} as it is"
 
 
 async def build_go(folder: str) -> None:

@@ -4,7 +4,7 @@
 //! qtalk_interop stdio | tcp ADDR | unix PATH | ws ADDR | quic ADDR [--codec json|cbor] [--dialect selector|short]
 //! ```
 //!
-//! The defaults are `stdio`, `json` and `selector`. See docs/interop/qtalk-library.md.
+//! The defaults are `stdio`, `json` and `selector`. See docs/protocol/qtalk.md.
 
 mod functions;
 

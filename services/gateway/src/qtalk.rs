@@ -1,6 +1,6 @@
 //! Listeners at which qtalk peers call the services of the mesh.
 //!
-//! [`Gateway::open`](crate::Gateway::open) opens a listener at a [`ListenAddress`]. The page `docs/interop/qtalk.md` says how
+//! [`Gateway::open`](crate::Gateway::open) opens a listener at a [`ListenAddress`]. The page `docs/protocol/qtalk.md` says how
 //! calls, values and streams look to a peer.
 //!
 //! In reading order: `address` is where a listener is, `session` is one peer, `exchange` is one call, and `streams`
