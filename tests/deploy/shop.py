@@ -6,7 +6,7 @@ requests may fail, and nothing that was answered may be lost.
 
 QMESH is the binary. The shop runs as its start script runs it, with an empty folder for its data, and in a network namespace of its
 own, where the ports are free; that needs root, util-linux and iproute2. Before the customers come, the commands of docs/start/shop.md have
-to print what the page shows, and the files on the page have to be those of the shop.
+to print what the page shows, and every other code block on the page has to be an excerpt of a file of the shop.
 """
 
 import contextlib
@@ -61,9 +61,25 @@ def enter() -> None:
     os.execvp(unshare[0], [*unshare, sys.executable, os.path.abspath(__file__), INSIDE, *sys.argv[1:]])
 
 
-def shown_files(page: str) -> Iterator[tuple[str, str]]:
-    """The files on the page: a line that begins with the path, and then the code."""
-    yield from re.findall(r"^`([\w./]+)`[^\n]*:\n\n```\w+\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+def check_excerpts(page: str) -> None:
+    """Checks that each code block is a transcript or an excerpt. An excerpt may differ only in indentation, and omit lines at `// …`."""
+    blocks = re.findall(r"^(?:<!-- excerpt of: (\S+) -->\n)?```(\w*)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    check({language for _, language, _ in blocks} >= {"console", "rs"}, "the page needs both commands and excerpts")
+    for path, language, code in blocks:
+        if language == "console":
+            continue
+        check(path.startswith("examples/shop/"), f"this block needs `<!-- excerpt of: examples/shop/… -->` above it:\n{code}")
+        with open(os.path.join(ROOT, path)) as file:
+            rest = unindented(file.read())
+        for piece in re.split(r"^ *// …\n", code, flags=re.MULTILINE):
+            _, found, after = rest.partition(unindented(piece))
+            check(found, f"{path} does not have these lines of the page, or has them in another order:\n{piece}")
+            rest = "\n" + after
+
+
+def unindented(code: str) -> str:
+    """The lines without indentation, each between two newlines, so that only whole lines match."""
+    return "\n" + "".join(f"{line.strip()}\n" for line in code.splitlines())
 
 
 def shown_commands(page: str) -> Iterator[tuple[str, str]]:
@@ -200,9 +216,7 @@ def main() -> None:
     qmesh, rounds = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 1
     with open(PAGE) as file:
         page = file.read()
-    for path, code in shown_files(page):
-        with open(os.path.join(SHOP, path)) as file:
-            compare(path, code, file.read())
+    check_excerpts(page)
     with tempfile.TemporaryDirectory() as folder:
         shop = Shop(qmesh, folder)
         try:

@@ -11,10 +11,10 @@ pub trait Cart {
     async fn items(&self) -> Vec<String>;
 }
 
-/// What the database has for one cart.
+/// A cart as stored in the database.
 #[derive(Clone, Default)]
 pub struct Row {
-    /// The epoch of the only life that may write.
+    /// The epoch of the only activation that may write.
     pub epoch: u64,
     pub items: Vec<String>,
 }
@@ -32,7 +32,7 @@ pub fn server(database: Database) -> qmesh::Server<CartContract, Basket> {
 impl Cart for Basket {
     async fn add(&mut self, cx: &Context, item: String) -> Result<usize, String> {
         self.items.push(item);
-        // After any failure, memory and database may differ. The next call loads the cart again.
+        // After a failure, memory and database may differ, so the next call reloads the cart.
         self.save(cx).await.inspect_err(|_| cx.discard_entity())?;
         Ok(self.items.len())
     }
@@ -43,12 +43,12 @@ impl Cart for Basket {
 }
 
 impl Basket {
-    /// Reads the cart, and fences off all earlier lives in the same transaction.
+    /// Reads the cart and fences off earlier activations in the same transaction.
     async fn load(&mut self, cx: &Context) -> Result<(), String> {
         let fence = |row: &mut Row| {
             if row.epoch >= cx.epoch() {
                 cx.observe_epoch(row.epoch); // the next attempt gets a higher one
-                return Err("a later life has loaded this cart".to_owned());
+                return Err("a newer activation owns this cart".to_owned());
             }
             row.epoch = cx.epoch();
             Ok(row.items.clone())
@@ -60,7 +60,7 @@ impl Basket {
     async fn save(&self, cx: &Context) -> Result<(), String> {
         let write = |row: &mut Row| {
             if row.epoch != cx.epoch() {
-                return Err("a later life has loaded this cart".to_owned());
+                return Err("a newer activation owns this cart".to_owned());
             }
             row.items.clone_from(&self.items);
             Ok(())
