@@ -1,4 +1,4 @@
-//! What a call is, for the side that makes it and the side that serves it.
+//! Types that describe a call, shared by the client and the service.
 
 mod caller;
 mod cancel;

@@ -5,13 +5,13 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// `SplitMix64` (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014).
-/// Its state is a counter, so that all users in a node share it without a lock. It spreads load and
-/// varies pauses. Do not use it for secrets.
+/// `SplitMix64` (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014). Its state is
+/// a counter, so a whole node can share it without a lock. It is used for load balancing and jitter. Do not
+/// use it for secrets.
 #[derive(Debug)]
 pub(crate) struct Random(AtomicU64);
 
-/// The golden ratio as an increment, with which the counter reaches every number.
+/// The golden-ratio increment, with which the counter visits every value.
 const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Random {
@@ -42,7 +42,7 @@ impl Random {
     }
 }
 
-/// A number that nobody can guess. No seed replays it, so nothing may depend on its value.
+/// An unpredictable number. It ignores the seed, so no behaviour may depend on its value.
 pub(crate) fn secret() -> u128 {
     rand::random()
 }

@@ -1,8 +1,7 @@
-//! The serving side of a call: from the channel, or from a caller on this node, through the queue
-//! to the actor that runs the service's methods, and back with the answer.
+//! The serving side of a call. A call arrives from a channel or a local caller and waits in the queue. The
+//! service's actor then runs the method and sends the response.
 //!
-//! A service begins as a [`Server`], which a node starts. Then its callers reach it by an
-//! [`Endpoint`].
+//! A service is defined as a [`Server`], which a node starts. Callers then reach it through an [`Endpoint`].
 
 mod acknowledgement;
 mod actor;

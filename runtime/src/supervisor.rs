@@ -1,8 +1,8 @@
-//! Supervisors. A supervisor is an actor that starts named children, restarts them by their restart
-//! policy, and reports those that it stops for good.
+//! Supervisors. A supervisor is an actor that starts named children, restarts them according to their restart
+//! policy, and reports any that it stops permanently.
 //!
-//! ractor informs a supervisor about its children and leaves the reaction to it. This module is
-//! that reaction, for the node itself and for the supervisor of each connection.
+//! ractor notifies a supervisor of its children's events, but does not act on them. This module implements
+//! the handling, for the node itself and for the supervisor of each connection.
 
 mod looper;
 mod policy;
@@ -30,7 +30,7 @@ pub(crate) use tree::{ActorKind, ActorProbe, ActorReport, Tree};
 pub(crate) type Spawn =
     Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
-/// Called when a child is stopped for good.
+/// Called when a child is stopped permanently.
 pub(crate) type GaveUp = Box<dyn Fn(&str) + Send + Sync + 'static>;
 
 /// The description of a child.
@@ -38,7 +38,7 @@ pub(crate) struct ChildSpec {
     /// A name that is unique below its supervisor. It forms the last segments of the child's path.
     pub(crate) name: String,
     pub(crate) kind: ActorKind,
-    /// `None` if the child is never restarted and its end is not reported.
+    /// `None` if the child is never restarted and its exit is not reported.
     pub(crate) restart: Option<RestartPolicy>,
     pub(crate) spawn: Spawn,
     /// Called once, with the reason, when the child failed more often than its policy allows.
@@ -88,12 +88,11 @@ struct Child {
     history: RestartHistory,
     /// The task that waits for the restart.
     backoff: Option<task::Owned>,
-    /// A number that tells this child from an earlier one of the same name, whose restart may still
-    /// be pending.
+    /// Distinguishes this child from an earlier child with the same name, whose restart may still be pending.
     generation: u64,
 }
 
-/// What a supervisor starts with.
+/// The startup arguments of a supervisor.
 struct SupervisorArguments {
     path: String,
     tree: Arc<Tree>,
@@ -137,28 +136,29 @@ impl SupervisorRef {
         }
     }
 
-    /// Stops a child, if it exists, and waits until it has ended.
+    /// Stops a child, if it exists, and waits until it has exited.
     pub(crate) async fn stop(&self, name: &str) {
-        // If the supervisor has ended, it has no children.
+        // A stopped supervisor has no children.
         drop(self.actor.call(|reply| Message::Stop(name.to_owned(), reply), None).await);
     }
 
-    /// Ends a child without waiting for its handler, and takes it out of the tree even if it was given up.
+    /// Kills a child without waiting for its handler, and removes it from the tree even if it has failed
+    /// permanently.
     pub(crate) async fn kill(&self, name: &str) {
-        // If the supervisor has ended, it has no children.
+        // A stopped supervisor has no children.
         drop(self.actor.call(|reply| Message::Kill(name.to_owned(), reply), None).await);
     }
 
-    /// Ends the supervisor and everything below it. Work in progress is dropped.
+    /// Stops the supervisor and all its descendants. Work in progress is dropped.
     pub(crate) fn end_soon(&self) {
         self.actor.get_cell().kill();
         self.tree.ended_below(&self.path);
     }
 
-    /// As [`end_soon`](Self::end_soon), and waits until it has ended.
+    /// Like [`end_soon`](Self::end_soon), but waits until the supervisor has stopped.
     pub(crate) async fn end(&self) {
         self.end_soon();
-        // The supervisor ends within its next poll. Five seconds are for a machine that is stuck.
+        // The supervisor stops on its next poll. The five-second timeout is for a stalled machine.
         drop(self.actor.get_cell().wait(Some(std::time::Duration::from_secs(5))).await);
     }
 }
@@ -256,7 +256,7 @@ impl State {
     async fn stop(&mut self, name: &str) {
         let Some(child) = self.children.remove(name) else { return };
         if let Some(cell) = child.cell {
-            // A handler that does not end is dropped.
+            // A handler that does not finish in time is dropped.
             if cell.stop_and_wait(None, Some(std::time::Duration::from_secs(1))).await.is_err() {
                 cell.kill();
             }
@@ -287,7 +287,7 @@ impl State {
         self.retry(myself, &name, &reason, error.downcast::<RestartOnDemand>().ok().map(|it| it.demand));
     }
 
-    /// Forgets a child that has no policy or ended without a failure.
+    /// Removes a child that has no policy or exited without a failure.
     fn ended(&mut self, cell: &ActorCell) {
         if let Some(name) = self.name_of(cell) {
             self.children.remove(&name);
@@ -337,7 +337,7 @@ impl State {
     }
 }
 
-/// Why a child did not start, in its own words: ractor calls every error a panic.
+/// Extracts the child's own error message, because ractor labels every startup error a panic.
 fn reason(error: SpawnErr) -> String {
     match error {
         SpawnErr::StartupFailed(why) => why.to_string(),

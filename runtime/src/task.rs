@@ -1,5 +1,4 @@
-//! The tasks of a node: who owns a task, and where it runs ([`executor`]). No other module of this
-//! crate spawns tasks.
+//! Task ownership and placement ([`executor`]). No other module of this crate spawns tasks.
 
 mod changes;
 mod executor;
@@ -36,8 +35,7 @@ pub(crate) use woken::{when_woken, when_woken_or};
 #[derive(Debug)]
 pub(crate) struct Owned(JoinHandle<()>);
 
-/// How many pieces of work may run on tokio's blocking pool at a time, for the whole process.
-/// Further work waits.
+/// Maximum concurrent jobs on tokio's blocking pool, for the whole process. Further jobs wait.
 const APART_MAX: usize = 8;
 static APART: Semaphore = Semaphore::const_new(APART_MAX);
 
@@ -46,17 +44,17 @@ const ENTRUSTED_ROOM: usize = 8;
 
 /// Work on a thread of tokio's blocking pool.
 ///
-/// Resolves to `None` if the runtime ends before the work begins. A panic of the work continues in
-/// the task that awaits it.
+/// Resolves to `None` if the runtime shuts down before the work starts. If the work panics, the panic resumes
+/// in the awaiting task.
 pub(crate) type Apart<R> = BoxFuture<'static, Option<R>>;
 
-/// A group of tasks that end together.
+/// A group of tasks that are cancelled together.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
     token: Mutex<CancellationToken>,
 }
 
-/// Tasks whose results the program awaits. They also end with the node.
+/// Tasks whose results the program awaits. They are also cancelled when the node stops.
 #[derive(Debug, Default)]
 pub(crate) struct Entrusted(Mutex<TaskList>);
 
@@ -72,7 +70,7 @@ pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Owned {
     spawn_at(&Executor::Ambient, work)
 }
 
-/// Runs `work` at `place`, until it is done or the returned owner is dropped.
+/// Runs `work` on the executor `place`, until it is done or the returned owner is dropped.
 #[must_use]
 pub(crate) fn spawn_at(place: &Executor, work: impl Future<Output = ()> + Send + 'static) -> Owned {
     Owned(place.start(Process::current().run(work)))
@@ -83,8 +81,8 @@ pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 's
     spawn_boxed_in(tasks, Box::pin(work));
 }
 
-/// [`spawn_in`] for work that has a box already. tokio's code for a task is large, and is compiled for each
-/// type of future: here it gets one type.
+/// [`spawn_in`] for work that is already boxed. tokio's task code is large and is instantiated for each
+/// future type, so this gives it a single type.
 pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     let token = tasks.token.lock().clone();
     let work = Process::current().run(work);
@@ -92,20 +90,19 @@ pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
         tokio::select! {
             biased;
             () = token.cancelled() => {}
-            // The panic hook reports a panic of user code. It ends only this task.
+            // The panic hook reports a panic in user code. The panic stops only this task.
             _ = AssertUnwindSafe(work).catch_unwind() => {}
         }
     }));
 }
 
-/// Polls a future once, even if the task's budget is used up, so that the future has begun when
-/// this returns.
+/// Polls a future once, even if the task's cooperative budget is exhausted, so that the future has started
+/// when this returns.
 pub(crate) async fn poll_once<F: Future + ?Sized>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     unconstrained(poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx)))).await
 }
 
-/// Runs work that needs the processor for long, without delaying other tasks. Once begun, it runs
-/// to its end.
+/// Runs CPU-intensive work without delaying other tasks. Once started, the work runs to completion.
 #[must_use]
 pub(crate) fn apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Apart<R> {
     Box::pin(async move {
@@ -126,9 +123,9 @@ pub(crate) fn apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static
     })
 }
 
-/// As [`apart`], for an owner that may stop polling: the work waits for its turn in a task of its own. A
-/// future that is not polled would keep its turn, and so could stop all other work. A panic of the work
-/// resolves to `None`.
+/// Like [`apart`], but for an owner that may stop polling: the work waits for its permit in a separate task.
+/// A future that is not polled would keep its permit, and could block all other work. Resolves to `None` if
+/// the work panics.
 #[must_use]
 pub(crate) fn spawn_apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Apart<R> {
     let (to_owner, made) = oneshot::channel();
@@ -156,7 +153,7 @@ impl Drop for Owned {
 }
 
 impl Tasks {
-    /// A group that also ends when this one does.
+    /// Creates a child group that is cancelled with this group.
     pub(crate) fn below(&self) -> Self {
         Self { token: Mutex::new(self.token.lock().child_token()) }
     }
@@ -187,8 +184,7 @@ impl Entrusted {
         tasks.push(task);
     }
 
-    /// Drops all tasks of the group except the one that calls this, and all tasks that are added
-    /// later.
+    /// Drops all tasks of the group except the calling task, and all tasks that are added later.
     pub(crate) fn end(&self) {
         let asking = tokio::task::try_id();
         let mut kept = self.0.lock();

@@ -1,4 +1,4 @@
-//! Time: durations for programs and people, rate limits, and the wall clock of a node.
+//! Time utilities: duration conversion and formatting, rate limits, and the wall clock of a node.
 
 pub(crate) mod duration;
 pub(crate) mod rate_limit;

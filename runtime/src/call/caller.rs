@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use qmesh_transport::{NodeId, PeerIdentity, Role, is_name};
 
-/// The caller: a node, or a guest such as a command line. Cheap to clone.
+/// The identity of a caller: a node, or a client such as the CLI. Cheap to clone.
 ///
 /// Its text form is `node/NAME` or `client/NAME`. [`Rules`](crate::Rules) use the same form.
 #[derive(Clone)]
@@ -17,32 +17,31 @@ struct Who {
     proven: Option<PeerIdentity>,
 }
 
-/// The longest name of a guest in bytes, as in certificates.
+/// Maximum length of a client name in bytes, as in certificates.
 const NAME_CHARS_MAX: usize = 63;
 
 impl Caller {
-    /// A caller whose identity a handshake with this node has proven.
+    /// A caller that authenticated in a handshake with this node.
     pub(crate) fn proven(identity: PeerIdentity) -> Self {
         let (id, role, name) = (identity.id(), identity.role(), identity.name().to_owned());
         Self(Arc::new(Who { id, role, name, proven: Some(identity) }))
     }
 
-    /// A guest of another node. Only that node vouches for the name. `None` if the name is not
-    /// valid.
+    /// A client connected to another node. Only that node vouches for the name. Returns `None` if the name is
+    /// invalid.
     pub(crate) fn guest_elsewhere(id: NodeId, name: String) -> Option<Self> {
         let is_name = (1..=NAME_CHARS_MAX).contains(&name.len());
         is_name.then(|| Self(Arc::new(Who { id, role: Role::Client, name, proven: None })))
     }
 
-    /// The console of the node with that id. It counts as a guest without a proven identity, so
-    /// that rules can deny it.
+    /// The console of the given node. It counts as an unauthenticated client, so that rules can deny it.
     #[cfg(feature = "console")]
     pub(crate) fn console(node: NodeId) -> Self {
         Self(Arc::new(Who { id: node, role: Role::Client, name: "console".to_owned(), proven: None }))
     }
 
-    /// The caller `client/NAME`, which a listener for programs outside of the mesh has named, by a token for
-    /// example. Its id is made of the name. `None` if a certificate could not have that name.
+    /// Creates the caller `client/NAME` for an external client that a listener has identified, for example by
+    /// a token. The id is derived from the name. Returns `None` if the name is not valid in a certificate.
     #[must_use]
     pub fn outside(name: &str) -> Option<Self> {
         let id = NodeId::of_public_key(format!("outside/{name}").as_bytes());
@@ -67,8 +66,8 @@ impl Caller {
         &self.0.name
     }
 
-    /// What the handshake proved. `None` for a guest of another node: only that node vouches for
-    /// the guest.
+    /// The identity verified in the handshake. `None` for a client of another node, which only that node
+    /// vouches for.
     #[must_use]
     pub fn identity(&self) -> Option<&PeerIdentity> {
         self.0.proven.as_ref()

@@ -1,4 +1,4 @@
-//! A flag that says whether a call is cancelled. Several tasks can read it or wait for it.
+//! The cancellation flag of a call. Several tasks can read it or wait for it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

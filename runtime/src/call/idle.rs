@@ -1,5 +1,5 @@
-//! The idle limit of a call with streams. Each stream passes through a task on the caller's side,
-//! which cuts the streams when no item moves for too long.
+//! The idle timeout of a streaming call. Each stream passes through a task on the caller's side, which aborts
+//! the streams if no item is transferred for too long.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,15 +16,15 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// The idle limit of one call of a node.
+/// The idle timeout of one call.
 #[derive(Clone, Debug)]
 pub struct Idle {
     clock: IdleClock,
-    /// Where the tasks run that pass the streams on.
+    /// Spawns the tasks that forward the streams.
     tasks: Arc<Tasks>,
 }
 
-/// Measures how long no item of a call has moved. Clones share one clock.
+/// Measures the time since a call last transferred an item. Clones share one clock.
 #[derive(Clone, Debug)]
 pub(crate) struct IdleClock {
     limit: Duration,
@@ -35,11 +35,11 @@ pub(crate) struct IdleClock {
 struct ClockState {
     /// When the last item moved. `None` until the call first waits for an item.
     moved: Option<Instant>,
-    /// Whether the clock is stopped: an item waits for the caller, so the service is not to blame.
+    /// Whether the clock is paused because the caller, not the service, is holding up an item.
     stands: bool,
 }
 
-/// Who has to make room for the next item.
+/// The side that must consume an item before the next one can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitingFor {
     Service,
@@ -52,7 +52,7 @@ impl IdleClock {
         Self { limit, state: Arc::default() }
     }
 
-    /// Restarts the clock: an item has moved, or the call begins to wait for one.
+    /// Restarts the clock when an item is transferred, or when the call starts waiting for one.
     pub(crate) fn moved(&self) {
         self.state.lock().moved = Some(Instant::now());
     }
@@ -107,7 +107,7 @@ impl Idle {
 }
 
 impl IdleClock {
-    /// Passes a stream on until it ends, its receiver is gone, or the call is idle for too long.
+    /// Forwards a stream until it finishes, its receiver is dropped, or the call is idle for too long.
     async fn pass<T: Send + 'static>(self, mut from: Receiver<T>, to: Sender<T>, taker: WaitingFor) {
         let over = self.over();
         tokio::pin!(over);
@@ -132,7 +132,7 @@ impl IdleClock {
                 failure = &mut over => break failure,
             };
             if taker == WaitingFor::Caller {
-                // The item is in the buffer. The clock stands still until the caller takes it.
+                // The item is buffered. The clock is paused until the caller receives it.
                 to.emptied().await;
                 self.stand(false);
             }

@@ -1,16 +1,15 @@
-//! The limits that a call passes on to the calls made on its behalf: time, nesting depth and
-//! retries.
+//! The limits that a call propagates to nested calls: deadline, nesting depth and retry budget.
 //!
-//! A handler's own calls inherit what is left of the call that it serves. No code has to pass it
-//! along: while a handler is polled, its [`Inherited`] share is in a thread-local, where
-//! [`Terms::begin`] finds it. Work that a handler moves to another task inherits nothing.
+//! Calls made by a handler inherit the remaining limits of the call that it serves. This is automatic: while
+//! a handler is polled, its [`Inherited`] limits are in a thread-local, which [`Terms::begin`] reads. Work
+//! that a handler moves to another task inherits nothing.
 //!
-//! **The reason arrives.** The calls of a handler end a little before the call that it serves.
+//! **Nested calls time out first.** Their deadline is slightly earlier than the handler's own, so the handler
+//! has time to report why they failed.
 //!
-//! **Retries do not multiply.** A caller grants each attempt half of the retries that it has left,
-//! and takes back those that the reply reports as unused. An attempt without a reply keeps its
-//! share. So in a whole tree of calls, the retries together never exceed the number that the root
-//! began with.
+//! **Retries do not multiply.** A caller grants each attempt half of its remaining retries, and reclaims any
+//! that the reply reports as unused. An attempt without a reply keeps its grant. The total number of retries
+//! in a call tree therefore never exceeds the budget of the root call.
 
 use std::{cell::Cell, fmt, task::Poll, time::Duration};
 
@@ -31,7 +30,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// The default of a first attempt. It is not written on the wire.
+    /// The default for a first attempt. It is omitted on the wire.
     pub(crate) const USUAL: Self = Self { hops: HOPS, retries: RETRIES / 2 };
 
     /// The allowance of a one-way send. No reply would report unused retries, so the sender grants
@@ -40,7 +39,7 @@ impl Allowance {
         Self { hops, ..Self::USUAL }
     }
 
-    /// The start values for calls of this node, and the maximum for calls that arrive.
+    /// The initial limits of outgoing calls, and the maximum for incoming calls.
     pub(crate) const fn of(config: &Config) -> Self {
         Self { hops: config.call_hops, retries: config.call_retries }
     }
@@ -56,17 +55,16 @@ pub(crate) struct Handler {
     /// Returns the name of the contract.
     pub(crate) contract: fn() -> &'static str,
     pub(crate) method: &'static Method,
-    /// The address of the service. It tells services of a process apart: several nodes of one
-    /// process may serve the same contract.
+    /// The address of the service. It distinguishes services when several nodes in one process serve the same
+    /// contract.
     pub(crate) service: usize,
-    /// The address of the state that the handler runs on: that of the service, or of one of its
-    /// entities.
+    /// The address of the service state or entity state that the handler runs on.
     pub(crate) at: usize,
-    /// Tells the waiting handlers of a node apart. 0 until a number is needed.
+    /// Identifies the handler among the waiting handlers of a node. 0 until a number is needed.
     pub(crate) number: u64,
 }
 
-/// What all calls of one handler share.
+/// State shared by all calls that one handler makes.
 #[derive(Clone, Copy, Debug)]
 struct Current {
     handler: Option<Handler>,
@@ -75,12 +73,12 @@ struct Current {
     retries: u32,
     spent: u32,
     traced: Traced,
-    /// Whether telemetry wants to know how the handler ends.
+    /// Whether the handler's result is reported to telemetry.
     told: bool,
     ended: HandlerEnd,
 }
 
-/// What is known of the trace that a handler's calls belong to.
+/// The tracing decision for the calls that a handler makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Traced {
     /// No decision has been made yet.
@@ -91,65 +89,65 @@ pub(crate) enum Traced {
     Context,
 }
 
-/// How a handler ended, for telemetry.
+/// The result of a handler, for telemetry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HandlerEnd {
-    /// The handler was dropped before its end.
+    /// The handler was dropped before it finished.
     Dropped,
-    /// The handler answered with a value.
+    /// The handler returned a value.
     Answered,
-    /// The handler answered with the service's own error.
+    /// The handler returned the service's own error.
     ServiceError,
     Failed(Reason),
-    /// The handler ended without an answer.
+    /// The handler finished without a response.
     Done,
 }
 
-/// Nested calls time out early, leaving the handler one part in this many of its remaining time to reply.
+/// Nested calls time out early, so that the handler has `1 / ANSWER_SHARE` of its remaining time to reply.
 const ANSWER_SHARE: u32 = 16;
 /// Upper limit of the time that [`ANSWER_SHARE`] reserves. It covers a round trip around the world.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(200);
 
 thread_local! {
     static CURRENT: Cell<Option<Current>> = const { Cell::new(None) };
-    /// When the handler that is being polled had its answer. Set only if telemetry asks for it.
+    /// When the current handler produced its response. Set only if telemetry needs it.
     static ANSWERED: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// Whether calls belong to the current context of OpenTelemetry, whatever a handler has.
+    /// Whether calls join the current OpenTelemetry context, regardless of the handler's trace.
     static ADOPTS_TRACE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Observes one handler from its first poll to its end. Telemetry implements it, for calls that are
+/// Observes one handler from its first poll to completion. Telemetry implements this for calls that are
 /// traced or measured.
 pub(crate) trait Observer: fmt::Debug + Send + Sync {
     /// Runs one poll of the handler within the trace of the call.
     fn poll_within(&self, poll: &mut dyn FnMut());
-    /// Called when the handler has its answer, with the time of that.
+    /// Called with the time at which the handler produced its response.
     fn answered(&mut self, at: Instant);
-    /// Called when the handler has ended.
+    /// Called when the handler has finished.
     fn ended(self: Box<Self>, how: HandlerEnd);
 }
 
-/// What a handler inherits from the call that it serves.
+/// The limits and trace state that a handler inherits from the call it serves.
 #[derive(Debug)]
 pub(crate) struct Inherited {
     current: Current,
     observer: Option<Box<dyn Observer>>,
 }
 
-/// The terms of one call: its deadline, and the source of its retries.
+/// The deadline and retry budget of one call.
 #[derive(Debug)]
 pub(crate) struct Terms {
     pub(crate) deadline: Instant,
-    /// When the calls of the handler end that makes this call, if that handler has a deadline.
+    /// The deadline inherited from the calling handler, if any.
     pub(crate) inherited: Option<Instant>,
     hops: u32,
     /// The retries of this call itself.
     retries: u32,
-    /// Whether retries are also taken from the share of the handler.
+    /// Whether retries also count against the calling handler's budget.
     is_nested: bool,
     /// Whether the call fails at once if no node offers the service.
     pub(crate) fails_fast: bool,
-    /// The retries that were granted to the attempt under way.
+    /// The retries granted to the attempt in flight.
     granted: u32,
 }
 
@@ -166,7 +164,7 @@ impl Inherited {
         Self { current: Current::new(deadline, allowance), observer: None }
     }
 
-    /// Becomes what the handler of the next call inherits. Nothing of the last call stays.
+    /// Resets all fields for the handler of the next call.
     #[inline]
     pub(crate) fn renew(
         &mut self,
@@ -178,7 +176,7 @@ impl Inherited {
         self.current = Current { handler, ..Current::new(deadline, allowance) };
     }
 
-    /// Adds what is known of the trace, and the observer, if any.
+    /// Sets the tracing decision and the observer, if any.
     pub(crate) fn observe(&mut self, traced: Traced, observer: Option<Box<dyn Observer>>) {
         (self.current.traced, self.current.told) = (traced, observer.is_some());
         self.observer = observer;
@@ -189,7 +187,7 @@ impl Inherited {
         self.observer.is_some()
     }
 
-    /// Tells the observer, if there is one, that the handler has ended.
+    /// Notifies the observer, if any, that the handler has finished.
     #[inline]
     pub(crate) fn end(&mut self) {
         if let Some(observer) = self.observer.take() {
@@ -197,8 +195,7 @@ impl Inherited {
         }
     }
 
-    /// Runs one poll of the handler. The handler has ended if the result is ready, or if the poll
-    /// panicked.
+    /// Runs one poll of the handler. The handler has finished if the poll is ready or panics.
     #[inline]
     pub(crate) fn poll<E>(&mut self, poll: impl FnOnce() -> Poll<Result<(), E>>) -> Poll<Result<(), E>> {
         let polled = self.enter(poll);
@@ -246,8 +243,8 @@ fn poll_observed<T>(observer: &dyn Observer, poll: impl FnOnce() -> T) -> T {
     polled.expect("an observer runs the poll that it is given")
 }
 
-/// Gives the handler that is being polled its whole `allowance` again. For the next one-way send of a
-/// run, which must not inherit what the send before it has spent.
+/// Resets the current handler's budget to `allowance`. Used between consecutive one-way sends, so that a send
+/// is not charged for the retries of the previous one.
 #[inline]
 pub(crate) fn begin_again(allowance: Allowance) {
     if read(|current| current.spent != 0 || current.handler.is_some_and(|it| it.number != 0)) == Some(true) {
@@ -258,7 +255,7 @@ pub(crate) fn begin_again(allowance: Allowance) {
     }
 }
 
-/// How many retries the handler that is being polled has used, including all calls below it.
+/// The number of retries that the current handler and its nested calls have used.
 #[inline]
 pub(crate) fn spent() -> u32 {
     read(|current| current.spent).unwrap_or(0)
@@ -270,7 +267,7 @@ pub(crate) fn handler() -> Option<Handler> {
     read(|current| current.handler).flatten()
 }
 
-/// The handler that is being polled. If it has no number yet, `new` makes one.
+/// Returns the current handler, and assigns it a number from `new` if it has none.
 pub(crate) fn numbered(handler: Handler, new: impl FnOnce() -> u64) -> Handler {
     if handler.number != 0 {
         return handler;
@@ -280,8 +277,8 @@ pub(crate) fn numbered(handler: Handler, new: impl FnOnce() -> u64) -> Handler {
     numbered
 }
 
-/// What is known of the trace of calls that are made now: that of the handler that is being polled,
-/// or one that [was adopted](adopt_trace).
+/// The tracing decision for calls made now. It comes from the current handler or from an
+/// [adopted](adopt_trace) trace.
 #[inline]
 pub(crate) fn traced() -> Traced {
     if ADOPTS_TRACE.try_with(Cell::get) == Ok(true) {
@@ -290,7 +287,7 @@ pub(crate) fn traced() -> Traced {
     read(|current| current.traced).unwrap_or(Traced::Undecided)
 }
 
-/// Runs `work`, whose calls belong to the trace of the current context of OpenTelemetry.
+/// Runs `work` so that its calls join the trace of the current OpenTelemetry context.
 pub(crate) fn adopt_trace<T>(work: impl FnOnce() -> T) -> T {
     /// Restores the flag also if `work` panics.
     struct Leave(bool);
@@ -311,13 +308,13 @@ pub(crate) fn is_in_handler() -> bool {
     read(|_| ()).is_some()
 }
 
-/// Records the answer of the handler that is being polled: a value, or the service's own error.
+/// Records whether the current handler returned a value or the service's own error.
 #[inline]
 pub(crate) fn answered(is_value: bool) {
     ended(if is_value { HandlerEnd::Answered } else { HandlerEnd::ServiceError });
 }
 
-/// Records that the handler that is being polled cannot send its answer.
+/// Records that the current handler cannot send its response.
 #[cold]
 pub(crate) fn failed(reason: Reason) {
     ended(HandlerEnd::Failed(reason));
@@ -332,11 +329,10 @@ fn ended(ended: HandlerEnd) {
 }
 
 impl Terms {
-    /// The terms of a call that begins now.
+    /// Computes the terms of a call that starts now.
     ///
     /// # Errors
-    /// Within a handler: its time has passed, or calls are nested too deeply. The call is *not
-    /// sent*.
+    /// The calling handler's deadline has passed, or calls are nested too deeply. The call is *not sent*.
     #[inline]
     pub(crate) fn begin(
         config: &Config,
@@ -377,7 +373,7 @@ impl Terms {
         Allowance { hops: self.hops, retries: self.granted }
     }
 
-    /// Ends the attempt under way. Its reply, if any, says how many retries were used.
+    /// Settles the attempt in flight. `spent` is the number of retries that its reply reports as used.
     #[inline]
     pub(crate) fn settle(&mut self, spent: Option<u32>) {
         let granted = std::mem::take(&mut self.granted);
@@ -405,7 +401,7 @@ impl Terms {
         self.hops
     }
 
-    /// How many retries are left, without those granted to the attempt under way.
+    /// The remaining retries, excluding any granted to the attempt in flight.
     pub(crate) fn retries_left(&self) -> u32 {
         self.left()
     }
@@ -428,14 +424,14 @@ impl Terms {
     }
 }
 
-/// When the calls of a handler end whose own call ends at `deadline`: a little before that, so that
-/// the handler can still answer, and its caller learns why a call behind it has failed.
+/// The deadline for the nested calls of a handler. It is slightly before the handler's own `deadline`, so
+/// that the handler can still report why a nested call failed.
 pub(crate) fn end_of_calls(deadline: Instant, now: Instant) -> Instant {
     let left = deadline.saturating_duration_since(now);
     deadline - (left / ANSWER_SHARE).min(ANSWER_TIME_MAX)
 }
 
-/// The nesting levels that are left for a call that begins now.
+/// The remaining nesting levels for a call that starts now.
 ///
 /// # Errors
 /// The handler that makes the call is nested too deeply. The call is *not sent*.
@@ -451,8 +447,8 @@ fn hop(hops: u32) -> Result<u32, Failure> {
     })
 }
 
-/// Reads a part of what the handler has that is being polled. Unlike `CURRENT.get()`, this is inlined, and
-/// copies nothing else.
+/// Reads part of the current handler's state. Unlike `CURRENT.get()`, this is inlined and copies only that
+/// part.
 #[inline]
 fn read<T>(part: impl FnOnce(&Current) -> T) -> Option<T> {
     CURRENT.try_with(|current| current.get().as_ref().map(part)).ok().flatten()

@@ -1,13 +1,13 @@
-//! The key of a call, and which instance of a service owns a key.
+//! Call keys, and their placement on the instances of a service.
 //!
-//! Each node computes the owner from the instances in its directory: there is no table of keys, and
-//! nobody hands keys out. An instance has a score for each key, and the highest score owns the key.
-//! So an instance that joins or leaves moves only the keys that it gains or loses. (Rendezvous
-//! hashing: Thaler and Ravishankar, "A Name-Based Mapping Scheme for Rendezvous", 1996. With
-//! weights: Schindelhauer and Schomaker, "Weighted Distributed Hash Tables", 2005.)
+//! Each node computes the owner from the instances in its directory, without a key table or a coordinator.
+//! Each instance has a score for each key, and the instance with the highest score owns the key. When an
+//! instance joins or leaves, only the keys that it gains or loses move. (Rendezvous hashing: Thaler and
+//! Ravishankar, "A Name-Based Mapping Scheme for Rendezvous", 1996. With weights: Schindelhauer and
+//! Schomaker, "Weighted Distributed Hash Tables", 2005.)
 //!
-//! All nodes must compute the same owner, so this uses whole numbers alone, and golden vectors hold
-//! the result. `docs/protocol/nodes.md` describes it.
+//! All nodes must compute the same owner, so the algorithm uses only integer arithmetic, and golden vectors
+//! pin the results. `docs/protocol/nodes.md` specifies it.
 
 use std::{any::Any, cmp::Ordering, fmt, sync::Arc};
 
@@ -31,22 +31,22 @@ struct Inner {
     hold: Option<KeyHold>,
 }
 
-/// What a call holds while it runs for its key. It is dropped when the call has ended.
+/// A guard that keeps the key at this instance. It is dropped when the call finishes.
 pub(crate) type KeyHold = Box<dyn Any + Send + Sync>;
 
 /// An instance of a service that may own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
-    /// Its share of the keys beside the others. Without weight it owns none.
+    /// The instance's relative share of the keys. An instance with weight 0 owns none.
     pub(crate) weight: u32,
 }
 
-/// Which instance of a service owns which key, as the directory of one node has it. The callers on that
-/// node and its own instance ask the same question here.
+/// The key placement of a service according to one node's directory. Both the node's clients and its own
+/// instance use it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Owners {
-    /// The instances that take calls.
+    /// The instances that accept calls.
     candidates: Vec<Candidate>,
     /// The node itself, if it serves calls.
     own: Option<NodeId>,
@@ -68,7 +68,7 @@ impl CallKey {
         &self.0.text
     }
 
-    /// The same key for a call that may run, with what the call holds meanwhile.
+    /// Returns the key with `hold` attached, which allows the call to run.
     pub(crate) fn held_by(&self, hold: KeyHold) -> Self {
         Self(Arc::new(Inner { text: Arc::clone(&self.0.text), hold: Some(hold) }))
     }
@@ -99,13 +99,13 @@ impl Owners {
         Self { candidates: candidates.into_iter().collect(), own }
     }
 
-    /// The instance that owns the key. If no other one takes calls, because all nodes drain, a node
-    /// still serves itself.
+    /// The instance that owns the key. If all nodes are draining and no other instance accepts calls, a node
+    /// still serves its own calls.
     pub(crate) fn of(&self, key: &str) -> Option<NodeId> {
         owner(key, self.candidates.iter().copied()).or(self.own)
     }
 
-    /// The instance that would own the key without its owner.
+    /// The instance that would own the key if its owner left.
     pub(crate) fn second_of(&self, key: &str) -> Option<NodeId> {
         let first = self.of(key)?;
         owner(key, self.candidates.iter().copied().filter(|candidate| candidate.node != first))
@@ -131,7 +131,7 @@ pub(crate) fn owner(key: &str, candidates: impl IntoIterator<Item = Candidate>) 
     scores.max_by(Score::compare).map(|score| score.candidate.node)
 }
 
-/// A number for a set of instances. Two nodes with the same number have the same owner for each key.
+/// A fingerprint of a set of instances. Two nodes with the same fingerprint agree on the owner of every key.
 pub(crate) fn view(candidates: impl IntoIterator<Item = Candidate>) -> u64 {
     let candidates = candidates.into_iter().filter(|candidate| candidate.weight > 0);
     let mut candidates: Vec<_> = candidates.map(|candidate| (candidate.node, candidate.weight)).collect();
@@ -142,7 +142,7 @@ pub(crate) fn view(candidates: impl IntoIterator<Item = Candidate>) -> u64 {
     xxh3_64(&bytes.collect::<Vec<_>>())
 }
 
-/// The numbers that decide: the seed of the key, and the hash and the distance of an instance.
+/// The intermediate values of a score: the key's seed, and the instance's hash and distance.
 #[cfg(test)]
 pub(crate) fn steps(key: &str, node: NodeId) -> [u64; 3] {
     let seed = xxh3_64(key.as_bytes());
@@ -157,8 +157,8 @@ impl Score {
         Self { candidate: Candidate { weight, ..candidate }, hash }
     }
 
-    /// The highest score owns the key. Equal weights need no logarithm: the order of the hashes is
-    /// the order of the scores.
+    /// The highest score owns the key. With equal weights, hashes sort like scores, so no logarithm is
+    /// needed.
     fn compare(&self, other: &Self) -> Ordering {
         let by_hash = self.hash.cmp(&other.hash).then(other.candidate.node.cmp(&self.candidate.node));
         if self.candidate.weight == other.candidate.weight {
@@ -177,8 +177,7 @@ fn distance(hash: u64) -> u64 {
     const FRACTION_BITS: u32 = 32;
     let number = u128::from(hash) + 1;
     let whole = number.ilog2();
-    // A number from 1 to below 2, in units of 2^-63. Each squaring yields the next bit of the
-    // logarithm.
+    // A number in `[1, 2)`, in units of 2^-63. Each squaring yields the next bit of the logarithm.
     let mut rest = (number << (127 - whole)) >> 64;
     let mut fraction = 0;
     for _ in 0..FRACTION_BITS {

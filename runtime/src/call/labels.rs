@@ -1,5 +1,5 @@
-//! The texts that a caller gives to a call beside its arguments: metadata, a key, and room for
-//! notes. Most calls have none of these, and carry one empty pointer.
+//! The optional parts of a call: metadata, a key, and a buffer for response metadata. Most calls have none of
+//! these and carry only a null pointer.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ struct Texts {
     metadata: Option<Arc<Metadata>>,
     /// The key that the call is for.
     key: Option<CallKey>,
-    /// Where the handler writes its notes, if the caller takes some.
+    /// The buffer for response metadata, if the caller requested it.
     notepad: Option<Arc<Notepad>>,
     /// The entity that makes this call for a key.
     waiter: Option<Waiter>,
@@ -50,7 +50,7 @@ impl Labels {
         self.0.as_ref()?.key.as_ref()
     }
 
-    /// The labels of a call that the running code makes. A call for a key names the entity that makes it.
+    /// The labels for a call made by the current code. A keyed call also identifies the calling entity.
     #[inline]
     pub(crate) fn of_new_call(&self) -> Self {
         if self.is_empty() { Self::NONE } else { self.with_current_waiter() }
@@ -81,24 +81,24 @@ impl Labels {
         }
     }
 
-    /// Where the handler writes its notes. `None` if the caller takes no notes.
+    /// The buffer for response metadata. `None` if the caller did not request it.
     #[inline]
     pub(crate) fn notepad(&self) -> Option<&Arc<Notepad>> {
         self.0.as_ref()?.notepad.as_ref()
     }
 
-    /// Asks for the notes of the answer.
+    /// Requests the response metadata.
     pub(crate) fn take_notes(&mut self) {
         Arc::make_mut(self.0.get_or_insert_default()).notepad = Some(Arc::default());
     }
 
-    /// Adds a text to the metadata.
+    /// Adds a metadata entry.
     pub(crate) fn add_metadata(&mut self, key: String, value: String) {
         let texts = Arc::make_mut(self.0.get_or_insert_default());
         Arc::make_mut(texts.metadata.get_or_insert_default()).set(key, value);
     }
 
-    /// Adds what the call holds while it runs for its key, if it has one.
+    /// Attaches the guard that keeps the key at this instance, if the call has a key.
     pub(crate) fn hold_key(&mut self, hold: KeyHold) {
         if let Some(key) = self.key() {
             let key = key.held_by(hold);
@@ -106,7 +106,7 @@ impl Labels {
         }
     }
 
-    /// The size in bytes. The key counts as metadata, since older peers leave no other room for it.
+    /// The size in bytes. The key counts as metadata, because older peers allow no extra space for it.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         if self.is_empty() {
@@ -120,7 +120,7 @@ impl Labels {
         self.key().map_or(0, |key| key.text().len())
     }
 
-    /// Checks the key, and the metadata against the limit of this node.
+    /// Validates the key, and checks the metadata against this node's limit.
     ///
     /// # Errors
     /// The call cannot be made: *not sent*.

@@ -1,7 +1,7 @@
-//! The span of `tracing` around the code of a service, so that each line of the log names its call.
+//! The `tracing` span around service code, so that each log line identifies its call.
 //!
-//! Nobody pays for the span unless a subscriber wants it. It has the level `ERROR`, so that lines of
-//! every level have it, whatever the subscriber leaves out.
+//! The span is only created if a subscriber enables it. Its level is `ERROR`, so it applies to log lines of
+//! every level, regardless of the subscriber's level filter.
 
 use futures_util::{Stream, StreamExt as _, stream};
 use tracing::{
@@ -14,11 +14,11 @@ use crate::call::Caller;
 #[derive(Clone, Debug)]
 pub(crate) struct LogSpan(Span);
 
-/// ractor enters a span of its own while an actor runs. Its fields say nothing to users of qmesh.
+/// ractor enters its own span while an actor runs. The fields of that span are of no use to qmesh users.
 const ACTORS: &str = "ractor";
 
 impl LogSpan {
-    /// Whether a subscriber may want the span.
+    /// Whether a subscriber may be interested in the span.
     #[inline]
     pub(crate) fn is_wanted() -> bool {
         Level::ERROR <= LevelFilter::current()
@@ -40,7 +40,7 @@ impl LogSpan {
         outside_of_actor(|| Self(error_span!(target: "qmesh::call", "job", %service, %job)))
     }
 
-    /// The span in which a handler or a job runs now, for work that it passes on.
+    /// The span of the current handler or job, for work that it hands off.
     pub(crate) fn current() -> Self {
         if !Self::is_wanted() {
             return Self(Span::none());
@@ -49,7 +49,7 @@ impl LogSpan {
         Self(if is_of_actor(&current) { Span::none() } else { current })
     }
 
-    /// Whether no line would name anything.
+    /// Whether the span is disabled, and so adds nothing to log lines.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_disabled()
     }
@@ -62,12 +62,12 @@ impl LogSpan {
         outside_of_actor(|| self.0.in_scope(work))
     }
 
-    /// The same work within the span.
+    /// Instruments `work` with the span.
     pub(crate) fn around<F: Future>(self, work: F) -> Instrumented<F> {
         work.instrument(self.0)
     }
 
-    /// The same stream, which makes its items within the span.
+    /// Wraps a stream so that it is polled within the span.
     pub(crate) fn around_stream<T: 'static>(
         self,
         items: impl Stream<Item = T> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The metadata of a call: short texts by name, beside the arguments.
+//! Call metadata: short key-value strings sent along with the arguments.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -9,14 +9,13 @@ pub(crate) const ENTRIES_MAX: usize = 64;
 /// Maximum length of a metadata key. A call with a longer key is *not sent*.
 const KEY_BYTES_MAX: usize = 64;
 
-/// Texts by name that travel with one call: `call.metadata("tenant", "blue")` at the client,
-/// [`cx.metadata()`](crate::Context::metadata) in the handler. The handler's own calls do not
-/// inherit them.
+/// String key-value pairs sent with one call. The client sets them with `call.metadata("tenant", "blue")`,
+/// and the handler reads them with [`cx.metadata()`](crate::Context::metadata). Nested calls do not inherit
+/// them.
 ///
-/// A call has at most 64 entries. A key has 1 to 64 characters of `a-z`, `0-9`, `-`, `_` and `.`.
-/// All keys and values together are at most as large as
-/// [`Limits::metadata_bytes_max`](crate::Limits::metadata_bytes_max) of the calling and of the
-/// serving node. A call that breaks one of these limits is *not sent*.
+/// A call has at most 64 entries. A key has 1 to 64 characters from `a-z`, `0-9`, `-`, `_` and `.`. The total
+/// size of keys and values must not exceed [`Limits::metadata_bytes_max`](crate::Limits::metadata_bytes_max)
+/// on either node. A call that exceeds one of these limits is *not sent*.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Metadata(BTreeMap<String, String>);
 

@@ -1,4 +1,4 @@
-//! The description of a method, as callers and services know it.
+//! Method descriptions, shared by callers and services.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub struct Method {
     pub output: &'static str,
     /// Whether the runtime may retry a call whose outcome is unknown.
     pub idempotent: bool,
-    /// Whether it is a one-way method, which has no answer.
+    /// Whether it is a one-way method, which has no response.
     pub one_way: bool,
     /// Whether the caller sends a stream.
     pub upload: bool,

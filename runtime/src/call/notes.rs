@@ -1,7 +1,7 @@
-//! What a handler says beside its answer, for callers that know no contract: the text and the code of
-//! its own error, and headers and trailers.
+//! Response metadata ("notes") for untyped callers: headers, trailers, and the message and code of the
+//! service's own error.
 //!
-//! Only a caller that asks for notes gets them. Typed callers do not ask, and pay nothing.
+//! Notes are only collected if the caller requests them. Typed callers do not, so they have no overhead.
 
 use parking_lot::Mutex;
 
@@ -16,27 +16,27 @@ const ANSWER_METADATA_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of a service's error message for external clients. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 2 * 1024;
 
-/// The headers and trailers of an answer, as the handler [added](crate::Context::add_header) them. A key
-/// may occur several times. The values of keys that end in `-bin` are in Base64.
+/// The response headers and trailers that the handler [added](crate::Context::add_header). A key may occur
+/// several times. Values of keys that end in `-bin` are Base64-encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AnswerMetadata {
-    /// What comes before the answer.
+    /// Entries sent before the response.
     pub headers: Vec<(String, String)>,
-    /// What comes after the answer, or after the last item of its stream.
+    /// Entries sent after the response, or after the last item of its stream.
     pub trailers: Vec<(String, String)>,
 }
 
-/// Why a header or a trailer was not added to an answer.
+/// An error from adding a header or trailer to a response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnswerMetadataError {
-    /// The key is none that [`Metadata`](crate::Metadata) allows.
+    /// The key is not a valid [`Metadata`](crate::Metadata) key.
     #[error("`{}` is no metadata key: it takes 1 to 64 of a-z, 0-9, `-`, `_` and `.`", .0.escape_debug())]
     Key(String),
-    /// The value of this key has a character that HTTP does not carry.
+    /// The value for this key contains a character that HTTP does not allow.
     #[error("the value of `{0}` is not printable ASCII: use Base64 and a key that ends in `-bin`")]
     Value(String),
-    /// The answer has no room for the entry.
+    /// The entry would exceed the response's limit on entries or total size.
     #[error(
         "an answer has at most {ENTRIES_MAX} headers and trailers, of {ANSWER_METADATA_BYTES_MAX} bytes in all"
     )]
@@ -50,16 +50,16 @@ pub(crate) enum Section {
     Trailers,
 }
 
-/// The notes of one answer.
+/// The metadata of one response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Notes {
-    /// The text of the service's own error, if its type has one.
+    /// The message of the service's own error, if its type has one.
     pub(crate) text: Option<String>,
     pub(crate) code: Option<Code>,
     pub(crate) metadata: AnswerMetadata,
 }
 
-/// Holds the notes of one call from the handler's start to its answer.
+/// Collects the response metadata of one call while its handler runs.
 #[derive(Debug, Default)]
 pub(crate) struct Notepad(Mutex<Option<Box<Notes>>>);
 
@@ -67,7 +67,7 @@ impl AnswerMetadata {
     /// Adds an entry.
     ///
     /// # Errors
-    /// The entry cannot travel. Nothing has changed.
+    /// The entry is invalid or exceeds a limit. The metadata is unchanged.
     pub(crate) fn add(
         &mut self,
         section: Section,
@@ -94,13 +94,13 @@ impl AnswerMetadata {
 }
 
 impl Notes {
-    /// Sets the text and the code of the service's own error.
+    /// Sets the message and code of the service's own error.
     pub(crate) fn explain(&mut self, text: Option<String>, code: Option<Code>) {
         (self.text, self.code) = (text.map(cut), code);
     }
 }
 
-/// The text, cut to the length that an error may have.
+/// Truncates an error message to the maximum length.
 pub(crate) fn cut(mut text: String) -> String {
     if text.len() > ERROR_TEXT_BYTES_MAX {
         text.truncate(text.floor_char_boundary(ERROR_TEXT_BYTES_MAX - '…'.len_utf8()));

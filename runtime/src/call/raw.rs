@@ -1,4 +1,4 @@
-//! The answer of a call whose values are bytes in a codec, for both sides of the call.
+//! Responses of raw calls, whose values are encoded bytes. Used by both clients and services.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::{
     contract::Code,
 };
 
-/// The answer of a service.
+/// The encoded response of a service.
 #[derive(Debug)]
 pub struct RawAnswer {
     /// The value, or the stream.
@@ -16,19 +16,19 @@ pub struct RawAnswer {
     pub metadata: AnswerMetadata,
 }
 
-/// What a method returns, in the codec of the call.
+/// A method's return value, encoded in the call's codec.
 #[derive(Debug)]
 pub enum RawBody {
-    /// A single value. A one-way method answers with `()`, which is `null` in JSON.
+    /// A single value. A one-way method returns `()`, which is `null` in JSON.
     Value(Bytes),
     /// The stream that the service sends. Dropping it cancels the call.
     Items(Receiver<Bytes>),
 }
 
-/// Why a call has no answer.
+/// The error of a raw call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RawError {
-    /// The service answered with its own error.
+    /// The service returned its own error.
     #[error(transparent)]
     Service(#[from] OwnError),
     /// The call itself failed.
@@ -42,10 +42,10 @@ pub enum RawError {
 pub struct OwnError {
     /// The error in the codec of the call.
     pub value: Bytes,
-    /// What `Display` writes for the error. If the type has no `Display`, or the service runs on an
+    /// The `Display` output of the error. If the type does not implement `Display`, or the service runs on an
     /// older node, this is the error as JSON.
     pub text: String,
-    /// The code, if the type [names one](crate::ErrorCode).
+    /// The error code, if the type [provides one](crate::ErrorCode).
     pub code: Option<Code>,
     /// The headers and trailers.
     pub metadata: AnswerMetadata,
@@ -54,7 +54,7 @@ pub struct OwnError {
 // === impl RawAnswer ===
 
 impl From<RawBody> for RawAnswer {
-    /// An answer without headers and trailers.
+    /// Creates a response without headers or trailers.
     fn from(body: RawBody) -> Self {
         Self { body, metadata: AnswerMetadata::default() }
     }

@@ -1,8 +1,8 @@
 //! Typed, bounded streams of items, between tasks of one process or between the two sides of a
 //! call.
 //!
-//! A stream is complete when its sender finishes it. If the sender is dropped before, the stream is
-//! cut, and the receiver gets a failure. So a copy that stops in the middle never looks complete.
+//! A stream is complete when its sender finishes it. If the sender is dropped first, the stream is aborted
+//! and the receiver gets a failure, so a partial transfer never looks complete.
 
 mod cut;
 
@@ -23,7 +23,7 @@ use tokio_util::sync::PollSender;
 
 use crate::call::{Cancel, Failure, LogSpan, Reason, inherited};
 
-/// Makes a stream of `T` that buffers up to `capacity` items.
+/// Creates a stream of `T` that buffers up to `capacity` items.
 ///
 /// # Panics
 /// If `capacity` is 0.
@@ -32,8 +32,8 @@ pub fn stream<T: Send + 'static>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     ends(capacity, StreamEnd::default())
 }
 
-/// As [`stream`], but the stream is complete once `over` is set, with the items that were sent
-/// before. What the senders do later has no effect.
+/// Like [`stream`], but setting `over` completes the stream after the items already sent. Later actions of
+/// the senders have no effect.
 pub(crate) fn stream_until<T: Send + 'static>(
     capacity: usize,
     over: Arc<Cancel>,
@@ -52,9 +52,9 @@ fn ends<T: Send + 'static>(capacity: usize, end: StreamEnd) -> (Sender<T>, Recei
 
 /// The sending end of a stream. Send items, then call [`finish`](Self::finish).
 ///
-/// Clones send into the same stream. The stream is complete when all of them have finished, and cut
-/// if one of them was dropped before. The receiver learns of either when no clone is left. The
-/// sender is also a [`Sink`], whose `close` finishes the stream.
+/// Clones send into the same stream. The stream is complete when all of them have finished, and aborted if
+/// any is dropped without finishing. The receiver sees either result once no clone is left. The sender is
+/// also a [`Sink`], whose `close` finishes the stream.
 pub struct Sender<T> {
     items: PollSender<T>,
     end: Arc<StreamEnd>,
@@ -66,7 +66,7 @@ pub struct Sender<T> {
 /// Dropping it makes all further sends fail.
 pub struct Receiver<T> {
     source: Source<T>,
-    /// How the stream ended. Each later call returns the same.
+    /// The final result of the stream, which all later calls return.
     over: Option<Result<(), Failure>>,
     /// Notified when the stream has ended, or the receiver is dropped.
     on_end: OnEnd,
@@ -75,7 +75,7 @@ pub struct Receiver<T> {
 #[derive(Debug, Default)]
 struct OnEnd(Option<Arc<Notify>>);
 
-/// Why an item was not sent. Contains the item.
+/// The error returned by [`Sender::try_send`]. Contains the unsent item.
 #[derive(Debug, thiserror::Error)]
 pub enum TrySendError<T> {
     /// The buffer is full.
@@ -86,14 +86,14 @@ pub enum TrySendError<T> {
     Gone(T, Failure),
 }
 
-/// What the two ends tell each other about the end of the stream.
+/// The termination state that both ends of the stream share.
 #[derive(Debug, Default)]
 struct StreamEnd {
     /// Set if a sender failed, or was dropped before it finished.
     cut: OnceLock<Failure>,
     /// Set if the receiver is gone and gave a reason.
     gone: OnceLock<Failure>,
-    /// Set when the stream is complete, whatever its senders do.
+    /// Set when the stream is complete, regardless of its senders.
     over: Option<Arc<Cancel>>,
 }
 
@@ -115,7 +115,7 @@ impl<T: Send + 'static> Sender<T> {
         items.send(item).await.map_err(|_item| self.gone())
     }
 
-    /// Sends an item if the buffer has room.
+    /// Sends an item if the buffer is not full.
     ///
     /// # Errors
     /// [`TrySendError`], with the item.
@@ -127,7 +127,7 @@ impl<T: Send + 'static> Sender<T> {
         })
     }
 
-    /// Finishes the stream, as far as this sender is concerned.
+    /// Finishes this sender. The stream is complete once all its clones have finished too.
     pub fn finish(mut self) {
         self.set_finished();
     }
@@ -168,9 +168,9 @@ impl<T: Send + 'static> Sender<T> {
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Makes a receiver from any stream. Useful for a method that already has a stream of items.
+    /// Creates a receiver from any stream. Useful for a method that already has a stream of items.
     ///
-    /// If a handler makes the receiver, lines that the stream logs name the handler's call.
+    /// If a handler creates the receiver, the stream logs within the span of the handler's call.
     pub fn from_stream(items: impl Stream<Item = Result<T, Failure>> + Send + 'static) -> Self {
         let log_span = inherited::handler().map(|_handler| LogSpan::current());
         let items = match log_span.filter(|span| !span.is_empty()) {
@@ -184,7 +184,7 @@ impl<T: Send + 'static> Receiver<T> {
         Self { source: Source::Stream(items), over: None, on_end: OnEnd::default() }
     }
 
-    /// A stream of the given items, which is then complete.
+    /// Creates a stream that yields the given items and then completes.
     pub fn of<I>(items: I) -> Self
     where
         I: IntoIterator<Item = T>,
@@ -193,11 +193,11 @@ impl<T: Send + 'static> Receiver<T> {
         Self::from_stream(futures_util::stream::iter(items.into_iter().map(Ok)))
     }
 
-    /// The next item. `None` when the stream is complete.
+    /// Receives the next item. Returns `None` when the stream is complete.
     ///
     /// # Errors
-    /// The stream was cut: its sender failed or was dropped, or the session ended. The items
-    /// received before are valid, but more were to come.
+    /// The stream was aborted: its sender failed or was dropped, or the session closed. The items already
+    /// received are valid, but incomplete.
     ///
     /// # Cancel safety
     /// Cancel safe: no item is lost.
@@ -205,7 +205,7 @@ impl<T: Send + 'static> Receiver<T> {
         poll_fn(|cx| self.poll_recv(cx)).await
     }
 
-    /// As [`recv`](Self::recv), for code that polls.
+    /// Polls for the next item. See [`recv`](Self::recv).
     ///
     /// # Errors
     /// As [`recv`](Self::recv).
@@ -233,7 +233,7 @@ impl<T: Send + 'static> Receiver<T> {
     /// Receives all items.
     ///
     /// # Errors
-    /// The stream was cut. The items received before are dropped.
+    /// The stream was aborted. The items already received are dropped.
     pub async fn collect(self) -> Result<Vec<T>, Failure> {
         self.try_collect().await
     }
@@ -244,11 +244,11 @@ impl<T: Send + 'static> Receiver<T> {
         Receiver::from_stream(self.map_ok(change))
     }
 
-    /// Sends every item to another stream, finishes that stream, and returns the number of items.
-    /// If this stream is cut, the other one is cut, too.
+    /// Sends every item to `to`, finishes `to`, and returns the number of items. If this stream is aborted,
+    /// `to` is aborted too.
     ///
     /// # Errors
-    /// This stream was cut, or the receiver of the other one is gone.
+    /// This stream was aborted, or the receiver of `to` is gone.
     pub async fn forward(mut self, to: Sender<T>) -> Result<u64, Failure> {
         let mut count = 0;
         loop {
@@ -266,7 +266,7 @@ impl<T: Send + 'static> Receiver<T> {
         Ok(count)
     }
 
-    /// The same items, but the stream is complete once `over` is set.
+    /// Wraps the stream so that it completes once `over` is set.
     fn until(self, over: Arc<Cancel>) -> Self {
         let over = Some(Box::pin(async move { over.cancelled().await }));
         Self::from_stream(futures_util::stream::unfold((self, over), |(mut items, mut over)| async move {
@@ -288,7 +288,7 @@ impl<T: Send + 'static> Receiver<T> {
         }
     }
 
-    /// Sets what is notified when the stream has ended or the receiver is dropped.
+    /// Registers a `Notify` that is signalled when the stream ends or the receiver is dropped.
     pub(crate) fn tell_end(&mut self, told: Arc<Notify>) {
         self.on_end.0 = Some(told);
     }
@@ -309,8 +309,8 @@ impl<T> Sender<T> {
         self.finished = true;
     }
 
-    /// Records why the stream is cut, unless this sender has finished. The first reason counts. The
-    /// receiver learns of it when the last sender is dropped.
+    /// Records why the stream is aborted, unless this sender has finished. The first reason wins. The
+    /// receiver gets it when the last sender is dropped.
     pub(crate) fn cut(&self, failure: Failure) {
         if !self.finished {
             drop(self.end.cut.set(failure));

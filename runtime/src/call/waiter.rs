@@ -1,5 +1,5 @@
-//! The entity that makes a call for a key, and waits for the answer. The called instance needs it to find cycles, and
-//! to serve last jobs while it takes no other calls.
+//! Identifies the entity that is waiting for a keyed call. The called instance uses this to detect cycles,
+//! and to serve calls from `stopping` hooks while it rejects all other calls.
 
 use std::{
     cell::RefCell,
@@ -16,11 +16,11 @@ pub(crate) struct Waiter {
     /// The address of the entity on the calling node.
     pub(crate) entity: u64,
     pub(crate) work: EntityWork,
-    /// Does not travel to other nodes.
+    /// Not sent to other nodes.
     pub(crate) last_job: Option<Arc<LastJob>>,
 }
 
-/// What an entity runs. The numbers are part of the protocol.
+/// The kind of work that an entity is running. The discriminants are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntityWork {
     /// A `&self` handler.
@@ -30,18 +30,19 @@ pub(crate) enum EntityWork {
     LastJob = 2,
 }
 
-/// One run of the last job of an entity.
+/// One run of an entity's `stopping` hook.
 #[derive(Debug, Default)]
 pub(crate) struct LastJob {
-    /// Whether the key of the entity moves to another node.
+    /// Whether the entity's key is moving to another node.
     pub(crate) is_moving: bool,
-    /// How many last jobs in a row have activated an entity to get here, since the node began to stop.
+    /// The length of the chain of `stopping` hooks that activated one another's entities since shutdown
+    /// started.
     pub(crate) depth: u32,
-    /// Whether one of its calls was refused for a reason that lasts.
+    /// Whether one of the hook's calls was rejected for a permanent reason.
     pub(crate) is_refused: AtomicBool,
 }
 
-/// Makes this job the current one again when it is dropped.
+/// Restores the enclosing job as the current one when dropped.
 struct OuterJob(Option<Waiter>);
 
 thread_local! {
@@ -58,7 +59,7 @@ impl Waiter {
         (handler.at != handler.service).then_some(Self { entity: handler.at as u64, work, last_job: None })
     }
 
-    /// Runs a job, whose calls name this waiter.
+    /// Runs a job, attributing its calls to this waiter.
     pub(crate) async fn run<T>(self, job: impl Future<Output = T>) -> T {
         let mut job = pin!(job);
         poll_fn(|cx| {
@@ -70,7 +71,7 @@ impl Waiter {
 }
 
 impl EntityWork {
-    /// An unknown number means the work that implies least.
+    /// An unknown number maps to the kind of work that implies the least.
     pub(crate) const fn of(number: u32) -> Self {
         match number {
             1 => Self::Exclusive,

@@ -1,4 +1,4 @@
-//! The layers of one client or service, and the way of a call through them.
+//! The layer stack of a client or service, and how a call passes through it.
 
 use std::{
     fmt,
@@ -33,8 +33,8 @@ use crate::{
 pub(crate) struct Layers {
     side: LayerSide,
     wrappers: Vec<Wrapper>,
-    /// A call locks the stack until the layers are ready and have taken the call. Other calls wait
-    /// for the lock in the order of their arrival.
+    /// A call holds this lock until the layers are ready and have accepted it. Other calls wait in arrival
+    /// order.
     stack: Mutex<Next>,
 }
 
@@ -50,32 +50,31 @@ fn build_stack(wrappers: &[Wrapper]) -> Next {
 /// *unknown*.
 const GRACE: Duration = Duration::from_millis(50);
 
-/// What the layers are in front of.
+/// Whether the layers wrap a client or a service.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LayerSide {
     Client,
     Service,
 }
 
-/// What is known about a call before it passes the layers.
+/// The properties of a call before it enters the layers.
 pub(crate) struct CallFacts {
     /// The name of the contract.
     pub(crate) contract: &'static str,
     /// The name of the service.
     pub(crate) service: Arc<str>,
     pub(crate) method: &'static str,
-    /// None in front of a client.
+    /// `None` on the client side.
     pub(crate) caller: Option<Caller>,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Option<Arc<Metadata>>,
-    /// Set when the caller cancels the call. None in front of a client: there, cancelling drops the
-    /// future.
+    /// Set when the caller cancels the call. `None` on the client side, where cancelling drops the future.
     pub(crate) cancel: Option<Arc<Cancel>>,
     pub(crate) forward_state: Arc<ForwardState>,
 }
 
-/// Whether a call was forwarded or given up. Only the first of the two takes effect. So a call that
-/// was reported as given up is never forwarded later, wherever a layer keeps it.
+/// Whether a call was forwarded or abandoned. Only the first of the two takes effect, so a call reported as
+/// abandoned is never forwarded later, even if a layer still holds it.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardState(AtomicU8);
 
@@ -83,12 +82,12 @@ const HELD: u8 = 0;
 const FORWARDED: u8 = 1;
 const GIVEN_UP: u8 = 2;
 
-/// Gives a call up when its future is dropped.
+/// Abandons a call when its future is dropped.
 struct GiveUpGuard<'a>(&'a ForwardState);
 
-/// An answer that can pass layers.
+/// A response that can pass through layers.
 pub(crate) trait LayeredAnswer: Send + 'static {
-    /// Whether the answer is the service's own error.
+    /// Whether the response is the service's own error.
     fn is_service_error(&self) -> bool;
 }
 
@@ -101,12 +100,12 @@ impl Layers {
         Self { side, wrappers, stack }
     }
 
-    /// Takes a call through the layers. When they forward the call, `forward` makes it. Calls reach
-    /// the layers in the order in which the returned futures are first polled.
+    /// Sends a call through the layers, which run `forward` to make the actual call. Calls reach the layers
+    /// in the order in which the returned futures are first polled.
     ///
     /// # Errors
-    /// A layer or the call itself failed. If the call was not forwarded, it was *not sent* in front
-    /// of a client, and *not executed* in front of a service.
+    /// A layer or the call itself failed. A call that was not forwarded is *not sent* on the client side, and
+    /// *not executed* on the service side.
     ///
     /// # Cancel safety
     /// When the future is dropped, the call is cancelled if it was forwarded, and is never
@@ -139,8 +138,8 @@ impl Layers {
                 if forward_state.give_up() {
                     Err(self.held_back(why))
                 } else {
-                    // The forwarded call knows its deadline and its cancellation. So it ends by
-                    // itself, and its answer only needs a moment to pass the layers.
+                    // The forwarded call observes the deadline and cancellation itself, so it finishes on its
+                    // own. Its response only needs a moment to pass through the layers.
                     timeout(GRACE, answering).await.unwrap_or_else(|_late| Err(why.answer_held_back()))
                 }
             }
@@ -153,8 +152,7 @@ impl Layers {
         }
     }
 
-    /// As [`answer`](Self::answer), but in front of a service, a panic of a layer only fails its
-    /// own call.
+    /// Like [`answer`](Self::answer), but on the service side a panic in a layer fails only that call.
     async fn answer_caught(&self, request: Request) -> Result<Response, Failure> {
         match self.side {
             LayerSide::Client => self.answer(request).await,
@@ -174,7 +172,7 @@ impl Layers {
             return Err(failure);
         }
         let mut answering = stack.call(request);
-        // Polled before the lock is released, so that calls begin in order.
+        // Polled before the lock is released, so that calls start in order.
         let first = task::poll_once(answering.as_mut()).await;
         drop(stack);
         match first {
@@ -194,8 +192,8 @@ impl Layers {
     }
 }
 
-/// Makes the function that the innermost layer calls. It makes the call, unless the call was given
-/// up before.
+/// Builds the function that the innermost layer calls. It makes the call, unless the call was already
+/// abandoned.
 fn forward_once<T: LayeredAnswer, F>(
     forward_state: Arc<ForwardState>,
     forward: impl FnOnce(Option<Arc<Metadata>>) -> F + Send + 'static,
@@ -217,7 +215,7 @@ where
     })
 }
 
-/// Why a caller no longer waits for a call.
+/// The reason that a caller stopped waiting for a call.
 #[derive(Clone, Copy, Debug)]
 enum Abandoned {
     Late,
@@ -232,7 +230,7 @@ impl Abandoned {
         }
     }
 
-    /// The failure of a forwarded call whose answer did not pass the layers in time.
+    /// The failure of a forwarded call whose response did not pass through the layers in time.
     fn answer_held_back(self) -> Failure {
         let when = match self {
             Self::Late => "after its deadline",
@@ -264,12 +262,12 @@ async fn wait_until_abandoned(deadline: Option<Instant>, cancel: Option<Arc<Canc
 }
 
 impl ForwardState {
-    /// Marks the call as forwarded. Returns `false` if it was given up before.
+    /// Marks the call as forwarded. Returns `false` if it was already abandoned.
     fn forward(&self) -> bool {
         self.0.compare_exchange(HELD, FORWARDED, AcqRel, Acquire).is_ok()
     }
 
-    /// Marks the call as given up. Returns `false` if it was forwarded before.
+    /// Marks the call as abandoned. Returns `false` if it was already forwarded.
     pub(crate) fn give_up(&self) -> bool {
         self.0.compare_exchange(HELD, GIVEN_UP, AcqRel, Acquire).is_ok() || self.0.load(Acquire) == GIVEN_UP
     }
@@ -305,7 +303,7 @@ impl<T: Send + 'static, E: Send + 'static> LayeredAnswer for Result<T, E> {
     }
 }
 
-/// The answer of a one-way send, which has no value.
+/// A one-way send has no response value.
 impl LayeredAnswer for () {
     fn is_service_error(&self) -> bool {
         false

@@ -1,4 +1,4 @@
-//! Counts what became of the one-way sends of a channel, so that their sender learns it.
+//! Counts the outcomes of a channel's one-way sends, to acknowledge them to the sender.
 
 use std::{
     sync::atomic::{
@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How many one-way sends have ended in which way.
+/// The number of finished one-way sends, by outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OneWays {
     pub(crate) handled: u64,
@@ -29,24 +29,25 @@ pub(crate) struct Acknowledgement {
     ended: AtomicU64,
     /// The value of `ended` in the last acknowledgement.
     acknowledged: AtomicU64,
-    /// When [`ACKNOWLEDGE_EVERY`] sends had last ended.
+    /// When the last step of [`ACKNOWLEDGE_EVERY`] sends finished.
     stepped_at: Mutex<Option<Instant>>,
-    /// After how many quick sends the sender gets an acknowledgement: a multiple of [`ACKNOWLEDGE_EVERY`].
+    /// The number of sends per acknowledgement at high rates. A multiple of [`ACKNOWLEDGE_EVERY`].
     quick_every: u64,
 }
 
-/// After this many one-way sends have ended, the sender gets an acknowledgement.
+/// The number of finished one-way sends per acknowledgement.
 const ACKNOWLEDGE_EVERY: u64 = 256;
-/// The same while [`ACKNOWLEDGE_EVERY`] sends take less than [`QUICK_STEP`]. Each acknowledgement costs a
-/// packet, which is as much as fifty quick sends.
+/// The number of sends per acknowledgement while [`ACKNOWLEDGE_EVERY`] sends take less than [`QUICK_STEP`].
+/// Each acknowledgement needs a packet, which is as expensive as fifty fast sends.
 const ACKNOWLEDGE_QUICK_EVERY: u64 = 2048;
 /// Threshold below which [`ACKNOWLEDGE_QUICK_EVERY`] applies.
 const QUICK_STEP: Duration = Duration::from_millis(1);
 
 impl Acknowledgement {
-    /// For a channel on which `window` sends may be unacknowledged.
+    /// Creates the counters for a channel that allows `window` unacknowledged sends.
     pub(crate) fn new(window: u64) -> Self {
-        // Sends that have ended keep at most a quarter of the window, or a slow handler would stop the sender.
+        // Finished sends may occupy at most a quarter of the window. Otherwise a slow handler would stall the
+        // sender.
         let steps = (window / 4).min(ACKNOWLEDGE_QUICK_EVERY) / ACKNOWLEDGE_EVERY;
         Self {
             received: AtomicU64::new(0),
@@ -64,8 +65,8 @@ impl Acknowledgement {
         self.received.fetch_add(count, AcqRel);
     }
 
-    /// Counts one-way sends that have ended. Returns whether an acknowledgement is due: after a step of
-    /// sends, and when none is outstanding.
+    /// Counts finished one-way sends. Returns whether an acknowledgement is due, which is after each step and
+    /// whenever no send is outstanding.
     pub(crate) fn finish(&self, ended: OneWays) -> bool {
         let OneWays { handled, refused, unknown } = ended;
         let count = handled + refused + unknown;
@@ -100,7 +101,7 @@ impl Acknowledgement {
         OneWays { handled, refused, unknown }
     }
 
-    /// How many one-way sends have arrived and are not in an acknowledgement yet.
+    /// The number of one-way sends received but not yet acknowledged.
     pub(crate) fn unacknowledged(&self) -> u64 {
         let acknowledged = self.acknowledged.load(Acquire);
         self.received.load(Acquire).saturating_sub(acknowledged)
@@ -111,7 +112,8 @@ impl Acknowledgement {
 mod tests {
     use super::*;
 
-    /// After how many sends an acknowledgement is due, if 4096 of many sends end, 64 in each `pause`.
+    /// Finishes 4096 of many sends, 64 per `pause`, and returns the counts at which an acknowledgement was
+    /// due.
     async fn due_after(pause: Duration, window: u64) -> Vec<u64> {
         let (acknowledgement, mut due) = (Acknowledgement::new(window), Vec::new());
         acknowledgement.enter(8192);

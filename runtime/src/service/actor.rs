@@ -1,8 +1,7 @@
 //! The actor behind a service: it owns the service's state, warms it up, and runs its calls.
 //!
-//! A panic costs two things: the call that panicked gets no answer (*unknown*), and the state is
-//! lost. The supervisor restarts the actor, and the factory makes a new state. Calls that had not
-//! begun stay in the queue.
+//! If a handler panics, its call gets no response (*unknown*) and the state is lost. The supervisor restarts
+//! the actor, and the factory creates a new state. Calls that had not started stay in the queue.
 
 mod guards;
 mod keyed;
@@ -47,7 +46,7 @@ pub(crate) use message::ServiceMessage;
 /// Time that a restarting service without a restart policy stays in the directory while its warm-up or
 /// `started` hook runs. After it, the service is withdrawn until it is ready.
 const LISTED_START_MAX: Duration = Duration::from_millis(250);
-/// How long a call waits in the queue of a service whose restarts fail. Brief faults pass in this time.
+/// How long a call stays queued while the service fails to restart. Long enough to ride out transient faults.
 const RESTART_WAIT: Duration = Duration::from_millis(500);
 
 pub(crate) struct ServiceActor<C, S>(Process, PhantomData<fn(S) -> C>);
@@ -58,16 +57,16 @@ pub(crate) struct ServiceArguments<C: Contract, S> {
     pub(crate) factory: Factory<S>,
     pub(crate) warm_up: Option<Hook>,
     pub(crate) lifecycle: Lifecycle<S>,
-    /// Whether a waiting call ends the backoff after the panic of a handler.
+    /// Whether a queued call cuts short the restart backoff after a handler panics.
     pub(crate) restarts_on_demand: bool,
 }
 
 pub(crate) struct ServiceState<C: Serve<S>, S> {
     runner: CallRunner<C, S>,
-    /// None once the warm-up has begun.
+    /// `None` once the warm-up has started.
     warm_up: Option<Hook>,
     lifecycle: Lifecycle<S>,
-    /// Whether the last job has run. The state is saved then, so no further call may change it.
+    /// Whether the `stopping` hook has run. The state is then saved, so no further call may change it.
     has_stopped: bool,
     restarts_on_demand: bool,
 }
@@ -92,7 +91,8 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
         core.tasks.renew();
         let made = catch_unwind(AssertUnwindSafe(|| factory("")));
         if restarts_on_demand && !matches!(made, Ok(Ok(_))) {
-            // The service is never given up, so its callers would wait here for as long as the factory fails.
+            // The supervisor retries forever, so callers would otherwise wait for as long as the factory
+            // fails.
             leave_directory(&core);
             refuse_waiting(&inbox, &core);
         }
@@ -120,7 +120,7 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
 }
 
 impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
-    /// A state that was just made. Its messages come to `actor`.
+    /// Wraps a newly created state, whose messages go to `actor`.
     pub(super) fn new(
         service: S,
         inbox: Arc<Inbox<C>>,
@@ -132,7 +132,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         Self { runner, warm_up: None, lifecycle, has_stopped: false, restarts_on_demand: false }
     }
 
-    /// Begins the warm-up, or the job at the start, or takes calls at once.
+    /// Starts the warm-up or the `started` hook. Without either, accepts calls immediately.
     fn begin(&mut self, actor: ActorRef<ServiceMessage>) -> Result<(), ActorProcessingErr> {
         let core = &self.runner.core;
         if !self.restarts_on_demand && (self.warm_up.is_some() || self.lifecycle.started.is_some()) {
@@ -147,7 +147,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         Ok(())
     }
 
-    /// Handles a message. `actor` is where it came.
+    /// Handles a message that `actor` received.
     ///
     /// # Errors
     /// A handler or a job panicked, or the service could not start.
@@ -164,7 +164,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         }
     }
 
-    /// Runs the calls that wait in the inbox.
+    /// Runs the calls queued in the inbox.
     ///
     /// # Errors
     /// A handler panicked.
@@ -211,7 +211,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             ServiceMessage::Start => self.start_in_time(actor).await,
             ServiceMessage::Due(number) => self.run_interval(number, &actor).await,
             ServiceMessage::Stop(stopped) => {
-                // No call may change the state any more, which is saved now.
+                // The state is about to be saved, so no further call may change it.
                 self.has_stopped = true;
                 let _reported = self.run_last_job(Duration::MAX).await?;
                 // The node may have stopped waiting.
@@ -230,7 +230,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         started.inspect_err(|_| refuse_waiting(&self.runner.inbox, &core))
     }
 
-    /// Runs the job at the start, and then takes calls.
+    /// Runs the `started` hook, and then accepts calls.
     ///
     /// # Errors
     /// The job failed or panicked.
@@ -278,8 +278,8 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         Ok(())
     }
 
-    /// Runs the last job for up to `limit`, if there is one. The inner error says why it failed, which
-    /// was reported.
+    /// Runs the `stopping` hook, if any, for up to `limit`. The inner error is the hook's failure, which has
+    /// already been reported.
     ///
     /// # Errors
     /// The job panicked.
@@ -295,7 +295,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         Ok(ended.inspect_err(|why| self.report_failed_job(name, why.clone())))
     }
 
-    /// Whether calls run on the state.
+    /// Whether any call is running on the state.
     pub(super) fn is_used(&mut self) -> bool {
         self.runner.must_wait_for_handlers()
     }
@@ -320,7 +320,8 @@ fn leave_directory(core: &ServiceCore) {
     }
 }
 
-/// Lets the callers of a service that could not start go to another instance. One-way sends have none, and wait on.
+/// Rejects the queued calls of a service that could not start, so that their callers can try another
+/// instance. One-way sends have no waiting caller and stay queued.
 fn refuse_waiting<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
     let failure = Failure::not_executed(Reason::Unavailable, format!("{} could not restart", core.name));
     inbox.refuse_where(|call, queued_at| {
@@ -328,8 +329,8 @@ fn refuse_waiting<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
     });
 }
 
-/// Runs a step of a start. A restarting service leaves the directory only if the step is long or fails: gossip takes
-/// longer to bring it back than its calls would wait in its queue.
+/// Runs one startup step. A restarting service leaves the directory only if the step is slow or fails,
+/// because announcing it again by gossip takes longer than its calls would wait in the queue.
 async fn listed_if_brief<E>(
     core: &ServiceCore,
     mut step: impl Future<Output = Result<(), E>> + Unpin,

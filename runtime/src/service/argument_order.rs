@@ -1,7 +1,7 @@
-//! Lets a service take calls whose parameters stand in another order, or lack an `Option`.
+//! Lets a service accept calls whose parameters are in a different order, or that omit an `Option` parameter.
 //!
-//! A parameter that only the caller has is never dropped: the caller may depend on it, and another
-//! instance may have it.
+//! A parameter that only the caller has is never ignored: the caller may depend on it, and another instance
+//! may support it.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,22 @@ use crate::{
     codec::{BadArguments, Codec},
 };
 
-/// The methods whose parameters differ on a channel, by their numbers in the service's contract.
+/// The methods whose parameters differ on a channel, by their index in the service's contract.
 pub(crate) type ArgumentOrders = BTreeMap<usize, ArgumentOrder>;
 
-/// Where the arguments of a method stand in the calls of one channel.
+/// The positions of a method's arguments in the calls on one channel.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ArgumentOrder {
     /// How many arguments the caller sends.
     sent: usize,
-    /// For each argument of the service, its place among those. `None` if the caller lacks it.
+    /// For each parameter of the service, its position among the sent arguments. `None` if the caller omits
+    /// it.
     places: Box<[Option<usize>]>,
 }
 
 impl ArgumentOrder {
-    /// The order of a caller with this signature. `None` if the two differ in more than this.
+    /// Computes the order for a caller with this signature. Returns `None` if the signatures differ in any
+    /// other way.
     pub(crate) fn of(signature: &str, method: &Method) -> Option<Self> {
         let list = signature.strip_prefix(method.name)?.strip_prefix('(')?;
         let list = match method.one_way {
@@ -52,7 +54,7 @@ impl ArgumentOrder {
         })
     }
 
-    /// The caller's arguments as the service reads them.
+    /// Reorders the caller's arguments as the service expects them.
     ///
     /// # Errors
     /// The bytes are not the arguments of the caller's signature.

@@ -1,7 +1,7 @@
-//! The policies in front of a service, which decide who may call what.
+//! Authorization policies, which decide which callers may call which methods.
 //!
-//! The policies are asked for each method when a caller opens a channel, and again when the program
-//! asks for it: see [`rights`](super::rights). A call only costs a look into a table.
+//! The policies are evaluated for each method when a caller opens a channel, and again when the program
+//! requests it (see [`rights`](super::rights)). Each call needs only a table lookup.
 
 mod rules;
 
@@ -19,7 +19,7 @@ pub use rules::{RuleError, Rules, Verdict};
 
 use crate::call::Caller;
 
-/// What a policy decides about a caller and a method.
+/// The decision of an authorization policy for one caller and method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The caller may call the method, unless another policy denies it.
@@ -28,11 +28,11 @@ pub enum Decision {
     Deny,
 }
 
-/// A function that decides by caller, service and method.
+/// A function that authorizes a call by its caller, service and method.
 pub(crate) type Policy = Arc<dyn Fn(&Caller, &str, &str) -> Decision + Send + Sync>;
 
-/// All policies in front of one service. A call is allowed if all of them allow it. Without
-/// policies, every member of the mesh may call.
+/// All policies of one service. A call is allowed if all of them allow it. Without policies, every member of
+/// the mesh may call.
 #[derive(Default)]
 pub(crate) struct Policies {
     policies: Vec<Policy>,
@@ -52,20 +52,20 @@ impl Policies {
     }
 }
 
-/// Who has set rules in front of all services of a node. Each replaces its own rules alone.
+/// The source of a set of node-wide rules. Each source replaces only its own rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RulesOf {
-    /// The program, by `NodeBuilder::authorize_by` and `Node::authorize_by`.
+    /// The program, through `NodeBuilder::authorize_by` and `Node::authorize_by`.
     Program,
-    /// The settings, by the file of `--authorize`.
+    /// The settings, through the `--authorize` file.
     #[cfg(feature = "run")]
     Settings,
 }
 
-/// Sets of rules, each by the one who has set it.
+/// Rule sets by source.
 pub(crate) type RuleSets = BTreeMap<RulesOf, Vec<Rules>>;
 
-/// The rules in front of all services of a node. They can be replaced while the node runs.
+/// The rules for all services of a node. They can be replaced while the node runs.
 #[derive(Debug)]
 pub(crate) struct NodeRules(ArcSwap<RuleSets>);
 
@@ -74,7 +74,7 @@ impl NodeRules {
         Self(ArcSwap::from_pointee(rules))
     }
 
-    /// A policy that asks these rules, also after they were replaced.
+    /// Returns a policy that always evaluates the current rules, even after they are replaced.
     pub(crate) fn policy(self: &Arc<Self>) -> Policy {
         let rules = Arc::clone(self);
         Arc::new(move |caller: &Caller, service: &str, method: &str| rules.decide(caller, service, method))
@@ -89,7 +89,7 @@ impl NodeRules {
         });
     }
 
-    /// The rules of one set, as they are now.
+    /// The current rules of one set.
     #[cfg(feature = "run")]
     pub(crate) fn list_of(&self, of: RulesOf) -> Vec<Rules> {
         self.0.load().get(&of).cloned().unwrap_or_default()
@@ -99,7 +99,7 @@ impl NodeRules {
         self.0.load().values().all(Vec::is_empty)
     }
 
-    /// All rules, as they are now.
+    /// All current rules.
     pub(crate) fn list(&self) -> Vec<Rules> {
         self.0.load().values().flatten().cloned().collect()
     }
@@ -112,8 +112,8 @@ impl NodeRules {
     }
 }
 
-/// What a refused caller is told: its own identity and the method that it may not call, but nothing
-/// about the policies.
+/// The error message for a denied call. It names the caller and the method, but reveals nothing about the
+/// policies.
 pub(crate) fn refusal(caller: &Caller, guest: Option<&Caller>, service: &str, method: &str) -> String {
     match guest {
         Some(guest) => format!("{caller:?} may not call {service}/{method} on behalf of {guest:?}"),

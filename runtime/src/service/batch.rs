@@ -1,5 +1,5 @@
-//! Calls on their way to a service's actor: one call in its [`Envelope`], and the [`Batch`] of
-//! calls that came together.
+//! Calls queued for a service's actor. An [`Envelope`] holds one call, and a [`Batch`] holds calls that
+//! arrived together.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,7 +16,8 @@ use crate::{
     telemetry::{HandlerTrace, Handling, QueuedCall},
 };
 
-/// The most calls in a batch, which an actor takes for one message. A run of encoded sends may be longer.
+/// Maximum number of calls in a batch, which an actor processes per message. A run of encoded sends may be
+/// longer.
 pub(crate) const BATCH: usize = 64;
 
 /// A call, its method and its conditions.
@@ -26,8 +27,8 @@ pub(crate) struct Envelope<C: Contract> {
     pub(crate) conditions: Conditions,
 }
 
-/// Calls that one caller made on one channel, and that arrived together. They stay together until
-/// the actor runs them. Each of them holds a slot of the inbox until it ends.
+/// Calls from one caller on one channel that arrived together. They stay together until the actor runs them.
+/// Each call holds an inbox slot until it finishes.
 pub(crate) struct Batch<C: Contract> {
     pub(crate) scope: Arc<CallScope>,
     pub(crate) calls: VecDeque<Envelope<C>>,
@@ -64,14 +65,14 @@ impl<C: Contract> Envelope<C> {
         self.method().map_or("", |method| method.name)
     }
 
-    /// The place of the method in the contract.
+    /// The index of the method in the contract.
     #[inline]
     pub(crate) fn method_number(&self) -> usize {
         usize::from(self.method)
     }
 
-    /// The failure with which the call is answered if it should not begin any more, since nobody waits for
-    /// it. Only a call with a deadline needs to know what time it is `now`.
+    /// Returns the failure for a call that should not start because it is cancelled or expired. `now` is only
+    /// called if the call has a deadline.
     #[inline]
     pub(super) fn reason_to_skip(&self, now: impl FnOnce() -> Instant) -> Option<Failure> {
         if self.conditions.is_cancelled() {
@@ -97,7 +98,7 @@ impl<C: Contract> Batch<C> {
         Self { scope, calls, encoded: None, queued_at }
     }
 
-    /// How many calls have not begun.
+    /// The number of calls that have not started.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.calls.len() + self.encoded_len()
@@ -113,8 +114,7 @@ impl<C: Contract> Batch<C> {
         Self::new(scope, VecDeque::from([envelope]), queued_at)
     }
 
-    /// Starts the handler of a call of this batch for telemetry, and sets what the handler's own calls
-    /// inherit.
+    /// Reports the start of a call's handler to telemetry, and sets the limits that its nested calls inherit.
     #[inline]
     pub(crate) fn begin(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
         let core = &self.scope.core;
@@ -128,7 +128,7 @@ impl<C: Contract> Batch<C> {
         }
     }
 
-    /// Whether telemetry may want to know a call that belongs to no trace.
+    /// Whether telemetry may need to observe untraced calls.
     #[inline]
     pub(super) fn may_be_observed(&self) -> bool {
         self.asks_for_all() || self.scope.core.telemetry.sink.watched().is_some()
@@ -147,7 +147,7 @@ impl<C: Contract> Batch<C> {
         }
     }
 
-    /// Answers a call of this batch with a failure: the call will not run.
+    /// Rejects a call of this batch with `failure`, without running it.
     #[cold]
     pub(crate) fn refuse_one(&self, envelope: Envelope<C>, failure: Failure) {
         if let Some(call) = self.observed(&envelope, self.scope.core.telemetry.sink.hears_of_failures()) {
@@ -156,8 +156,8 @@ impl<C: Contract> Batch<C> {
         C::refuse(envelope.call, failure);
     }
 
-    /// The call as telemetry sees it. `None` if telemetry need not know the call: it belongs to no
-    /// trace, nobody watches it, and telemetry does not ask for all calls.
+    /// Describes the call for telemetry. Returns `None` if the call is neither traced nor watched, and
+    /// telemetry does not request all calls.
     #[inline]
     fn observed<'a>(&'a self, envelope: &'a Envelope<C>, asks_for_all: bool) -> Option<QueuedCall<'a>> {
         let (trace, scope) = (&envelope.conditions.head.trace, &*self.scope);
@@ -169,7 +169,8 @@ impl<C: Contract> Batch<C> {
         Some(scope.queued_call(envelope.method_number(), method, trace, self.queued_at, weight))
     }
 
-    /// The batch in the scope of the life of an entity that runs it. Other services change nothing.
+    /// Moves the batch into the scope of the entity activation that runs it. Has no effect for other
+    /// services.
     #[inline]
     pub(super) fn adopted_by(self, core: &Arc<ServiceCore>) -> Self {
         if core.life.is_none() { self } else { self.move_to(core) }
@@ -196,7 +197,7 @@ impl<C: Contract> Batch<C> {
         self.encoded.is_none() && self.calls.len() + count <= BATCH && Arc::ptr_eq(&self.scope, scope)
     }
 
-    /// Answers all calls with a failure: they will not run.
+    /// Rejects all calls with `failure`, without running them.
     pub(crate) fn refuse(mut self, failure: &Failure) {
         self.count_refused();
         for envelope in std::mem::take(&mut self.calls) {

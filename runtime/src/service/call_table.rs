@@ -1,5 +1,4 @@
-//! The calls of one channel that are queued or running, by their number, so that the caller can
-//! cancel them.
+//! The queued and running calls of one channel, indexed by call id so that the caller can cancel them.
 
 use std::sync::{
     Arc,
@@ -8,7 +7,7 @@ use std::sync::{
 
 use crate::call::Cancel;
 
-/// A slot for each call number. Numbers are small, since callers use them again.
+/// One slot per call id. Ids are small, because callers reuse them.
 #[derive(Debug, Default)]
 pub(super) struct CallTable {
     slots: Vec<CallSlot>,
@@ -18,17 +17,17 @@ pub(super) struct CallTable {
 
 #[derive(Clone, Debug, Default)]
 struct CallSlot {
-    /// The flag of the current call, or of the last one: the next call uses it again.
+    /// The cancellation flag of the current or previous call. The next call reuses it.
     cancel: Option<Arc<Cancel>>,
     is_taken: bool,
 }
 
-/// Above this number, slots and their flags are dropped once no call is under way.
+/// Slots beyond this count are dropped, with their flags, once no call is in flight.
 const SLOTS_KEPT: usize = 256;
 
 impl CallTable {
-    /// Enters a call. Returns `None` if its number is in use or not below `limit`, which breaks the
-    /// protocol.
+    /// Registers a call. Returns `None` if its id is in use or not below `limit`, which is a protocol
+    /// violation.
     #[inline]
     pub(super) fn enter(&mut self, call: u32, limit: usize) -> Option<Arc<Cancel>> {
         let at = usize::try_from(call).ok().filter(|at| *at < limit)?;
@@ -73,11 +72,11 @@ impl CallTable {
     }
 }
 
-/// Whether the flag is not set, and the handler of the last call has let go of it.
+/// Whether the flag is unset, and the previous call's handler has dropped it.
 #[inline]
 fn is_reusable(cancel: &Arc<Cancel>) -> bool {
     let is_unshared = Arc::strong_count(cancel) == 1;
-    // The last holder may have set the flag just before it let go.
+    // The previous holder may have set the flag just before dropping it.
     fence(Acquire);
     is_unshared && !cancel.is_cancelled()
 }

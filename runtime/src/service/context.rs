@@ -1,5 +1,4 @@
-//! What a handler can learn about the call that it serves, and what the calls of one channel or one
-//! service share.
+//! The handler's [`Context`], and the state shared by all calls of one channel or one service.
 
 use std::{
     fmt,
@@ -37,45 +36,44 @@ use crate::{
     wire::{head::Head, unread::Unread},
 };
 
-/// The call that a handler serves: who calls, until when, and whether the caller still waits.
+/// The context of the call that a handler serves: its caller, deadline and cancellation state.
 ///
 /// A handler takes the context as its first parameter, `cx: &Context`. The client's method does not
 /// have this parameter.
 ///
-/// Calls that the handler makes inherit from the call that it serves, whichever client they use and
-/// also if the handler takes no context: they end at its deadline, share its retries, and fail when
-/// calls are nested too deeply. When the caller cancels the call, a `&self` handler is dropped
-/// together with its own calls; a `&mut self` handler continues. Work in a spawned task inherits
-/// nothing.
+/// Calls made by the handler inherit from the call that it serves, through any client, and even if the
+/// handler takes no context. They expire at its deadline, share its retry budget, and fail when calls are
+/// nested too deeply. When the caller cancels the call, a `&self` handler is dropped together with its nested
+/// calls; a `&mut self` handler continues. Work in a spawned task inherits nothing.
 #[derive(Debug)]
 pub struct Context {
     scope: Arc<CallScope>,
     conditions: Conditions,
 }
 
-/// What belongs to a call beside its arguments.
+/// The properties of a call other than its arguments.
 #[derive(Clone, Debug)]
 pub(crate) struct Conditions {
-    /// None for one-way sends. Also none if the caller sends a stream, unless the caller is a
-    /// handler with a deadline.
+    /// `None` for one-way sends. Also `None` if the caller sends a stream, unless the caller is a handler
+    /// with a deadline.
     pub(crate) deadline: Option<Instant>,
     /// None for one-way sends.
     pub(crate) cancel: Option<Arc<Cancel>>,
     pub(crate) head: Head,
 }
 
-/// What all calls of one channel share.
+/// State shared by all calls of one channel.
 #[derive(Debug)]
 pub(crate) struct CallScope {
     pub(crate) caller: Caller,
-    /// The command line for which the caller calls.
+    /// The client on whose behalf the caller is calling.
     pub(crate) guest: Option<Caller>,
     pub(crate) core: Arc<ServiceCore>,
-    /// None for calls that did not come by a channel.
+    /// `None` for calls that did not arrive on a channel.
     pub(crate) replies: Option<Arc<Replies>>,
 }
 
-/// What all calls of one service share.
+/// State shared by all calls of one service.
 pub(crate) struct ServiceCore {
     /// The name of the service in the mesh.
     pub(crate) name: Arc<str>,
@@ -85,52 +83,52 @@ pub(crate) struct ServiceCore {
     pub(crate) guard: Policies,
     /// The methods of a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
-    /// Limits the events about calls that a policy refused.
+    /// Rate-limits the events for calls that a policy denied.
     pub(crate) refusal_log: RateLimit,
     pub(crate) telemetry: ServiceTelemetry,
-    /// False until the warm-up has ended.
+    /// `false` until the warm-up has finished.
     pub(crate) ready: AtomicBool,
-    /// The `&mut self` call for which all other calls wait.
+    /// The `&mut self` call that is blocking all other calls.
     pub(crate) blocking_call: Mutex<Option<BlockingCall>>,
     /// `&self` handlers that did not finish at their first poll.
     pub(crate) calls: Tasks,
-    /// Tasks that handlers started. They end when the service stops or restarts.
+    /// Tasks spawned by handlers. They are dropped when the service stops or restarts.
     pub(crate) tasks: Tasks,
-    /// Where the messages for the present state go.
+    /// The destination of messages for the current state.
     pub(crate) actor: Mutex<Option<Mailbox>>,
-    /// Whether a job has to run when the node shuts down.
+    /// Whether the service has a `stopping` hook to run at shutdown.
     pub(crate) has_last_job: bool,
-    /// Limits the events about jobs that failed.
+    /// Rate-limits the events for failed jobs.
     pub(crate) job_log: Arc<RateLimit>,
-    /// The keys that this instance holds. Made by the first call for a key.
+    /// The keys that this instance holds. Created by the first keyed call.
     pub(super) keys: OnceLock<Arc<Keys>>,
     /// None if the service has one state for all calls.
     pub(super) life: Option<EntityLife>,
-    /// Tells watchers that the state has changed.
+    /// Notifies watchers of state changes.
     pub(super) changes: Arc<StateChanges>,
 }
 
-/// One life of an entity.
+/// One activation of an entity.
 #[derive(Debug)]
 pub(super) struct EntityLife {
     pub(super) key: Arc<str>,
-    /// Grows with each life.
+    /// Increases with each activation.
     pub(super) epoch: u64,
     /// As [`ServiceCore::address_of`].
     address: usize,
     /// As [`ServiceCore::service_address`].
     service: usize,
     is_discarded: AtomicBool,
-    /// Whether the entity has asked for its epoch.
+    /// Whether the entity has read its epoch.
     pub(super) uses_epoch: AtomicBool,
 }
 
-/// A `&mut self` call for which all other calls of its service wait.
+/// A `&mut self` call that is blocking all other calls of its service.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BlockingCall {
     pub(crate) method: &'static str,
     pub(crate) since: Instant,
-    /// False while the call still waits for `&self` handlers to end.
+    /// `false` while the call is still waiting for `&self` handlers to finish.
     pub(crate) runs: bool,
 }
 
@@ -139,24 +137,24 @@ impl Context {
         Self { scope, conditions }
     }
 
-    /// Who calls, as proven by a handshake with this node: the node at the other end of the
-    /// session, this node itself, or a command line that is connected to this node. If another node
-    /// calls because a command line asked it to, the caller is that node, and
-    /// [`on_behalf_of`](Self::on_behalf_of) returns the command line.
+    /// Returns the authenticated caller: the peer at the other end of the session, this node itself, or a CLI
+    /// client connected to this node. If another node calls on behalf of a CLI client, the caller is that
+    /// node, and [`on_behalf_of`](Self::on_behalf_of) returns the client.
     #[must_use]
     pub fn caller(&self) -> &Caller {
         &self.scope.caller
     }
 
-    /// What the policies of the node and of this service would decide if the caller called another method. A
-    /// handler that does the work of another method asks this first.
+    /// Evaluates the node's and this service's policies as if the caller had called `method`. A handler that
+    /// does the work of another method should check this first.
     #[must_use]
     pub fn decide(&self, method: &str) -> Decision {
         self.decide_for(&self.scope.core.name, method)
     }
 
-    /// As [`decide`](Self::decide), with the name of another service. A [companion](crate::Server::companion) asks
-    /// this before it does the work of the service that it accompanies, whose policies it has.
+    /// Like [`decide`](Self::decide), but with the name of another service. A
+    /// [companion](crate::Server::companion) shares the policies of its main service, and should check this
+    /// before it does that service's work.
     #[must_use]
     pub fn decide_for(&self, service: &str, method: &str) -> Decision {
         let CallScope { caller, guest, core, .. } = &*self.scope;
@@ -168,37 +166,38 @@ impl Context {
         }
     }
 
-    /// Whether the present code runs in a handler, so that its calls inherit a deadline, retries and a trace.
-    /// A client that hands calls to a task asks this first, since the task inherits nothing.
+    /// Returns whether the current code runs in a handler, so that its calls inherit a deadline, retries and
+    /// a trace. A client should check this before it hands calls to a task, because the task inherits
+    /// nothing.
     #[must_use]
     pub fn is_in_handler() -> bool {
         inherited::is_in_handler()
     }
 
-    /// The command line for which the calling node calls, if that node names one. This node cannot
-    /// verify the name. So a service may use it to deny something, but never to allow something.
+    /// Returns the CLI client on whose behalf the calling node claims to call, if any. This node cannot
+    /// verify the claim, so a service may use it to deny access, but never to grant access.
     #[must_use]
     pub fn on_behalf_of(&self) -> Option<&Caller> {
         self.scope.guest.as_ref()
     }
 
-    /// When the caller stops waiting. `None` for one-way sends, and for calls in which the caller
-    /// sends a stream: such a caller waits as long as the stream goes on, unless it is itself a
-    /// handler whose call has a deadline.
+    /// Returns the time at which the caller stops waiting. `None` for one-way sends, and for calls in which
+    /// the caller sends a stream: such a caller waits as long as the stream continues, unless it is itself a
+    /// handler with a deadline.
     #[must_use]
     pub const fn deadline(&self) -> Option<Instant> {
         self.conditions.deadline
     }
 
-    /// How long the caller still waits: `None` if there is no [`deadline`](Self::deadline), zero
-    /// once the deadline has passed.
+    /// Returns the time left until the [`deadline`](Self::deadline): `None` if there is no deadline, zero
+    /// once it has passed.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
         self.conditions.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Whether the caller has cancelled the call. A `&self` handler is dropped then. A `&mut self`
-    /// handler continues, and can check this to stop early.
+    /// Returns whether the caller has cancelled the call. On cancellation, a `&self` handler is dropped. A
+    /// `&mut self` handler continues, and can check this to stop early.
     #[must_use]
     #[inline]
     pub fn is_cancelled(&self) -> bool {
@@ -213,16 +212,17 @@ impl Context {
         self.conditions.cancelled().await;
     }
 
-    /// Whether the node drains: it shuts down gracefully, takes no new calls, and lets running
-    /// calls and their streams finish for up to [`drain_timeout`](crate::Config::drain_timeout).
+    /// Returns whether the node is draining. A draining node is shutting down gracefully: it accepts no new
+    /// calls, and lets running calls and their streams finish for up to
+    /// [`drain_timeout`](crate::Config::drain_timeout).
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.scope.core.host.drain().has_begun()
     }
 
-    /// Resolves when the node begins to drain. Use it to end streams that would otherwise go on for
-    /// ever: the node waits for open streams, and cuts them when the drain timeout has passed. The
-    /// future borrows nothing, so it can be moved to a task.
+    /// Resolves when the node starts to drain. Use it to finish streams that would otherwise never end: the
+    /// node waits for open streams, and aborts them after the drain timeout. The future borrows nothing, so
+    /// it can be moved to a task.
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -245,10 +245,9 @@ impl Context {
         async move { drain.begun().await }
     }
 
-    /// A stream for an answer without a natural end, such as news that the service keeps sending.
-    /// It is like [`stream()`](crate::stream()), but it is complete when the node begins to
-    /// drain. Items that were sent by then still arrive. Sending later fails, as it does when the
-    /// receiver is gone.
+    /// Creates a stream for a response that has no natural end, such as a feed of updates. It is like
+    /// [`stream()`](crate::stream()), but completes when the node starts to drain. Items already sent are
+    /// still delivered. Later sends fail as if the receiver were gone.
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -270,29 +269,28 @@ impl Context {
         stream_until(capacity, self.scope.core.host.drain().beginning())
     }
 
-    /// The id of the trace that the call belongs to, as 32 hexadecimal digits: `qmesh trace ID`
-    /// shows it. `None` if the call is not traced. Write it into the log, to find the call behind a
-    /// line.
+    /// Returns the id of the call's trace as 32 hexadecimal digits, or `None` if the call is not traced.
+    /// `qmesh trace ID` shows the trace. Log the id to link a log line to its call.
     #[must_use]
     pub fn trace_id(&self) -> Option<String> {
         self.conditions.head.trace.id()
     }
 
-    /// The key that the call is for, or the key of the entity that serves it. Empty if there is none.
+    /// Returns the key of the call, or of the entity that serves it. Empty if there is no key.
     #[must_use]
     pub fn key(&self) -> &str {
         let key = self.conditions.head.labels.key().map(CallKey::text);
         key.or_else(|| Some(&self.scope.core.life.as_ref()?.key)).map_or("", |key| key)
     }
 
-    /// The fencing token of this life of an entity; 0 in a service without entities. It grows with each life of the
-    /// key, and differs between nodes.
+    /// Returns the fencing token of this entity activation, or 0 in a service without entities. It increases
+    /// with each activation of the key, and differs between nodes.
     ///
-    /// Write it to the store in the transaction that [loads](crate::Server::started) the state, and save only while the
-    /// store still has it. A life that has a successor then cannot write any more. Writing it only with each save is
-    /// not enough: the successor would overwrite what was saved after its load.
+    /// Write it to the store in the transaction that [loads](crate::Server::started) the state, and save only
+    /// while the store still has the same value. A superseded activation then cannot write. Writing the epoch
+    /// only on each save is not enough: the successor would overwrite anything saved after its load.
     ///
-    /// An entity that asks for its epoch while it starts is reloaded whenever it might have had a successor.
+    /// An entity that reads its epoch during activation is reloaded whenever it might have been superseded.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         let Some(life) = &self.scope.core.life else { return 0 };
@@ -300,23 +298,24 @@ impl Context {
         life.epoch
     }
 
-    /// Tells the node of an [epoch](Self::epoch) in the store, so that later lives get higher ones. Call it before a
-    /// load fails because the stored epoch is higher: otherwise a clock that was ahead would lock the key.
+    /// Reports an [epoch](Self::epoch) found in the store, so that later activations get higher epochs. Call
+    /// it before failing a load because the stored epoch is higher. Otherwise a clock that once ran ahead
+    /// would lock the key.
     pub fn observe_epoch(&self, stored: u64) {
         self.scope.core.host.observe_epoch(stored);
     }
 
-    /// Throws the state of this entity away, without its job at the [end](crate::Server::stopping). The next call makes
-    /// the entity anew, from what was saved. Call it when a handler could not save its change, for whichever reason.
-    /// Calls that run go on with the old state. No effect in a service without entities.
+    /// Discards this entity's state without running its [`stopping`](crate::Server::stopping) hook. The next
+    /// call reactivates the entity from its saved state. Call this when a handler fails to save a change for
+    /// any reason. Running calls continue with the old state. Has no effect in a service without entities.
     pub fn discard_entity(&self) {
         self.scope.core.discard();
     }
 
-    /// Says that `&self` methods may answer differently from now on, so that live queries and other
-    /// [watchers](crate::NodeRef::changes) read again. Call it after the change is made.
+    /// Signals that `&self` methods may now return different results, so that live queries and other
+    /// [watchers](crate::NodeRef::changes) read again. Call it after making the change.
     ///
-    /// A `&mut self` method needs no such call: its end says the same. Call this in a `&self` method
+    /// A `&mut self` method signals a change automatically when it finishes. Call this in a `&self` method
     /// that writes through a lock or to a database, and in a [job](crate::Server::every).
     pub fn changed(&self) {
         let core = &self.scope.core;
@@ -327,7 +326,8 @@ impl Context {
         }
     }
 
-    /// What a task or a thread keeps to say [`changed`](Self::changed) after the handler has ended.
+    /// Returns a handle with which a task or thread can signal [`changed`](Self::changed) after the handler
+    /// has finished.
     #[must_use]
     pub fn change_signal(&self) -> ChangeSignal {
         ChangeSignal(Arc::clone(&self.scope.core.changes))
@@ -339,8 +339,8 @@ impl Context {
         self.conditions.head.labels.metadata().map_or(Metadata::NONE, |metadata| metadata)
     }
 
-    /// Spawns a task that is dropped when the service stops or restarts. Calls of the task inherit
-    /// nothing from this call. Lines that the task logs name this call, as those of the handler do.
+    /// Spawns a task that is dropped when the service stops or restarts. The task's calls inherit nothing
+    /// from this call, but it logs within this call's span, like the handler.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         task::spawn_in(&self.scope.core.tasks, LogSpan::current().around(work));
     }
@@ -398,8 +398,8 @@ impl Conditions {
 }
 
 impl CallScope {
-    /// The failure of a call that the policies deny. Counts it, and reports an event at a limited
-    /// rate.
+    /// Returns the failure for a call that the policies deny. Also counts the call and emits a rate-limited
+    /// event.
     #[cold]
     pub(crate) fn refuse(&self, method: &str) -> Failure {
         self.core.host.counters().refused_call();
@@ -414,7 +414,8 @@ impl CallScope {
         Failure::not_executed(Reason::Refused, refusal)
     }
 
-    /// The failure of a one-way send whose arguments cannot be read. Logs it, since the sender gets no answer.
+    /// Returns the failure for a one-way send whose arguments cannot be decoded. Also logs it, because the
+    /// sender gets no response.
     #[cold]
     pub(super) fn unreadable_send<C: Contract>(&self, method: usize, error: &BadArguments) -> Failure {
         let (service, caller) = (&*self.core.name, self.caller.name());
@@ -422,7 +423,7 @@ impl CallScope {
         self.core.unreadable::<C>(method, error)
     }
 
-    /// Reports a call to telemetry that was refused before it reached the queue.
+    /// Reports to telemetry a call that was rejected before it reached the queue.
     #[cold]
     pub(crate) fn observe_refusal(
         &self,
@@ -434,7 +435,7 @@ impl CallScope {
         self.observe_refusal_since(Instant::now(), number, methods, trace, failure);
     }
 
-    /// Reports a call to telemetry that was refused after it had waited in the queue.
+    /// Reports to telemetry a call that was rejected after waiting in the queue.
     #[cold]
     pub(super) fn observe_refusal_since(
         &self,
@@ -452,7 +453,7 @@ impl CallScope {
         }
     }
 
-    /// A call of this scope as telemetry sees it.
+    /// Describes a call of this scope for telemetry.
     #[inline]
     pub(crate) fn queued_call<'a>(
         &'a self,
@@ -466,13 +467,13 @@ impl CallScope {
         QueuedCall { service, caller, guest, method: (number, method), trace, queued_at, weight }
     }
 
-    /// The answers that the caller has not read yet. None if the call did not come by a channel.
+    /// The responses that the caller has not read yet. `None` if the call did not arrive on a channel.
     #[inline]
     pub(crate) fn unread(&self) -> Option<&Unread> {
         self.replies.as_ref().map(|replies| &*replies.unread)
     }
 
-    /// Counts one-way sends that have ended.
+    /// Counts finished one-way sends.
     pub(crate) fn finish_one_way(&self, ended: OneWays) {
         if let Some(replies) = &self.replies {
             replies.finish_one_way(ended);
@@ -481,7 +482,7 @@ impl CallScope {
 }
 
 impl ServiceCore {
-    /// A number that identifies the service, or the entity, within this process as long as it lives.
+    /// A number that identifies the service or entity within this process while it exists.
     #[inline]
     pub(crate) fn address(&self) -> usize {
         self.life.as_ref().map_or_else(|| std::ptr::from_ref(self).addr(), |life| life.address)
@@ -493,14 +494,15 @@ impl ServiceCore {
         self.life.as_ref().map_or_else(|| std::ptr::from_ref(self).addr(), |life| life.service)
     }
 
-    /// The [address](Self::address) of the entity with this key. Other nodes learn it, so it is no pointer.
+    /// The [address](Self::address) of the entity with this key. It is sent to other nodes, so it is not a
+    /// pointer.
     pub(super) fn address_of(&self, key: &str) -> usize {
         let service = xxh3_64_with_seed(self.name.as_bytes(), xxh3_64(self.host.id().as_bytes()));
         let hash = xxh3_64_with_seed(key.as_bytes(), service);
         usize::try_from(hash & usize::MAX as u64).unwrap_or(usize::MAX)
     }
 
-    /// What the calls of a new life of an entity share.
+    /// Creates the shared state for a new activation of an entity.
     pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
         let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
         let (key, service) = (Arc::clone(key), self.service_address());
@@ -526,25 +528,25 @@ impl ServiceCore {
         }
     }
 
-    /// The key of the entity, if the service is one.
+    /// The entity's key, if this is an entity.
     pub(crate) fn entity(&self) -> Option<&Arc<str>> {
         self.life.as_ref().map(|life| &life.key)
     }
 
-    /// Throws the state of the entity away before its next call or job.
+    /// Discards the entity's state before its next call or job.
     pub(super) fn discard(&self) {
         if let Some(life) = &self.life {
             life.is_discarded.store(true, Release);
         }
     }
 
-    /// Whether the service is an entity whose state is to be thrown away.
+    /// Whether this is an entity whose state is marked to be discarded.
     #[inline]
     pub(super) fn is_discarded(&self) -> bool {
         self.life.as_ref().is_some_and(|life| life.is_discarded.load(Acquire))
     }
 
-    /// Marks a `&mut self` call as the one that all others wait for, until the guard is dropped.
+    /// Marks a `&mut self` call as blocking all other calls, until the guard is dropped.
     pub(crate) fn block(&self, method: &'static str, runs: bool) -> BlockingGuard<'_> {
         *self.blocking_call.lock() = Some(BlockingCall { method, since: Instant::now(), runs });
         BlockingGuard(self)

@@ -22,29 +22,28 @@ use crate::{
 pub trait Contract: fmt::Debug + Send + Sync + 'static {
     /// The name of the service, for example `chat.Chat`.
     const NAME: &'static str;
-    /// The methods, in the order of the trait. A method's number is its place here.
+    /// The methods, in trait order. A method's number is its index here.
     const METHODS: &'static [Method];
-    /// The `.proto` files, if the contract was made from some.
+    /// The `.proto` files that the contract was generated from, if any.
     const PROTOBUF: Option<ProtobufFiles> = None;
-    /// A call: the method, its arguments, and where the answer goes. One-way methods have no
-    /// answer.
+    /// A call: the method, its arguments, and the reply handle. One-way methods have no reply handle.
     type Call: Send + 'static;
 
     /// The doc comments and the types.
     fn outline() -> Outline;
 
-    /// Set for services without a Rust contract alone, whose calls are bytes.
+    /// Set only for raw services, which have no Rust contract and take calls as bytes.
     #[doc(hidden)]
     const FROM_RAW: Option<fn(QueuedRawCall) -> Self::Call> = None;
 
-    /// The method of a call, which has this number.
+    /// Returns the method of a call, given the method's number.
     #[doc(hidden)]
     #[inline]
     fn method_of(_call: &Self::Call, number: usize) -> Option<&'static Method> {
         Self::METHODS.get(number)
     }
 
-    /// The code of an error of one of the methods, if its type names one.
+    /// Returns the code of a method's error, if its type provides one.
     #[doc(hidden)]
     fn error_code(_error: &dyn Any) -> Option<Code> {
         None
@@ -79,7 +78,7 @@ pub trait Contract: fmt::Debug + Send + Sync + 'static {
         ports: &mut Ports,
     ) -> Result<Self::Call, BadArguments>;
 
-    /// Answers a call with a failure, because it will not run. Does nothing for a one-way send.
+    /// Rejects a call with `failure`, without running it. Does nothing for a one-way send.
     fn refuse(call: Self::Call, failure: Failure);
 }
 
@@ -87,8 +86,8 @@ pub trait Contract: fmt::Debug + Send + Sync + 'static {
 ///
 /// `#[qmesh::service]` implements this trait. Do not implement it by hand.
 pub trait Serve<S>: Contract {
-    /// How the state is held between calls: as it is, or as [`Unshared`](super::Unshared) if no
-    /// method takes `&self`.
+    /// How the state is held between calls: directly, or as [`Unshared`](super::Unshared) if no method takes
+    /// `&self`.
     type State: Holder<S>;
     /// Runs a call of a `&self` method.
     fn shared(service: &Self::State, cx: &Context, call: Self::Call) -> impl Future<Output = ()> + Send;
@@ -97,14 +96,14 @@ pub trait Serve<S>: Contract {
 }
 
 impl Description {
-    /// The description of a contract that this program was compiled with. For the trait `Cart`, write
+    /// Returns the description of a contract compiled into this program. For the trait `Cart`, write
     /// `Description::of::<CartContract>()`.
     #[must_use]
     pub fn of<C: Contract>() -> Self {
         Self::at::<C>(Level::Outermost)
     }
 
-    /// The description of a contract as a part of another description, which has references to it.
+    /// Describes a contract for nesting in another description that references it.
     pub(crate) fn nested<C: Contract>() -> Self {
         Self::at::<C>(Level::Nested)
     }

@@ -1,8 +1,8 @@
-//! The description and the methods of a service that has them from run time.
+//! The description and methods of a service that is defined at run time.
 
 use crate::{call::Method, description::Description};
 
-/// What a service without a Rust contract has in place of one.
+/// The run-time equivalent of a Rust contract.
 #[derive(Debug)]
 pub(crate) struct Described {
     pub(crate) description: Description,

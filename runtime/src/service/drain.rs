@@ -1,6 +1,6 @@
-//! The drain of a node: the part of a graceful shutdown in which running calls and open streams may
-//! finish. This file knows who has to learn that the drain begins, which streams it waits for, and
-//! when the remaining streams are cut.
+//! The drain of a node: the phase of a graceful shutdown in which running calls and open streams may finish.
+//! This module signals the start of the drain, tracks the streams that it waits for, and aborts any that
+//! remain.
 
 use std::{
     borrow::Cow,
@@ -17,26 +17,26 @@ use tokio::time::{Duration, Instant};
 
 use crate::call::{Caller, Cancel, Failure, Reason};
 
-/// After this time without an item, the drain no longer waits for a stream that the node's own
-/// program started: the program does something else, and may itself wait for the drain.
+/// If a stream opened by the node's own program transfers no item for this long, the drain stops waiting for
+/// it. The program is busy with something else, and may itself be waiting for the drain.
 const STILL_MAX: Duration = Duration::from_millis(500);
 
-/// The drain of a node, from its announcement until the remaining streams are cut.
+/// The drain of a node, from its announcement until the remaining streams are aborted.
 #[derive(Debug)]
 pub(crate) struct Drain {
     node: String,
     begun: Arc<Cancel>,
     streams_cut: Cancel,
-    /// How many calls the drain waits for: calls with streams, and calls in the layers of a
-    /// service, that this node serves or relays for command lines.
+    /// The number of calls that the drain waits for: streaming calls and calls inside a service's layers,
+    /// which this node serves or relays for CLI clients.
     served: AtomicUsize,
-    /// The calls with streams among them, for reports to people.
+    /// The streaming calls among `served`, for human-readable reports.
     streams: Mutex<Slab<ServedStream>>,
-    /// How many calls with streams this node makes to other nodes.
+    /// The number of outgoing streaming calls to other nodes.
     own: AtomicUsize,
-    /// When one of the `own` streams last made progress since the drain began.
+    /// When one of the `own` streams last made progress during the drain.
     own_moved: Mutex<Option<Instant>>,
-    /// How many pieces of the program's work beside the node the drain waits for.
+    /// The number of application tasks outside the node that the drain waits for.
     work: AtomicUsize,
 }
 
@@ -52,19 +52,19 @@ pub(crate) struct ServedStream {
 #[derive(Debug)]
 pub(crate) struct DrainedCall {
     drain: Arc<Drain>,
-    /// The place in [`Drain::streams`], if the call has streams.
+    /// The index in [`Drain::streams`], if the call has streams.
     stream: Option<usize>,
 }
 
-/// Work of the program that the drain waits for until this value is dropped.
+/// Application work that the drain waits for until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct DrainedWork(Arc<Drain>);
 
-/// Counts a call with streams that the node makes itself.
+/// Counts an outgoing streaming call.
 struct OwnStream<'a>(&'a Drain);
 
 impl Drain {
-    /// The drain of the node with that name. It has not begun.
+    /// Creates the drain state of the named node. The drain has not started.
     pub(crate) fn new(node: &str) -> Self {
         Self {
             node: node.to_owned(),
@@ -104,7 +104,7 @@ impl Drain {
         DrainedCall { drain: Arc::clone(self), stream }
     }
 
-    /// The open streams by method and caller, for people: `1 stream of shop.Orders/sales of
+    /// The open streams by method and caller, in human-readable form: `1 stream of shop.Orders/sales of
     /// gateway`.
     pub(crate) fn streams(&self) -> Vec<String> {
         let mut counts = BTreeMap::new();
@@ -114,13 +114,13 @@ impl Drain {
         counts.into_iter().map(|(which, count)| format!("{} of {which}", counted(count, "stream"))).collect()
     }
 
-    /// Runs a call with streams that this node makes itself, and notes when it makes progress.
+    /// Runs an outgoing streaming call, and records when it makes progress.
     pub(crate) async fn watch<T>(&self, call: impl Future<Output = T>) -> T {
         self.own.fetch_add(1, Relaxed);
         let _own = OwnStream(self);
         let mut call = std::pin::pin!(call);
         std::future::poll_fn(|cx| {
-            // The call is only polled when an item arrives, leaves, or finds room.
+            // The call is only polled when an item is received or sent, or buffer space frees up.
             if self.has_begun() {
                 *self.own_moved.lock() = Some(Instant::now());
             }
@@ -129,13 +129,13 @@ impl Drain {
         .await
     }
 
-    /// Makes the drain wait for work of the program until the returned value is dropped.
+    /// Makes the drain wait for application work until the returned value is dropped.
     pub(crate) fn track_work(self: &Arc<Self>) -> DrainedWork {
         self.work.fetch_add(1, Relaxed);
         DrainedWork(Arc::clone(self))
     }
 
-    /// Whether the drain has to wait for work of the program.
+    /// Whether the drain has to wait for application work.
     pub(crate) fn waits_for_work(&self) -> bool {
         self.work.load(Relaxed) > 0
     }
@@ -153,7 +153,7 @@ impl Drain {
         self.served.load(Relaxed) > 0
     }
 
-    /// Cuts the streams that this node still serves or relays.
+    /// Aborts the streams that this node still serves or relays.
     pub(crate) fn cut(&self) {
         self.streams_cut.cancel();
     }
@@ -165,7 +165,7 @@ pub(crate) fn counted(count: usize, one: &str) -> String {
 }
 
 impl DrainedCall {
-    /// Resolves when the streams are cut, with the reason for their other ends. Cancel safe.
+    /// Resolves when the streams are aborted, with the failure for their other ends. Cancel safe.
     pub(crate) async fn cut(&self) -> Failure {
         self.drain.streams_cut.cancelled().await;
         let detail = format!("{} drains, and its time limit for open streams has passed", self.drain.node);
@@ -186,7 +186,7 @@ impl Drop for DrainedCall {
 
 #[cfg(feature = "run")]
 impl DrainedWork {
-    /// Resolves when the drain waits no longer. Cancel safe.
+    /// Resolves when the drain stops waiting. Cancel safe.
     pub(crate) async fn cut(&self) {
         self.0.streams_cut.cancelled().await;
     }

@@ -1,7 +1,7 @@
-//! A run of small one-way sends that waits in a service's queue as it has arrived.
+//! A run of consecutive small one-way sends, queued without being decoded.
 //!
-//! The actor decodes each send just before its handler begins. That saves an envelope for each send, and most of
-//! the copies of its arguments.
+//! The actor decodes each send just before its handler starts. This saves an envelope per send, and most
+//! copies of the arguments.
 
 use std::time::Duration;
 
@@ -18,37 +18,38 @@ use crate::{
     },
 };
 
-/// Fewer sends are decoded by their channel, which needs no allocation for them.
+/// Minimum length of a run. The channel decodes shorter runs itself, which needs no allocation.
 const RUN_MIN: usize = 8;
 /// Maximum small one-way sends in a run, which an actor takes as one message if the service is quick and has
 /// capacity. The rest follow in the next message.
 const RUN_MAX: usize = 256;
-/// After this time the actor puts the rest of a long run back, so that slow handlers delay neither the
-/// actor's other messages nor the release of slots. The time is checked at least every 64 sends.
+/// After this time the actor requeues the rest of a long run, so that slow handlers delay neither the actor's
+/// other messages nor the release of slots. The time is checked at least every 64 sends.
 pub(super) const RUN_TIME_MAX: Duration = Duration::from_micros(100);
-/// The bytes in front of the arguments: the frame's header, and one for the method and the usual head.
+/// The number of bytes before the arguments: the frame header, plus one byte for the method and the default
+/// head.
 const PREFIX_BYTES: usize = HEADER_BYTES + 1;
 
-/// Sends of one method with the usual head, one after the other, each with a payload of less than 256 bytes. Larger
-/// arguments are decoded by their channel, while the actor works.
+/// Consecutive sends to one method, each with the default head and a payload under 256 bytes. The channel
+/// decodes larger arguments itself, in parallel with the actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SendRun {
-    /// The caller's number of the method.
+    /// The method index in the caller's contract.
     pub(super) method: usize,
     pub(super) count: usize,
     /// The length of their frames.
     pub(super) bytes: usize,
 }
 
-/// The sends of a run that have not begun.
+/// The sends of a run that have not started.
 #[derive(Debug)]
 pub(crate) struct EncodedSends {
-    /// A copy, so that a few sends do not keep a whole read in memory.
+    /// A copy, so that a few sends do not keep a whole read buffer alive.
     frames: Box<[u8]>,
     /// Where the next frame begins.
     at: usize,
     left: usize,
-    /// The service's number of the method.
+    /// The method index in the service's contract.
     pub(super) method: usize,
     codec: Codec,
     allowance: Allowance,
@@ -56,17 +57,18 @@ pub(crate) struct EncodedSends {
 }
 
 impl SendRun {
-    /// How many sends a long run may have, for a queue of this capacity and a service of this recent speed.
+    /// The maximum length of a long run, given the queue's capacity and the service's recent speed.
     ///
-    /// A long run has more sends than a batch. It leaves room to queue the next runs while the actor works. It also has to be
-    /// quick, because the estimate of a call's wait does not count the run that the actor has in hand.
+    /// A long run has more sends than a batch. It must leave capacity to queue the next runs while the actor
+    /// works. It must also finish quickly, because the wait estimate ignores the run that the actor is
+    /// processing.
     pub(super) fn long_count_max(capacity: usize, free_slots: usize, nanos_per_call: u64) -> usize {
         let in_time = RUN_TIME_MAX.as_nanos() / u128::from(nanos_per_call.max(1));
         let in_time = usize::try_from(in_time).unwrap_or(usize::MAX);
         free_slots.min(capacity / 4).min(in_time).min(RUN_MAX)
     }
 
-    /// The run with which these complete frames begin, up to `count_max` sends.
+    /// Returns the run at the start of these complete frames, with at most `count_max` sends.
     pub(super) fn at_front_of(frames: &[u8], count_max: usize) -> Option<Self> {
         let first = *frames.get(HEADER_BYTES)?;
         let (mut count, mut bytes) = (0, 0);
@@ -86,7 +88,7 @@ impl SendRun {
 }
 
 impl EncodedSends {
-    /// The `run` at the front of `frames`, for the service's method of this number.
+    /// Copies `run` from the front of `frames`, for the service's method with the given index.
     pub(super) fn new(
         frames: &[u8],
         run: SendRun,
@@ -111,7 +113,8 @@ impl EncodedSends {
         self.left
     }
 
-    /// Takes the next send, which has to be there. `None` if its arguments cannot be read: it is refused then.
+    /// Takes the next send, which must exist. If its arguments cannot be decoded, rejects it and returns
+    /// `None`.
     #[inline(always)]
     pub(super) fn take<C: Contract>(&mut self, scope: &CallScope) -> Option<C::Call> {
         let (start, length) = (self.at, usize::from(self.frames[self.at + HEADER_BYTES - 1]));
@@ -133,7 +136,7 @@ impl EncodedSends {
         Conditions::one_way(Head::new(self.allowance, Labels::NONE))
     }
 
-    /// Counts all sends that are left as refused.
+    /// Counts all remaining sends as rejected.
     pub(super) fn refuse<C: Contract>(&self, scope: &CallScope, failure: &Failure) {
         self.count_refused::<C>(self.left, scope, failure);
     }

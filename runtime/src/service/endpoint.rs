@@ -1,4 +1,4 @@
-//! A service on this node, as its callers reach it.
+//! The endpoint through which callers reach a service on this node.
 
 use std::{
     any::Any,
@@ -43,21 +43,21 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn methods(&self) -> &'static [Method];
     /// The contract, under the name that the service has on this node.
     fn description(&self) -> Description;
-    /// Whether the service has no Rust contract, so that typed clients of this node, too, call it with bytes.
+    /// Whether the service has no Rust contract, so that even local typed clients call it with encoded bytes.
     fn is_raw(&self) -> bool;
-    /// What tells watchers that the state has changed.
+    /// The revision that notifies watchers of state changes.
     fn revision(&self) -> &Arc<Revision>;
-    /// The codecs that the service speaks.
+    /// The codecs that the service supports.
     fn codecs(&self) -> &[Codec];
-    /// Whether the service takes calls: not before its warm-up has ended.
+    /// Whether the service accepts calls, which requires its warm-up to have finished.
     fn is_ready(&self) -> bool;
-    /// Whether the service refuses all calls, because it failed too often or its node stops.
+    /// Whether the service rejects all calls, because it failed too often or its node is stopping.
     fn is_closed(&self) -> bool;
     /// How many calls hold a slot.
     fn depth(&self) -> usize;
     /// How long the oldest call has waited.
     fn oldest_wait(&self, now: Instant) -> Duration;
-    /// The `&mut self` call for which all other calls wait, if there is one.
+    /// The `&mut self` call that is blocking all other calls, if any.
     fn blocking_call(&self) -> Option<BlockingCall>;
     /// How many calls can hold a slot.
     fn capacity(&self) -> usize;
@@ -66,13 +66,13 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The caller broke the protocol.
     fn serve(self: Arc<Self>, channel: ServedChannel) -> BoxFuture<'static, Result<(), FrameError>>;
-    /// Asks the policies what these callers may call on a new channel. `methods` are the numbers of
-    /// the service's methods, by the method numbers of the callers.
+    /// Evaluates the policies for the callers of a new channel. `methods` maps the callers' method numbers to
+    /// the service's.
     fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights;
-    /// Asks the policies again about all open channels, and about the calls of this node.
+    /// Re-evaluates the policies for all open channels, and for this node's own calls.
     fn reauthorize(&self);
-    /// Makes one call without a channel, for this node or for `delegated_caller`, a command line. A one-way
-    /// send is answered when it is queued.
+    /// Makes one call without a channel, for this node or for the CLI client `delegated_caller`. A one-way
+    /// send completes when it is queued.
     ///
     /// # Errors
     /// The call was not queued.
@@ -84,7 +84,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
         arguments: &'a [u8],
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>>;
-    /// Makes one call with streams without a channel, for this node or for a guest.
+    /// Makes one streaming call without a channel, for this node or for a CLI client.
     ///
     /// # Errors
     /// The call was not queued.
@@ -95,19 +95,20 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<LocalStreams, Failure>>;
     /// The entities; none if the service has one state for all calls.
     fn entities(&self) -> Option<&Arc<Activations>>;
-    /// Lets a key go to another instance, after the last call for it. Resolves to whether this
-    /// instance holds no foreign key at all.
+    /// Releases a key to another instance after the last call for it. Resolves to whether this instance holds
+    /// no keys that other instances own.
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool>;
-    /// Which keys of another instance have had entities here. `was_absent`: that instance may have had some of this one.
+    /// Lists the keys of `asker` whose entities were activated here. `was_absent` means that `asker` may also
+    /// have activated entities for this instance's keys.
     fn takeovers(self: Arc<Self>, asker: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers>;
-    /// Runs the last job of the service, if it has one. No call runs afterwards.
+    /// Runs the service's `stopping` hook, if any. No call runs afterwards.
     fn finish(&self) -> BoxFuture<'static, ()>;
-    /// Refuses all waiting and all later calls. Running handlers go on.
+    /// Rejects all queued and future calls. Running handlers continue.
     fn close(&self, why: &str);
     /// As [`close`](Self::close), and drops the running handlers.
     fn end(&self, why: &str);
-    /// Ends the service alone: refuses all waiting and all later calls with `failure`, and tells the callers that have
-    /// channels. Running handlers go on.
+    /// Stops only this service: rejects all queued and future calls with `failure`, and notifies callers with
+    /// open channels. Running handlers continue.
     fn revoke(&self, failure: Failure);
     /// Drops the running handlers of a service that is closed.
     fn end_handlers(&self);
@@ -120,13 +121,13 @@ pub(crate) struct LocalEndpoint<C: Contract> {
     pub(crate) core: Arc<ServiceCore>,
     /// The scope of calls that this node makes itself.
     own_scope: Arc<CallScope>,
-    /// What this node may call itself.
+    /// The permissions of this node's own calls.
     own_rights: Arc<ChannelRights>,
-    /// What others may call on their open channels.
+    /// The permissions of other callers on their open channels.
     channels: Arc<OpenChannels>,
     /// The `tower` layers in front of the queue.
     layers: Option<Arc<Layers>>,
-    /// The entities, if the service has some.
+    /// The entities, if the service has any.
     entities: Option<Arc<Activations>>,
     codecs: Vec<Codec>,
 }
@@ -161,7 +162,7 @@ impl<C: Contract> LocalEndpoint<C> {
         }
     }
 
-    /// Adds the list of entities, which their keeper writes.
+    /// Attaches the entity list, which the entity manager maintains.
     pub(crate) fn with_entities(self, lives: Arc<Activations>) -> Self {
         Self { entities: Some(lives), ..self }
     }
@@ -170,8 +171,8 @@ impl<C: Contract> LocalEndpoint<C> {
         self.layers.is_some()
     }
 
-    /// Queues a call that has its slot, or passes it to the layers. The returned future waits for
-    /// the answer, and cancels the call when it is dropped.
+    /// Queues a call that holds a slot, or passes it to the layers. The returned future waits for the
+    /// response, and cancels the call when dropped.
     pub(crate) fn run<T: LayeredAnswer>(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
@@ -194,8 +195,7 @@ impl<C: Contract> LocalEndpoint<C> {
     /// As [`run`](Self::run), for a call that this node makes itself.
     ///
     /// # Errors
-    /// A policy denies the call, or the calling handler would wait for itself. The slot is given
-    /// back.
+    /// A policy denies the call, or the calling handler would deadlock. The slot is released.
     pub(crate) fn run_own<T: LayeredAnswer>(
         self: &Arc<Self>,
         envelope: Envelope<C>,
@@ -209,7 +209,7 @@ impl<C: Contract> LocalEndpoint<C> {
         Ok(self.run(&self.own_scope, envelope, answer, now))
     }
 
-    /// What ends a call with streams that this node makes itself, when the policies forbid the call.
+    /// Returns the signal that aborts a local streaming call if the policies revoke its permission.
     pub(crate) fn own_withdrawal(&self, method: usize) -> Withdrawal {
         Withdrawal::new(&self.own_scope, &self.own_rights, method, self.core.method_name::<C>(method))
     }
@@ -221,8 +221,8 @@ impl<C: Contract> LocalEndpoint<C> {
         Withdrawal::new(scope, &rights, method, self.core.method_name::<C>(method))
     }
 
-    /// Queues a one-way send that has its slot, or passes it to the layers. Returns `None` if it is
-    /// queued: there is nothing to wait for.
+    /// Queues a one-way send that holds a slot, or passes it to the layers. Returns `None` if it was queued,
+    /// because there is nothing to wait for.
     pub(crate) fn send(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
@@ -239,7 +239,7 @@ impl<C: Contract> LocalEndpoint<C> {
     /// As [`send`](Self::send), for a one-way send that this node makes itself.
     ///
     /// # Errors
-    /// A policy denies the send. The slot is given back.
+    /// A policy denies the send. The slot is released.
     pub(crate) fn send_own(
         self: &Arc<Self>,
         envelope: Envelope<C>,
@@ -249,8 +249,8 @@ impl<C: Contract> LocalEndpoint<C> {
         Ok(self.send(&self.own_scope, envelope, now))
     }
 
-    /// Queues a call and returns `answer`, or passes the call to the layers. The layered future is
-    /// boxed: it is large, and would make the future of every call as large.
+    /// Queues a call and returns `answer`, or passes the call to the layers. The layered future is boxed
+    /// because it is large, and would otherwise inflate the future of every call.
     fn push<T: LayeredAnswer, F>(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
@@ -269,7 +269,7 @@ impl<C: Contract> LocalEndpoint<C> {
         Either::Left(layered::call(layers, inbox, Arc::clone(scope), envelope, answer))
     }
 
-    /// An error if a policy denies this node the method.
+    /// Fails if a policy denies this node the method.
     #[inline]
     fn check_own_policy(&self, method: usize) -> Result<(), Failure> {
         if self.own_rights.method(method).is_some_and(|method| method.is_allowed) {
@@ -278,9 +278,9 @@ impl<C: Contract> LocalEndpoint<C> {
         Err(self.own_scope.refuse(self.core.method_name::<C>(method)))
     }
 
-    /// An error if the calling handler belongs to this service and the call could not begin before
-    /// that handler ends, because one of the two takes `&mut self`. With layers nothing is known:
-    /// they may answer the call by themselves.
+    /// Fails if the calling handler belongs to this service and would deadlock, because either it or the
+    /// called method takes `&mut self`. Skipped for a service with layers, which may answer the call
+    /// themselves.
     #[inline]
     fn check_deadlock(&self, method: usize, key: Option<&CallKey>) -> Result<(), Failure> {
         let Some(handler) = inherited::handler() else { return Ok(()) };
@@ -311,7 +311,7 @@ impl<C: Contract> LocalEndpoint<C> {
         failure
     }
 
-    /// Tells the caller of an open channel which one-way methods it may not use now.
+    /// Notifies the caller of an open channel of the one-way methods that it may not use now.
     pub(super) fn send_news(&self, rights: &Rights) {
         if let Some(replies) = rights.news()
             && self.core.methods::<C>().iter().any(|method| method.one_way)
@@ -323,7 +323,7 @@ impl<C: Contract> LocalEndpoint<C> {
     /// The scope of a call without a channel.
     ///
     /// # Errors
-    /// A policy denies the call, or the calling handler would wait for itself.
+    /// A policy denies the call, or the calling handler would deadlock.
     pub(super) fn scope_of_single(
         &self,
         guest: Option<&Caller>,
@@ -346,7 +346,7 @@ impl<C: Contract> LocalEndpoint<C> {
     }
 }
 
-/// The failure of a handler's call to its own service that could never begin.
+/// The failure of a handler's call to its own service that would deadlock.
 #[cold]
 fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) -> Failure {
     let detail = format!(
@@ -452,7 +452,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     fn finish(&self) -> BoxFuture<'static, ()> {
         let (stopped, is_stopped) = oneshot::channel();
         if self.core.has_last_job && !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
-            // It has not started yet. From now on nobody would save what its calls change.
+            // The service has not started yet. From now on, changes made by its calls would never be saved.
             self.close(&format!("{} has stopped", self.core.host.name()));
         }
         // Resolves at once if there is nothing to do: the sender is dropped.
@@ -508,7 +508,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
             let unreadable = |error: BadArguments| self.core.unreadable::<C>(method, &error);
             if is_one_way::<C>(&self.core, method) {
                 let call = self.core.decode_one_way::<C>(method, codec, arguments).map_err(unreadable)?;
-                // As every one-way send, it may wait for a slot until its deadline.
+                // Like every one-way send, it may wait for a slot until its deadline.
                 let admitted = timeout_at(deadline, self.inbox.admit_patiently()).await;
                 admitted.map_err(|_late| one_way_timed_out())??;
                 let envelope = Envelope::new(call, method, Conditions::one_way(conditions.head));

@@ -1,9 +1,9 @@
-//! A service with one entity for each key: an actor with a state and a queue of its own, made by the
+//! Services with one entity per key. An entity is an actor with its own state and queue, activated by the
 //! first call for its key.
 //!
-//! The *keeper* owns the list of entities. It takes the calls from the queue of the service, and puts
-//! each into the queue of its entity. Nobody else adds calls there, and nobody else decides that an
-//! entity ends. So each call either reaches an entity before that ends, or waits for its next life.
+//! The *entity manager* owns the list of entities. It moves each call from the service's queue to the queue
+//! of its entity. Only the manager adds calls there, and only the manager passivates entities. Each call
+//! therefore either reaches an entity before it stops, or waits for the next activation.
 //!
 //! ```text
 //!            the first call           its key is free here
@@ -16,8 +16,8 @@
 //!                                         calls wait
 //! ```
 //!
-//! An entity whose last job fails lives on, and runs the job again later (`endings.rs`). One that may have lived
-//! elsewhere meanwhile ends its life, and claims its key again (`manager/reloads.rs`).
+//! An entity whose `stopping` hook fails stays active, and retries the hook later (`endings.rs`). An entity
+//! that may also have been active on another instance stops, and claims its key again (`manager/reloads.rs`).
 
 mod absences;
 mod activation;
@@ -56,23 +56,23 @@ use crate::{
 /// The settings of a service with entities.
 #[derive(Clone, Debug)]
 pub(crate) struct EntitySettings {
-    /// How many calls may wait at one entity.
+    /// Maximum queued calls per entity.
     pub(crate) queue: usize,
-    /// Without a policy of the program, no failure locks a key.
+    /// Unless the program sets a policy, failures never lock a key.
     pub(crate) restart: Option<RestartPolicy>,
-    /// After this time without a call, an entity is put away.
+    /// An entity is passivated after this time without a call.
     pub(crate) idle_timeout: Duration,
-    /// How many entities may live on a node.
+    /// Maximum active entities per node.
     pub(crate) entities_max: usize,
 }
 
-/// How the state of an entity is made, and the jobs that run on it.
+/// The factory and the lifecycle jobs of an entity's state.
 pub(crate) struct Making<S> {
     pub(crate) factory: Factory<S>,
     pub(crate) lifecycle: Lifecycle<S>,
 }
 
-/// What a service gives the keeper of its entities.
+/// The parts of a service that its entity manager needs.
 pub(crate) struct ManagerParts<C: Contract, S> {
     pub(crate) core: Arc<ServiceCore>,
     /// The queue of the service.
@@ -80,47 +80,48 @@ pub(crate) struct ManagerParts<C: Contract, S> {
     pub(crate) making: Arc<Making<S>>,
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<Hook>,
-    /// The entities as others see them.
+    /// The shared view of the entities.
     pub(crate) lives: Arc<Activations>,
 }
 
-/// What happens to an entity.
+/// An entity lifecycle event.
 #[derive(Debug)]
 enum Event {
-    /// The other instances have let its key go, or it belongs to one of them.
+    /// The claim finished: the other instances released the key, or one of them owns it.
     Claimed(Arc<str>, Result<HeldKey, Failure>),
-    /// It takes calls.
+    /// The entity is ready for calls.
     Started(Arc<str>),
-    /// Another instance has answered the question of this number.
+    /// Another instance replied to the query with this number.
     Answered { node: NodeId, number: u64, takeovers: Option<Takeovers> },
-    /// Its life has ended: in order, or by a failure.
+    /// The activation stopped, gracefully or with an error.
     Ended(Arc<str>, Result<(), String>),
-    /// It was to end, and lives on: calls use it, or its last job has failed for this reason.
+    /// The entity did not stop as requested: calls are using it, or its `stopping` hook failed with this
+    /// error.
     LivesOn(Arc<str>, Option<String>),
-    /// Its pause after a failure is over.
+    /// The entity's backoff after a failure has elapsed.
     Rested(Arc<str>),
 }
 
-/// Where the keeper learns that there are calls, that the last call of an entity has ended, or that the
-/// node stops.
+/// Signals to the entity manager that calls are queued, an entity's last call has finished, or the node is
+/// stopping.
 #[derive(Debug, Default)]
 struct Desk {
     called: Notify,
     gate: Gate,
-    /// Entities that are to end, and whose last calls have ended.
+    /// Entities waiting to stop whose last calls have finished.
     unused: Mutex<Vec<Arc<str>>>,
-    /// Told when the last entity has ended, since the node stops.
+    /// Notified when the last entity has stopped during shutdown.
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl<S> Making<S> {
-    /// Whether a new life may find state. If it cannot, a reload would only lose the state in memory.
+    /// Whether a new activation can load saved state. If not, a reload would only lose the state in memory.
     const fn has_store(&self) -> bool {
         self.lifecycle.started.is_some() || self.lifecycle.stopping.is_some()
     }
 }
 
-/// Warms the service up, and keeps its entities until the node ends.
+/// Warms up the service, and manages its entities until the node stops.
 pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>>) -> Work {
     Box::pin(async move {
         let core = Arc::clone(&parts.core);
@@ -129,7 +130,7 @@ pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>
             let warmed = warm_up.run(WarmUp { host: Arc::clone(&core.host) }).await;
             warmed.map_err(|why| format!("its warm-up failed: {why}"))?;
         }
-        // Until then, other instances keep the keys that this one will own.
+        // Until then, other instances keep the keys that this instance will own.
         core.keys().wait_for_mesh().await;
         let desk = Arc::<Desk>::default();
         let recipient: Arc<dyn Recipient> = Arc::<Desk>::clone(&desk);

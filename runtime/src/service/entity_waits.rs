@@ -1,4 +1,4 @@
-//! Which entities wait for the entities of this node: the node's part of the wait-for graph.
+//! This node's part of the wait-for graph: the entities that are waiting for local entities.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,8 @@ use crate::{
 /// last until a deadline expires.
 const LISTED_MAX: usize = 256;
 
-/// The calls of entities that wait or run at entities of this node. Each has a slot of its service.
+/// The calls from entities that are queued or running at this node's entities. Each holds a slot of its
+/// service.
 #[derive(Debug, Default)]
 pub(crate) struct EntityWaits {
     calls: Mutex<BTreeMap<WaitId, Wait>>,
@@ -51,7 +52,7 @@ pub(super) struct Wait {
 /// The entity at which a call waits or runs.
 pub(super) trait CalledEntity: fmt::Debug + Send + Sync {
     fn key(&self) -> &str;
-    /// How many calls wait or run there, whoever made them.
+    /// The number of calls queued or running at the entity, from any caller.
     fn calls(&self) -> usize;
 }
 
@@ -77,7 +78,7 @@ impl EntityWaits {
         }
     }
 
-    /// The last job on this node that waits for the entity with this address, if one does.
+    /// The local `stopping` hook that is waiting for the entity with this address, if any.
     pub(super) fn last_job_at(&self, called: u64) -> Option<Arc<LastJob>> {
         self.at(called).into_iter().find_map(|wait| wait.waiter.last_job)
     }
@@ -95,7 +96,7 @@ impl EntityWaits {
 }
 
 impl Wait {
-    /// The called entity, for people.
+    /// The human-readable name of the called entity.
     pub(super) fn name(&self) -> String {
         format!("{} `{}`", self.service, self.called.key())
     }
@@ -115,7 +116,7 @@ impl Wait {
 impl Drop for ListedWait {
     fn drop(&mut self) {
         let wait = self.waits.calls.lock().remove(&self.id);
-        // Outside of the lock: this may let a key go.
+        // Dropped outside the lock, because this may release a key.
         drop(wait);
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     wire::items::{self, Incoming, Outgoing, verbatim},
 };
 
-/// How values of `T` are written and read.
+/// The functions that encode and decode values of `T`.
 pub struct Form<T: 'static>(&'static FormTable<T>);
 
 /// Encodes a value into a shared buffer, and passes the bytes to a function.
@@ -28,11 +28,10 @@ struct FormTable<T> {
     read: fn(Codec, &[u8]) -> Result<T, BadArguments>,
 }
 
-/// How streams of `T` are written and read.
+/// The functions that encode and decode streams of `T`.
 pub struct StreamForm<T: 'static>(&'static StreamTable<T>);
 
-/// Both ends of a stream whose items arrive as bytes: where the bytes go, and where the values come
-/// out.
+/// Both ends of a stream whose items arrive as bytes: the byte input, and the receiver of decoded values.
 type StreamEnds<T> = (Incoming, Receiver<T>);
 
 struct StreamTable<T> {
@@ -69,7 +68,7 @@ pub const fn stream_form<T: Serialize + DeserializeOwned + Send + 'static>() -> 
 }
 
 impl Form<Bytes> {
-    /// The form of a value that is in the codec of the call already.
+    /// The form of a value that is already encoded in the call's codec.
     pub(crate) const VERBATIM: Self = Self(&FormTable {
         write: |_codec, value, use_it| {
             use_it(value);
@@ -105,14 +104,14 @@ impl<T: 'static> Form<T> {
     /// Decodes a value.
     ///
     /// # Errors
-    /// The bytes are no value of the type.
+    /// The bytes are not a valid value of the type.
     pub(crate) fn read(self, codec: Codec, bytes: &[u8]) -> Result<T, BadArguments> {
         (self.0.read)(codec, bytes)
     }
 }
 
 impl StreamForm<Bytes> {
-    /// The form of items that are in the codec of the call already.
+    /// The form of items that are already encoded in the call's codec.
     pub(crate) const VERBATIM: Self = Self(&StreamTable {
         outgoing: |items, _codec, limit| verbatim::outgoing(items, limit),
         incoming: |_codec, unreadable| verbatim::incoming(unreadable),

@@ -1,4 +1,4 @@
-//! What a service needs from the node that runs it.
+//! The interface that a service needs from its node.
 
 use std::{any::Any, fmt, sync::Arc};
 
@@ -10,24 +10,24 @@ use crate::{
     telemetry::{Telemetry, counters::Counters},
 };
 
-/// The node that runs a service. This room names only this trait, so that it does not depend on
+/// The node that runs a service. The `service` module uses only this trait, so that it does not depend on
 /// `node`.
 pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn name(&self) -> &str;
     /// The node as the caller of its own services.
     fn as_caller(&self) -> Caller;
-    /// The policies in front of every service of the node.
+    /// The policies that apply to every service of the node.
     fn policies(&self) -> &[Policy];
     fn events(&self) -> &Arc<EventLog>;
     fn counters(&self) -> &Counters;
     fn telemetry(&self) -> &Telemetry;
     fn shards(&self) -> &Shards;
     fn drain(&self) -> &Arc<Drain>;
-    /// Announces in the directory whether the service takes calls.
+    /// Announces in the directory whether the service accepts calls.
     ///
     /// # Errors
-    /// The directory cannot be changed. The service takes no calls.
+    /// The directory cannot be updated. The service accepts no calls.
     fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), String>;
-    /// The node itself, from which handlers make clients.
+    /// The node itself, from which handlers create clients.
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }

@@ -1,14 +1,13 @@
 //! The bounded queue in front of a service's actor.
 //!
-//! ractor's own queues have no bound. So calls wait here, and the actor gets one message that says
-//! "there is work", for which it takes one [`Batch`] of them. A call enters the queue only after it
-//! has taken one of the inbox's slots. The queue outlives the actor: a restart loses no call that
-//! has not begun.
+//! ractor's own queues are unbounded, so calls wait here instead. The actor gets a single "there is work"
+//! message, for which it takes one [`Batch`] of calls. A call enters the queue only after it has acquired one
+//! of the inbox's slots. The queue survives restarts, so a restart loses no call that has not started.
 //!
-//! **Overload.** If a full queue only held calls whose deadlines pass before their turn, the
-//! service would work without answering anybody. So the inbox estimates how long a new call would
-//! wait (the calls before it, times the recent cost of a call), and refuses a call at once if the
-//! wait would take most of the time that the call has.
+//! **Load shedding.** If a full queue held only calls that expire before their turn, the service would do
+//! work without delivering any response. The inbox therefore estimates a new call's wait as the number of
+//! calls ahead of it times the recent time per call. It rejects the call immediately if the wait would use
+//! most of its remaining time.
 
 mod abandoned;
 
@@ -42,16 +41,16 @@ use crate::{
     },
 };
 
-/// How many buffers of finished batches are kept for new batches while there is work.
+/// Maximum batch buffers kept for reuse while the service is busy.
 const SPARE_BUFFERS: usize = 16;
-/// A call is refused if it would wait in the queue for more than this share of its remaining time.
+/// A call is rejected if it would be queued for more than this fraction of its remaining time.
 const WAIT_SHARE_MAX: f32 = 0.75;
-/// Over how many batches the cost of a call is smoothed.
+/// The number of batches over which the time per call is averaged.
 const SMOOTHED_BATCHES: u64 = 64;
-/// While no slot is free, calls are refused once the oldest call in the queue has waited for longer
-/// than this. An estimated wait below this value refuses no call.
+/// While no slot is free, calls are rejected once the oldest queued call has waited longer than this. An
+/// estimated wait below this value never causes a rejection.
 pub(crate) const OLDEST_MAX: Duration = Duration::from_millis(100);
-/// At most one event about refused calls is reported in this time, with the number of refusals.
+/// Minimum interval between events about rejected calls. Each event includes the number of rejections.
 const OVERLOAD_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Inbox<C: Contract> {
@@ -62,7 +61,7 @@ pub(crate) struct Inbox<C: Contract> {
     capacity: usize,
     queue: Mutex<Queue<C>>,
     throughput: Throughput,
-    /// How long the calls that the actor took last had waited, in microseconds.
+    /// The queueing time of the most recently dequeued calls, in microseconds.
     pub(crate) age: Arc<AtomicU64>,
     events: Arc<EventLog>,
     refusal_log: RateLimit,
@@ -77,8 +76,8 @@ struct Throughput {
     nanos_per_call: AtomicU64,
 }
 
-/// The actor's recent work. Both values decay at the same rate, so that their quotient is a moving
-/// average over calls, and one long pause among many calls changes it little.
+/// The actor's recent work. Both values decay at the same rate, so their quotient is a moving average over
+/// calls, and one long stall among many calls has little effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct RecentWork {
     nanos: u64,
@@ -86,7 +85,7 @@ struct RecentWork {
     millicalls: u64,
 }
 
-/// The batch that the actor has in hand.
+/// The batch that the actor is processing.
 #[derive(Clone, Copy, Debug)]
 struct Taken {
     at: Instant,
@@ -95,15 +94,15 @@ struct Taken {
 
 struct Queue<C: Contract> {
     waiting: VecDeque<Batch<C>>,
-    /// None while the actor has nothing to do.
+    /// `None` while the actor is idle.
     taken: Option<Taken>,
     recent: RecentWork,
-    /// Buffers of finished batches, which new batches use again. Dropped when the service is idle.
+    /// Buffers of finished batches, for reuse. Dropped when the service is idle.
     spare: Vec<VecDeque<Envelope<C>>>,
-    /// When the calls that the actor has in hand were queued.
+    /// When the calls that the actor is processing were queued.
     in_hand_since: Option<Instant>,
     actor: Option<Mailbox>,
-    /// Whether the actor has a message that there is work, and has not found the queue empty since.
+    /// Whether the actor has been notified of work, and has not found the queue empty since.
     is_actor_notified: bool,
     /// Set between a panic and the restart: the next call ends the backoff.
     demand: Option<oneshot::Sender<()>>,
@@ -111,12 +110,12 @@ struct Queue<C: Contract> {
 }
 
 impl<C: Contract> Inbox<C> {
-    /// An inbox of the named service, with `capacity` slots. Refused calls are reported to `events`.
+    /// Creates the named service's inbox with `capacity` slots. Rejected calls are reported to `events`.
     pub(crate) fn new(name: Arc<str>, capacity: usize, events: Arc<EventLog>) -> Self {
         Self::with_slots(name, Arc::new(Semaphore::new(capacity)), capacity, events)
     }
 
-    /// The inbox of an entity. Its calls keep the slots that they have in this inbox.
+    /// Creates the inbox of an entity. Its calls keep the slots that they hold in this inbox.
     pub(super) fn of_entity(&self) -> Self {
         let (name, events) = (Arc::clone(&self.name), Arc::clone(&self.events));
         Self::with_slots(name, Arc::clone(&self.slots), self.capacity, events)
@@ -146,12 +145,12 @@ impl<C: Contract> Inbox<C> {
         }
     }
 
-    /// How many calls hold a slot: the waiting and the running ones.
+    /// The number of queued and running calls, each of which holds a slot.
     pub(crate) fn occupied(&self) -> usize {
         self.capacity.saturating_sub(self.slots.available_permits())
     }
 
-    /// How many one-way sends a long run may have now.
+    /// The current maximum length of a long run of one-way sends.
     pub(super) fn long_run_count_max(&self) -> usize {
         let nanos_per_call = self.throughput.nanos_per_call.load(Relaxed);
         SendRun::long_count_max(self.capacity, self.slots.available_permits(), nanos_per_call)
@@ -161,8 +160,8 @@ impl<C: Contract> Inbox<C> {
         self.capacity
     }
 
-    /// How long the oldest call has waited. Calls that the actor has in hand count as well, since
-    /// they wait for each other.
+    /// How long the oldest call has waited. This includes the batch that the actor is processing, whose calls
+    /// wait for each other.
     pub(crate) fn oldest_wait(&self, now: Instant) -> Duration {
         let queue = self.queue.lock();
         let oldest = queue.in_hand_since.or_else(|| queue.waiting.front().map(|batch| batch.queued_at));
@@ -186,8 +185,8 @@ impl<C: Contract> Inbox<C> {
         self.slots.try_acquire_many(count).map(tokio::sync::SemaphorePermit::forget).is_ok()
     }
 
-    /// Takes a slot for a call that arrived at `since`. Waits for a free slot until `deadline`, for
-    /// [`OLDEST_MAX`] at most, and not at all if calls in the queue have waited for longer already.
+    /// Acquires a slot for a call that arrived at `since`. Waits for a free slot until `deadline`, but no
+    /// longer than [`OLDEST_MAX`]. Does not wait if queued calls have already waited longer than that.
     pub(crate) async fn admit(&self, deadline: Instant, since: Instant) -> Result<(), Failure> {
         let (wait, now) = (self.throughput.estimate_wait(), Instant::now());
         if wait >= OLDEST_MAX && wait > deadline.saturating_duration_since(now).mul_f32(WAIT_SHARE_MAX) {
@@ -221,8 +220,9 @@ impl<C: Contract> Inbox<C> {
         }
     }
 
-    /// Takes slots for `count` one-way sends, after one slot has become free. Returns false, and takes none, if
-    /// the others are not free then. It does not wait for them: handlers that run for long may keep them.
+    /// Waits for one free slot, then acquires slots for `count` one-way sends. Returns `false` and acquires
+    /// none if the rest are not free by then. It does not wait for the rest, because long-running handlers
+    /// may hold them.
     pub(super) async fn admit_after_wait(&self, count: usize) -> bool {
         let Ok(first) = self.slots.acquire().await else { return false };
         let is_admitted = self.admit_at_once(count - 1);
@@ -232,13 +232,13 @@ impl<C: Contract> Inbox<C> {
         is_admitted
     }
 
-    /// Gives slots back.
+    /// Releases slots.
     pub(crate) fn release(&self, count: usize) {
         self.slots.add_permits(count);
     }
 
-    /// Queues calls that have their slots, and leaves `calls` empty. If the service has stopped,
-    /// the calls are refused.
+    /// Queues calls that hold slots, and leaves `calls` empty. If the service has stopped, the calls are
+    /// rejected.
     pub(crate) fn push(&self, scope: &Arc<CallScope>, calls: &mut VecDeque<Envelope<C>>, now: Instant) {
         let mut queue = self.queue.lock();
         if let Some(failure) = queue.closed.clone() {
@@ -259,7 +259,7 @@ impl<C: Contract> Inbox<C> {
         queue.notify_actor();
     }
 
-    /// Queues a run of one-way sends that have their slots. If the service has stopped, they are refused.
+    /// Queues a run of one-way sends that hold slots. If the service has stopped, they are rejected.
     pub(super) fn push_encoded(&self, scope: &Arc<CallScope>, sends: EncodedSends) {
         let mut batch = Batch::new(Arc::clone(scope), VecDeque::new(), sends.queued_at);
         batch.encoded = Some(Box::new(sends));
@@ -275,7 +275,7 @@ impl<C: Contract> Inbox<C> {
         queue.notify_actor();
     }
 
-    /// Queues one call that has its slot.
+    /// Queues one call that holds a slot.
     pub(crate) fn push_one(&self, scope: &Arc<CallScope>, envelope: Envelope<C>, now: Instant) {
         self.push(scope, &mut VecDeque::from([envelope]), now);
     }
@@ -285,7 +285,7 @@ impl<C: Contract> Inbox<C> {
         let mut queue = self.queue.lock();
         queue.actor = Some(actor);
         queue.is_actor_notified = false;
-        // The calls that the last actor had in hand are back in the queue, or have ended.
+        // The calls that the previous actor was processing have finished or are back in the queue.
         queue.in_hand_since = None;
         queue.taken = None;
         if !queue.waiting.is_empty() {
@@ -293,7 +293,7 @@ impl<C: Contract> Inbox<C> {
         }
     }
 
-    /// Takes the queue from an actor that has failed. The result resolves when a call waits.
+    /// Detaches the queue from a failed actor. The returned receiver resolves when a call is queued.
     pub(super) fn detach(&self) -> oneshot::Receiver<()> {
         let ((demand, demanded), mut queue) = (oneshot::channel(), self.queue.lock());
         (queue.actor, queue.is_actor_notified, queue.demand) = (None, false, Some(demand));
@@ -303,8 +303,7 @@ impl<C: Contract> Inbox<C> {
         demanded
     }
 
-    /// Sends a message to the actor. Returns whether it arrives: not while the service starts, or once it
-    /// has stopped.
+    /// Sends a message to the actor. Returns `false` if the service is starting or has stopped.
     pub(crate) fn send_to_actor(&self, message: ServiceMessage) -> bool {
         self.queue.lock().actor.as_ref().is_some_and(|actor| actor.cast(message))
     }
@@ -325,8 +324,8 @@ impl<C: Contract> Inbox<C> {
         Some(batch)
     }
 
-    /// Ends the batch that the actor took last, and takes back its empty buffer. Returns whether
-    /// more calls wait. If none do, the next call sends the actor a new message.
+    /// Finishes the actor's current batch, and recycles its empty buffer. Returns whether more calls are
+    /// queued. If not, the next call notifies the actor again.
     pub(crate) fn finish(&self, buffer: VecDeque<Envelope<C>>, now: Instant) -> bool {
         let mut queue = self.queue.lock();
         if let Some(taken) = queue.taken.take() {
@@ -351,8 +350,7 @@ impl<C: Contract> Inbox<C> {
         self.age.store(0, Relaxed);
     }
 
-    /// Puts calls back that the actor took and has not begun, in front of all others. They keep their
-    /// order.
+    /// Returns calls that the actor dequeued but did not start to the front of the queue, in order.
     pub(crate) fn put_back(&self, batch: Batch<C>) {
         let mut queue = self.queue.lock();
         let Some(failure) = queue.closed.clone() else {
@@ -370,7 +368,7 @@ impl<C: Contract> Inbox<C> {
         batch.refuse(&failure);
     }
 
-    /// Refuses all waiting and all later calls with `failure`.
+    /// Rejects all queued and future calls with `failure`.
     pub(crate) fn close(&self, failure: Failure) {
         let mut queue = self.queue.lock();
         queue.closed = Some(failure.clone());
@@ -385,12 +383,12 @@ impl<C: Contract> Inbox<C> {
         }
     }
 
-    /// Whether all calls are refused because the service has stopped.
+    /// Whether the service has stopped, and so rejects all calls.
     pub(crate) fn is_closed(&self) -> bool {
         self.slots.is_closed()
     }
 
-    /// The failure of calls that are refused because the service has stopped.
+    /// The failure for calls that are rejected because the service has stopped.
     pub(crate) fn closed_failure(&self) -> Failure {
         let closed = self.queue.lock().closed.clone();
         closed.unwrap_or_else(|| Failure::not_executed(Reason::Unavailable, "the service has stopped"))
@@ -430,7 +428,7 @@ impl<C: Contract> Inbox<C> {
 }
 
 impl Throughput {
-    /// How long a call would wait that is queued now.
+    /// Estimates how long a call queued now would wait.
     #[inline]
     fn estimate_wait(&self) -> Duration {
         let calls = self.calls_waiting.load(Relaxed) as u64;
@@ -447,20 +445,20 @@ impl RecentWork {
         self.millicalls = (self.millicalls - self.millicalls / SMOOTHED_BATCHES).saturating_add(millicalls);
     }
 
-    /// How long the actor took for a call; 0 as long as that is not known.
+    /// The actor's average time per call, or 0 if not known yet.
     fn nanos_per_call(&self) -> u64 {
         self.nanos.saturating_mul(1000).checked_div(self.millicalls).unwrap_or(0)
     }
 }
 
 impl<C: Contract> Queue<C> {
-    /// Sends the actor a message that there is work, unless it has one already.
+    /// Notifies the actor of work, unless it has already been notified.
     fn notify_actor(&mut self) {
         if self.is_actor_notified {
             return;
         }
         if let Some(actor) = &self.actor {
-            // A dead actor gets no message. Its successor gets one when it attaches.
+            // Sending to a dead actor fails. Its successor is notified when it attaches.
             self.is_actor_notified = actor.cast(ServiceMessage::Work);
         } else if let Some(demand) = self.demand.take() {
             // The backoff may have ended.

@@ -1,5 +1,5 @@
-//! The serving end of a call channel: here calls enter this node. Calls that arrive in one read are
-//! queued together.
+//! The serving end of a call channel, where calls enter this node. Calls that arrive in one read are queued
+//! together.
 
 use std::{borrow::Cow, collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
@@ -36,12 +36,12 @@ pub(crate) struct ServedChannel {
     pub(crate) frames: Frames,
     pub(crate) writer: ChannelWriter,
     pub(crate) caller: Caller,
-    /// The command line for which the caller calls.
+    /// The CLI client on whose behalf the caller is calling.
     pub(crate) guest: Option<Caller>,
     pub(crate) agreed: Agreed,
 }
 
-/// What both sides agreed on when the channel was opened.
+/// The terms negotiated when the channel was opened.
 #[derive(Debug)]
 pub(crate) struct Agreed {
     pub(crate) codec: Codec,
@@ -49,7 +49,7 @@ pub(crate) struct Agreed {
     pub(crate) rights: Arc<ChannelRights>,
     /// The methods whose arguments the caller sends in another order.
     pub(crate) orders: ArgumentOrders,
-    /// Whether the caller takes news of its rights to one-way methods.
+    /// Whether the caller accepts updates of its permissions for one-way methods.
     pub(crate) takes_news: bool,
     pub(crate) limits: Limits,
     /// The highest allowance that a call may have.
@@ -64,20 +64,21 @@ struct CallReceiver<C: Contract> {
     agreed: Agreed,
     /// Takes the calls instead of `batch` if the service has layers.
     layered: Option<LayeredCalls<C>>,
-    /// Whether nothing but the actor needs the arguments of a send: no layer, entity, other order or raw service.
+    /// Whether sends may be queued undecoded. This requires a typed service without layers, entities or
+    /// argument reordering.
     takes_runs: bool,
     batch: VecDeque<Envelope<C>>,
     batch_max: usize,
-    /// How many calls the next batch probably has, so that its buffer is allocated once.
+    /// The expected size of the next batch, so that its buffer is allocated only once.
     batch_expected: usize,
     /// How many one-way sends are in the batch.
     one_way: u64,
-    /// How many calls were refused here since the last batch.
+    /// The number of calls rejected here since the last batch.
     refused: usize,
     /// How many more one-way sends the caller may make before the acknowledgements are counted
     /// again.
     credit: u64,
-    /// Whether the last read had a call. The pace of the session's streams learns of that.
+    /// Whether the last read contained a call. This is reported to the pacing of the session's streams.
     has_call: bool,
     pace: Option<Arc<StreamPace>>,
 }
@@ -88,8 +89,7 @@ pub(crate) struct AgreedCall {
     pub(crate) head: Head,
 }
 
-/// Serves the channel until it ends. Then all calls of the channel that have no answer are
-/// cancelled.
+/// Serves the channel until it closes, and then cancels its unanswered calls.
 ///
 /// # Errors
 /// The caller broke the protocol.
@@ -100,8 +100,8 @@ pub(crate) async fn run<C: Contract>(
     let mut channel = channel;
     let first = match channel.frames.next().await {
         Ok(Some(chunk)) if chunk.kind() == Some(kind::STREAM) => {
-            // Boxed: this future is large, and would make the more frequent channels of plain calls
-            // as large.
+            // Boxed because this future is large, and would otherwise inflate the more common channels of
+            // plain calls.
             return Box::pin(incoming_stream_call::run(endpoint, channel, chunk)).await;
         }
         first => first,
@@ -135,13 +135,13 @@ pub(crate) async fn run<C: Contract>(
             }
             return Ok(());
         }
-        // The caller makes no further calls, and still gets the answers of the calls under way.
+        // The caller sends no further calls, but still gets the responses to its calls in flight.
         receiver.replies.end_when_answered().await;
         std::future::pending().await
     };
     let writing = async {
         if replies.write_to(&mut writer).await.is_ok() {
-            // Fails only if the session has ended, which closes the channel as well.
+            // Fails only if the session has closed, which also closes the channel.
             drop(writer.finish());
         }
     };
@@ -151,8 +151,8 @@ pub(crate) async fn run<C: Contract>(
             biased;
             ended = when_woken(receiving) => ended,
             () = when_woken(writing) => Ok(()),
-            // A channel that waits for the service does not read, and would not notice the end of its
-            // session.
+            // A channel that is waiting for the service does not read, so it would not notice that its
+            // session closed.
             _ = when_woken(closed) => Ok(()),
         }
     };
@@ -160,7 +160,7 @@ pub(crate) async fn run<C: Contract>(
     ended.inspect_err(|error| writer.reset(error.reset_code()))
 }
 
-/// Ends the replies when the channel ends, also when its future is dropped.
+/// Closes the replies when the channel closes or its future is dropped.
 struct RepliesGuard(Arc<Replies>);
 
 impl Drop for RepliesGuard {
@@ -225,7 +225,7 @@ impl<C: Contract> CallReceiver<C> {
             let large_frames_permit = chunk.into_permit();
             self.hand_over(now).await;
             drop(large_frames_permit);
-            // Reads no further calls from a caller that does not read its answers.
+            // Backpressure: stop reading calls from a caller that is not reading its responses.
             if self.replies.is_crowded() {
                 self.replies.wait_for_room().await;
             }
@@ -234,13 +234,13 @@ impl<C: Contract> CallReceiver<C> {
         Ok(())
     }
 
-    /// Queues the next frames without decoding them, as far as they are runs of small one-way sends that get
-    /// their slots together. The batch has to be empty.
+    /// Queues the next frames without decoding them, as long as they form runs of small one-way sends that
+    /// can acquire their slots together. The batch must be empty.
     async fn queue_runs(&mut self, chunk: &mut Chunk, mut now: Instant) {
         while let Some((run, method)) = self.next_run(chunk) {
             let inbox = &self.endpoint.inbox;
             if !inbox.admit_at_once(run.count) {
-                // Behind a shorter run may be a `CANCEL` that frees a slot.
+                // A shorter run may be followed by a `CANCEL` that frees a slot.
                 if run.count < self.batch_max || !inbox.admit_after_wait(run.count).await {
                     return;
                 }
@@ -255,8 +255,8 @@ impl<C: Contract> CallReceiver<C> {
         }
     }
 
-    /// The run with which the chunk goes on, and the service's number of its method. `None` unless the sends
-    /// have credit, are allowed, and go straight to the actor.
+    /// Returns the next run in the chunk, and the service's index of its method. `None` unless the sends have
+    /// credit, are allowed, and go straight to the actor.
     fn next_run(&mut self, chunk: &Chunk) -> Option<(SendRun, usize)> {
         if !self.takes_runs {
             return None;
@@ -318,8 +318,7 @@ impl<C: Contract> CallReceiver<C> {
                         Err(error) => self.refuse_unreadable(method.number, &head.trace, &error),
                     }
                 } else {
-                    // The sender learned that the policies deny the method when it opened the
-                    // channel.
+                    // The sender was notified that the policies deny the method when it opened the channel.
                     let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
                     self.refuse_one_way(method.number, &head.trace, &failure);
                 }
@@ -337,7 +336,7 @@ impl<C: Contract> CallReceiver<C> {
         }
     }
 
-    /// How many calls were received since the last batch, the refused ones included.
+    /// The number of calls received since the last batch, including rejected calls.
     #[inline]
     fn gathered(&self) -> usize {
         self.batch.len() + self.layered.as_ref().map_or(0, LayeredCalls::len) + self.refused
@@ -419,12 +418,12 @@ impl<C: Contract> CallReceiver<C> {
     fn refuse_one_way(&mut self, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
         self.scope.observe_refusal(method, self.scope.core.methods::<C>(), trace, failure);
-        // The send counts as received before it counts as refused.
+        // Count the send as received before counting it as rejected.
         self.replies.one_way.enter(std::mem::take(&mut self.one_way) + 1);
         self.replies.finish_one_way(OneWays { refused: 1, ..OneWays::default() });
     }
 
-    /// Hands the batch to the service. Waits first if the caller has too many unread answers.
+    /// Hands the batch to the service. Waits first if the caller has too many unread responses.
     async fn hand_over(&mut self, now: Instant) {
         self.refused = 0;
         if self.replies.is_crowded() {
@@ -485,7 +484,7 @@ impl Agreed {
     /// The arguments of a call of the service's method `number`, in the service's order.
     ///
     /// # Errors
-    /// The caller has another order, and the arguments do not fit its own signature.
+    /// The caller uses a different order, and the arguments do not match its own signature.
     #[inline]
     pub(crate) fn arguments<'a>(&self, number: usize, sent: &'a [u8]) -> Result<Cow<'a, [u8]>, BadArguments> {
         match self.orders.get(&number) {

@@ -1,4 +1,4 @@
-//! The serving end of a call with streams. Such a call has a channel of its own.
+//! The serving end of a streaming call, which has its own channel.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ use crate::{
 /// executed*.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Serves the call that `chunk` begins with, until its streams have ended.
+/// Serves the call at the start of `chunk` until its streams have finished.
 ///
 /// # Errors
 /// The caller broke the protocol.
@@ -62,7 +62,7 @@ async fn serve<C: Contract>(
     let stream = ServedStream { service, method: name.into(), caller: caller.clone() };
     let drained = endpoint.core.host.drain().track(Some(stream));
     let unread = link.unread(&agreed.limits);
-    // Cancels the call however the channel ends.
+    // Cancels the call no matter how the channel closes.
     let _cancelled = CancelOnDrop(conditions.cancel.clone());
     let (to, answer) = oneshot::channel();
     let codec = agreed.codec;
@@ -107,7 +107,7 @@ async fn serve<C: Contract>(
     let receiving = async {
         match incoming {
             Some(items) => items::receive(chunk, frames, items, withdrawal.cut(&drained)).await,
-            // The caller may send its stream before it learns that the call is refused.
+            // The caller may send its stream before it learns that the call was rejected.
             None if is_refused => {
                 frames.stop(ResetCode::DROPPED);
                 Ok(())
@@ -117,10 +117,10 @@ async fn serve<C: Contract>(
     };
     let streams = both(receiving, send_answer(answer, &unread, writer, throttle, withdrawal.cut(&drained)));
     tokio::select! {
-        // Streams that notice the end of the session by themselves report it to their other ends.
+        // Streams that detect the closed session themselves report it to their other ends.
         biased;
         ended = streams => ended,
-        // A stream that waits for the service does not notice it.
+        // A stream that is waiting for the service does not detect the closed session.
         _ = link.session().closed() => Ok(()),
     }
 }
@@ -140,7 +140,7 @@ async fn both(
         }
         is_answered = &mut answering => is_answered,
     };
-    // The handler may still read the rest of the caller's stream, unless the caller gave up.
+    // The handler may still read the rest of the caller's stream, unless the caller abandoned the call.
     if is_answered { receiving.await } else { Ok(()) }
 }
 
@@ -157,7 +157,7 @@ async fn admit<C: Contract>(
     endpoint.inbox.admit(deadline.unwrap_or(now + PATIENCE), now).await
 }
 
-/// The call with which the channel begins.
+/// The first call on the channel.
 struct ReceivedCall {
     method: AgreedMethod,
     head: Head,
@@ -178,8 +178,8 @@ fn take_call(chunk: &mut Chunk, agreed: &Agreed) -> Result<ReceivedCall, FrameEr
     Ok(ReceivedCall { method, head, remaining, arguments: chunk.bytes.slice(end - bytes.len()..end) })
 }
 
-/// Sends the answer and the stream that follows it. Returns `false` if the caller gave up before it
-/// had the answer.
+/// Sends the response and the stream that follows it. Returns `false` if the caller abandoned the call before
+/// the response.
 async fn send_answer(
     answer: impl Future<Output = SettledStream>,
     unread: &Unread,
@@ -210,8 +210,8 @@ async fn send_answer(
         _ => true,
     };
     if is_complete {
-        // Fails only if the session has ended. Otherwise the session must live until the peer has
-        // the whole stream.
+        // Fails only if the session has closed. Otherwise the session must stay open until the peer has the
+        // whole stream.
         if writer.finish().is_ok() {
             writer.delivered().await;
         }
@@ -222,12 +222,12 @@ async fn send_answer(
     true
 }
 
-/// The frame of an answer.
+/// Encodes the frame of a response.
 fn encode_reply(answer: &SettledStream) -> Bytes {
     let mut buffer = BytesMut::new();
     frame::put(&mut buffer, kind::REPLY, |buffer| {
-        // The only call of its channel needs no number. The age of the queue is 0, since callers
-        // balance only plain calls by it.
+        // The channel has only one call, so it needs no id. The queue age is 0, because callers use it only
+        // to balance plain calls.
         frame::put_varint(buffer, 0);
         match &answer.result {
             Ok(RawStreamReply { status, body, .. }) => {

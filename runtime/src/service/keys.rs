@@ -1,7 +1,7 @@
-//! Moves keys between the instances of a service: an instance that gets a call for a key that it
-//! did not have asks the others to let the key go, and waits for their last calls.
+//! Key handover between the instances of a service. An instance that gets a call for a key that it does not
+//! hold asks the other instances to release the key, and waits for their last calls.
 //!
-//! `table.rs` decides, and this file drives it: it asks, waits, and answers.
+//! `table.rs` makes the decisions. This file does the I/O: it sends requests, waits, and replies.
 
 mod table;
 
@@ -44,36 +44,35 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// are retried until their deadline.
 const CLAIMS_MAX: usize = 1000;
 
-/// What a service needs of its node to move keys.
+/// The interface that a service needs from its node for key handover.
 pub(crate) trait KeyHost: Send + Sync {
     fn id(&self) -> NodeId;
     fn gossip(&self) -> &qmesh_discovery::Config;
-    /// Grows with each change of the directory or of a session.
+    /// Increases with each change of the directory or of a session.
     fn mesh_version(&self) -> u64;
     /// The other nodes in the directory.
     fn members(&self, service: &str) -> BTreeMap<NodeId, Member>;
-    /// Whether this run of a node has left in order.
+    /// Whether this incarnation of a node has left gracefully.
     fn has_left(&self, node: NodeId, incarnation: u64) -> bool;
-    /// Grows with each change of the directory.
+    /// Increases with each change of the directory.
     fn directory_version(&self) -> u64;
     fn instances(&self, service: &str) -> Instances;
-    /// Whether the node of this instance has not ended since, as far as the directory knows.
+    /// Whether the instance's node is still running, according to the directory.
     fn goes_on(&self, instance: &Instance) -> bool;
     fn name_of(&self, node: NodeId) -> String;
     /// The current session with another node.
     fn session_with(&self, node: NodeId) -> Option<SessionId>;
-    /// Whether the session with this node ends when nobody uses it.
+    /// Whether the session with this node is closed when idle.
     fn may_rest(&self, node: NodeId) -> bool;
     /// Follows the directory and the sessions.
     fn follow_changes(&self) -> Following;
-    /// Resolves when the node has heard of the other nodes, or has found none for long enough. Cancel
-    /// safe.
+    /// Resolves when the node has discovered the other nodes, or has found none for long enough. Cancel safe.
     fn knows_mesh(self: Arc<Self>) -> BoxFuture<'static, ()>;
-    /// Asks another node. Never resolves if no node can reach that one. Cancel safe.
+    /// Sends a request to another node. Never resolves if no node can reach it. Cancel safe.
     fn ask(self: Arc<Self>, node: NodeId, topic: Topic) -> BoxFuture<'static, Answered>;
-    /// An epoch above `after`, and above all epochs of other nodes that this node has heard of.
+    /// Returns an epoch above `after`, and above all epochs that this node has seen from other nodes.
     fn next_epoch(&self, after: u64) -> u64;
-    /// The highest epoch that this node has issued or heard of.
+    /// The highest epoch that this node has issued or seen.
     fn latest_epoch(&self) -> u64;
     fn observe_epoch(&self, epoch: u64);
     fn entity_waits(&self) -> &Arc<EntityWaits>;
@@ -87,11 +86,11 @@ pub(crate) struct Member {
     pub(crate) is_instance: bool,
 }
 
-/// The answer of another node.
+/// A reply from another node.
 #[derive(Debug)]
 pub(crate) struct Answered {
     pub(crate) answer: KeyAnswer,
-    /// The session with that node in which it came. None if it came through other nodes.
+    /// The session on which the reply arrived. `None` if it was relayed by other nodes.
     pub(crate) session: Option<SessionId>,
 }
 
@@ -101,7 +100,7 @@ pub(crate) struct Keys {
     host: Arc<dyn KeyHost>,
     table: Mutex<SeenTable>,
     claims: AtomicUsize,
-    /// Whether the node has heard of the other nodes. Before that, one of them may have any key.
+    /// Whether the node has discovered the other nodes. Until then, any of them may hold any key.
     knows_mesh: AtomicBool,
 }
 
@@ -111,8 +110,8 @@ struct SeenTable {
     table: KeyTable,
 }
 
-/// The right to run calls for a key at this instance. No other instance begins one before this is
-/// dropped.
+/// The right to run calls for a key on this instance. No other instance starts a call for the key until this
+/// is dropped.
 pub(crate) struct HeldKey {
     keys: Arc<Keys>,
     key: Arc<str>,
@@ -134,13 +133,13 @@ impl Keys {
         }
     }
 
-    /// Waits until the node has heard of the other nodes. Cancel safe.
+    /// Waits until the node has discovered the other nodes. Cancel safe.
     pub(crate) async fn wait_for_mesh(&self) {
         Arc::clone(&self.host).knows_mesh().await;
         self.knows_mesh.store(true, Ordering::Release);
     }
 
-    /// Takes the key if nobody has to be asked. `None` if somebody has to.
+    /// Acquires the key if that needs no request to another instance. Otherwise returns `None`.
     ///
     /// # Errors
     /// The key belongs to another instance: *not executed*.
@@ -153,20 +152,20 @@ impl Keys {
             Entry::Held => Ok(Some(self.held(key))),
             Entry::Elsewhere(owner) => Err(self.elsewhere(key, owner)),
             Entry::Waits(_) => {
-                // Gives back what `enter` counted: whoever waits enters again.
+                // Undo the count that `enter` added, because a waiting caller enters again.
                 drop(self.held(key));
                 Ok(None)
             }
         }
     }
 
-    /// Takes the key, after all other instances have let it go.
+    /// Acquires the key after all other instances have released it.
     ///
     /// # Errors
     /// The key belongs to another instance, or another one holds it for too long: *not executed*.
     ///
     /// # Cancel safety
-    /// Cancel safe: the next one that waits goes on.
+    /// Cancel safe: the next waiter continues the claim.
     pub(crate) async fn enter(self: Arc<Self>, key: Arc<str>) -> Result<HeldKey, Failure> {
         let _permit = ClaimPermit::one_of(&self.claims)?;
         let until = Instant::now() + HAND_OVER_MAX;
@@ -190,7 +189,7 @@ impl Keys {
         }
     }
 
-    /// Asks the other instances until all have let the key go.
+    /// Sends requests to the other instances until all have released the key.
     async fn claim(&self, key: &Arc<str>) -> Result<(), Failure> {
         let (mut asked, mut asking) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
@@ -229,8 +228,8 @@ impl Keys {
         }
     }
 
-    /// Lets a key go to another instance, after the last call for it. Returns whether this instance
-    /// holds no foreign key at all. Cancel safe.
+    /// Releases a key to another instance after the last call for it. Returns whether this instance holds no
+    /// keys that other instances own. Cancel safe.
     pub(crate) async fn yield_to(&self, node: NodeId, key: &str, view: u64) -> bool {
         loop {
             let mut changes = self.host.follow_changes();
@@ -243,7 +242,8 @@ impl Keys {
         }
     }
 
-    /// The owners, once the directory has this node. From then on, no key is taken from it unasked. Cancel safe.
+    /// Waits until the directory contains `node`, and returns the owners. From then on, no key is taken from
+    /// that node without a request. Cancel safe.
     pub(super) async fn owners_with(&self, node: NodeId) -> Owners {
         let mut changes = self.host.follow_changes();
         while !self.host.members(&self.service).contains_key(&node) {
@@ -252,7 +252,7 @@ impl Keys {
         self.host.instances(&self.service).owners
     }
 
-    /// Lets the next one that enters a held key ask the other instances again.
+    /// Makes the next call for a held key claim it from the other instances again.
     pub(super) fn reclaim(&self, key: &str) {
         self.table().table.reclaim(key);
     }
@@ -273,12 +273,12 @@ impl Keys {
         self.host.follow_changes()
     }
 
-    /// Forgets what the other instances have said, as this one takes no calls for a while.
+    /// Discards what the other instances have reported, because this instance temporarily accepts no calls.
     pub(crate) fn forget(&self) {
         self.table().table.forget();
     }
 
-    /// The table, as of the directory of now.
+    /// Locks the table and updates it from the current directory.
     fn table(&self) -> MutexGuard<'_, SeenTable> {
         let mut table = self.table.lock();
         let version = self.host.directory_version();
@@ -293,8 +293,7 @@ impl Keys {
         HeldKey { keys: Arc::clone(self), key: Arc::clone(key) }
     }
 
-    /// The failure of a call for a key of another instance. The caller tries again, with a newer
-    /// directory.
+    /// The failure of a call for another instance's key. The caller retries with a newer directory.
     #[cold]
     fn elsewhere(&self, key: &str, owner: Option<NodeId>) -> Failure {
         let owner = owner.map_or_else(|| "no instance".to_owned(), |owner| self.host.name_of(owner));

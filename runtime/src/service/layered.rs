@@ -1,5 +1,5 @@
-//! The way of a call through the `tower` layers of its service. The call holds a slot of the inbox,
-//! and is queued when the last layer forwards it.
+//! Passes a call through the `tower` layers of its service. The call holds an inbox slot, and is queued when
+//! the last layer forwards it.
 
 use std::sync::{
     Arc,
@@ -15,8 +15,7 @@ use crate::{
     service::{Batch, CallScope, Contract, Envelope, Settled, inbox::Inbox},
 };
 
-/// A call that holds a slot. If it is dropped before it is queued, it is refused and the slot is
-/// given back.
+/// A call that holds a slot. If it is dropped before it is queued, it is rejected and the slot is released.
 struct AdmittedCall<C: Contract> {
     inbox: Arc<Inbox<C>>,
     /// Empty once the call is queued.
@@ -35,8 +34,8 @@ pub(crate) struct LayeredSend {
     sent: BoxFuture<'static, Result<(), Failure>>,
 }
 
-/// Passes a call that holds a slot to the layers. When they forward the call, it is queued, and
-/// `answer` is awaited. The slot is given back even if the returned future is never polled.
+/// Passes a call that holds a slot to the layers. When they forward the call, it is queued, and `answer` is
+/// awaited. The slot is released even if the returned future is never polled.
 ///
 /// # Cancel safety
 /// As for [`Layers::call`].
@@ -67,8 +66,8 @@ pub(super) fn call<C: Contract, T: LayeredAnswer>(
         let forward = move |metadata| {
             call.queue(metadata);
             let cancel = CancelOnDrop(cancel);
-            // Until the service has answered, the call may have spent all retries that it was
-            // given. A layer may answer without waiting for the service.
+            // Until the service responds, assume that the call has used all its granted retries. A layer may
+            // respond without waiting for the service.
             reported.store(retries_granted, Relaxed);
             async move {
                 let Settled { result, retries_spent } = answer.await;
@@ -84,7 +83,7 @@ pub(super) fn call<C: Contract, T: LayeredAnswer>(
 }
 
 impl<C: Contract> AdmittedCall<C> {
-    /// Queues the call with the metadata that the layers left it.
+    /// Queues the call with its metadata as modified by the layers.
     fn queue(mut self, metadata: Option<Arc<Metadata>>) {
         if let Some(envelope) = self.call.calls.front_mut() {
             envelope.conditions.head.labels.set_metadata(metadata);
@@ -106,19 +105,19 @@ impl LayeredSend {
         Self { forward_state, sent: Box::pin(async move { settled.await.result }) }
     }
 
-    /// Waits until the layers have answered, or until `deadline`: then the send has succeeded if
-    /// the layers have forwarded it.
+    /// Waits until the layers respond or `deadline` passes. At the deadline, the send succeeds if the layers
+    /// have forwarded it.
     pub(crate) async fn finish_by(self, deadline: Instant) -> Result<(), Failure> {
         let sent = timeout_at(deadline, self.sent).await;
         sent.unwrap_or_else(|_late| Self::result_so_far(&self.forward_state, Reason::DeadlineExceeded))
     }
 
-    /// Waits until the layers have answered, without a time limit.
+    /// Waits until the layers respond, without a time limit.
     pub(crate) async fn finish(self) -> Result<(), Failure> {
         self.sent.await
     }
 
-    /// Succeeds if the layers forward the send at once. Otherwise the send is given up.
+    /// Succeeds if the layers forward the send immediately. Otherwise the send is abandoned.
     pub(crate) fn finish_now(self) -> Result<(), Failure> {
         let sent = self.sent.now_or_never();
         sent.unwrap_or_else(|| Self::result_so_far(&self.forward_state, Reason::Overloaded))

@@ -1,5 +1,5 @@
-//! The serving end of a call channel whose service has `tower` layers: each call passes the layers
-//! by itself.
+//! The serving end of a call channel whose service has `tower` layers. Each call passes through the layers
+//! individually.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -30,16 +30,16 @@ struct ArrivedCall<C: Contract> {
     answer: Option<PendingAnswer>,
 }
 
-/// The answer that the service will give to the call of that number.
+/// The pending response to the call with the given id.
 struct PendingAnswer {
     call: u32,
     settled: oneshot::Receiver<Settled<RawReply>>,
 }
 
-/// Answers a call on its channel. If it is dropped before, it sends a failure.
+/// Sends a call's response on its channel. Sends a failure if dropped first.
 struct AnswerGuard {
     replies: Arc<Replies>,
-    /// The number of the call; none once it is answered.
+    /// The call id, or `None` once the response is sent.
     call: Option<u32>,
 }
 
@@ -65,7 +65,7 @@ impl<C: Contract> LayeredCalls<C> {
     /// Adds a call.
     ///
     /// # Errors
-    /// Its arguments do not fit the method. The call has no answer yet.
+    /// The arguments do not match the method. No response has been sent yet.
     pub(super) fn add_call(
         &mut self,
         call: u32,
@@ -96,8 +96,7 @@ impl<C: Contract> LayeredCalls<C> {
                 continue;
             }
             let Some(mut call) = self.begin(envelope, answer) else { continue };
-            // After this first poll the call has reached the layers, so that the next call reaches
-            // them later.
+            // This first poll delivers the call to the layers, ahead of the next call.
             let first = task::poll_once(call.as_mut()).await;
             if first.is_pending() {
                 task::spawn_boxed_in(&self.endpoint.core.calls, call);
@@ -112,13 +111,13 @@ impl<C: Contract> LayeredCalls<C> {
         Batch::of_one(Arc::clone(&self.scope), envelope, Instant::now()).refuse(failure);
     }
 
-    /// Takes a call through the layers to its answer. None for a one-way send that is queued
-    /// already.
+    /// Runs a call through the layers to its response. Returns `None` for a one-way send that is already
+    /// queued.
     fn begin(&self, envelope: Envelope<C>, answer: Option<PendingAnswer>) -> Option<BoxFuture<'static, ()>> {
         let (endpoint, now) = (&self.endpoint, Instant::now());
         let Some(PendingAnswer { call, settled }) = answer else {
             let sending = endpoint.send(&self.scope, envelope, now)?;
-            // A failure needs no report: the batch of the send counts it as refused.
+            // A failure needs no report, because the send's batch counts it as rejected.
             return Some(Box::pin(async { drop(sending.finish().await) }));
         };
         let settled = endpoint.run(&self.scope, envelope, settled, now);

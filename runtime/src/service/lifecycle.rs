@@ -1,4 +1,4 @@
-//! The life of a service: jobs that run on its state at its start, at intervals, and at its end.
+//! The service lifecycle: jobs that run on the state at startup, periodically, and at shutdown.
 
 use std::{any::type_name, fmt, sync::Arc, time::Duration};
 
@@ -6,14 +6,14 @@ use futures_util::future::BoxFuture;
 
 use crate::service::Context;
 
-/// A job that runs on the state of a service, alone, as a `&mut self` call does.
+/// A lifecycle job, which runs with exclusive access to a service's state, like a `&mut self` call.
 ///
-/// An `async fn` with the state and a [`Context`] is a job, and so is an async closure with
-/// the same parameters. It returns nothing, or a `Result` whose error is a text for people.
-/// See [`Server::started`](crate::Server::started).
+/// An `async fn` that takes the state and a [`Context`] is a job, and so is an async closure with the same
+/// parameters. It returns nothing, or a `Result` with a human-readable error. See
+/// [`Server::started`](crate::Server::started).
 ///
-/// A closure has to name the types of both parameters, and can capture nothing:
-/// `async |pad: &mut Pad, cx: &Context| { … }`. Let the factory put what the job needs into the state.
+/// A closure must annotate the types of both parameters, and cannot capture anything: `async |pad: &mut Pad,
+/// cx: &Context| { … }`. Have the factory put anything that the job needs into the state.
 #[diagnostic::on_unimplemented(
     message = "this is not a job for a service with the state `{S}`",
     label = "not a job",
@@ -26,20 +26,20 @@ pub trait Job<'a, S: 'a>: Send + Sync {
     fn run(&self, service: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>>;
 }
 
-/// What a [`Job`] returns: nothing, or a `Result`.
+/// The return type of a [`Job`]: `()` or a `Result`.
 pub trait JobResult {
-    /// The error as a text, in the form `{:#}`: an error of `anyhow` then shows all its causes.
+    /// Converts the error to a string with `{:#}`, so that an `anyhow` error shows all its causes.
     ///
     /// # Errors
     /// The job failed.
     fn into_result(self) -> Result<(), String>;
 }
 
-/// Makes the state of a service, or says why it cannot. Gets the key of an entity; empty for a service
-/// with one state.
+/// Creates the state of a service, or returns an error message. The argument is the entity's key, or empty
+/// for a service with one state.
 pub(crate) type Factory<S> = Arc<dyn Fn(&str) -> Result<S, String> + Send + Sync>;
 
-/// A job with its name, for people.
+/// A job and its human-readable name.
 pub(crate) struct NamedJob<S> {
     pub(crate) name: &'static str,
     pub(crate) job: Arc<dyn for<'a> Job<'a, S>>,
@@ -47,9 +47,9 @@ pub(crate) struct NamedJob<S> {
 
 /// All jobs of a service.
 pub(crate) struct Lifecycle<S> {
-    /// Runs after the state was made, before the service takes calls.
+    /// Runs after the state is created, before the service accepts calls.
     pub(crate) started: Option<NamedJob<S>>,
-    /// Each runs again this long after it has ended.
+    /// Periodic jobs, each with the delay from the end of one run to the start of the next.
     pub(crate) intervals: Vec<(Duration, NamedJob<S>)>,
     /// Runs when the node shuts down, after the last call.
     pub(crate) stopping: Option<NamedJob<S>>,

@@ -1,5 +1,5 @@
-//! The methods of a running service, and how its calls are decoded: by its contract, or by its description
-//! if it has no Rust contract. The compiler decides which, so a contract pays nothing.
+//! The methods of a running service, and the decoding of its calls. Decoding uses the Rust contract, or the
+//! description if there is none. The choice is made at compile time, so contracts have no overhead.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl ServiceCore {
-    /// The methods. A method's number is its place here.
+    /// The methods. A method's number is its index here.
     #[inline]
     pub(crate) fn methods<C: Contract>(&self) -> &'static [Method] {
         match (C::FROM_RAW, &self.described) {
@@ -40,8 +40,8 @@ impl ServiceCore {
         }
     }
 
-    /// As [`Contract::decode_one_way`]. A `Deserialize` that panics is an error too: the actor decodes some sends,
-    /// and a peer must not be able to restart the service by one of them.
+    /// Like [`Contract::decode_one_way`], but a panic in `Deserialize` also becomes an error. The actor
+    /// decodes some sends itself, and a peer must not be able to restart the service with one.
     #[inline(always)]
     pub(crate) fn decode_one_way<C: Contract>(
         &self,

@@ -1,5 +1,5 @@
-//! What a service and a caller agree on when the caller opens a channel. The service answers for
-//! each method, so that two versions of a contract can use all methods that they have in common.
+//! Negotiation between a service and a caller that opens a channel. The service accepts or rejects each
+//! method separately, so that two versions of a contract can use all the methods they have in common.
 
 use crate::{
     call::{Failure, Method, Reason},
@@ -19,7 +19,7 @@ use crate::{
 /// Maximum methods in a contract. A channel that lists more is rejected.
 pub(super) const METHODS_MAX: usize = 256;
 
-/// The answer about a method that a caller asks for, and its number unless it is refused.
+/// The verdict on a requested method, and its number if it is accepted.
 struct MethodVerdict {
     number: Option<usize>,
     answer: OpenedMethod,
@@ -34,10 +34,10 @@ pub(crate) struct NumberedMethod {
 /// The terms of a channel.
 pub(crate) struct Negotiated {
     pub(crate) codec: Codec,
-    /// The rights of the callers to each method that they asked for.
+    /// The callers' permissions for each requested method.
     pub(crate) rights: ChannelRights,
     pub(crate) orders: ArgumentOrders,
-    /// The answer to the callers.
+    /// The response to the callers.
     pub(crate) opened: Opened,
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn negotiate(
 /// The service's codec of that name.
 ///
 /// # Errors
-/// The service does not speak the codec: *not executed*.
+/// The service does not support the codec: *not executed*.
 pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, Failure> {
     let spoken = endpoint.codecs().iter().copied();
     spoken.clone().find(|codec| codec.name() == name).ok_or_else(|| {
@@ -100,14 +100,15 @@ pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, 
     })
 }
 
-/// News for the callers of an open channel: which one-way methods they may not use now.
+/// Builds a permission update for an open channel, listing the one-way methods that its callers may not use
+/// now.
 pub(crate) fn news(endpoint: &dyn Endpoint, rights: &Rights) -> Opened {
     let method = |forbidden| OpenedMethod { forbidden, ..OpenedMethod::default() };
     Opened { methods: forbidden(endpoint, rights).map(method).collect(), ..Opened::default() }
 }
 
-/// For each method number of the callers, why they may not use the method. Empty if they may, and
-/// for methods with an answer, which says so.
+/// For each of the callers' method numbers, the reason that the method is denied. Empty if it is allowed, and
+/// for methods with a response, which carries the denial itself.
 fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = String> {
     let ChannelCallers { caller, guest } = &rights.callers;
     rights.methods().map(move |agreed| {
@@ -120,7 +121,7 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
     })
 }
 
-/// The methods whose signatures differ only so that the service can rearrange the arguments.
+/// The methods whose signatures differ only in ways that the service can fix by rearranging the arguments.
 fn orders(asked: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
     let order = |(number, method): (usize, &Method)| {
         let mut namesakes = asked.iter().filter(|asked| asked.name == method.name);

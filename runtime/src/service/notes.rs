@@ -1,5 +1,5 @@
-//! How a handler's notes get to its answer: headers and trailers by the context, and the text and the
-//! code of an error by what its type implements.
+//! Collects a handler's response metadata: headers and trailers from the context, and an error's message and
+//! code from the traits that its type implements.
 
 use std::{fmt::Display, ops::Deref};
 
@@ -9,22 +9,22 @@ use crate::{
     service::Context,
 };
 
-/// Finds the text and the code of an error. If the type lacks the trait for one of the methods, the
-/// compiler takes the method of `Unexplained`.
+/// Extracts the message and code of an error. If the type lacks the trait for either, method resolution falls
+/// back to `Unexplained`.
 #[derive(Debug)]
 pub struct ErrorProbe<'a, E>(pub &'a E);
 
-/// What an error says whose type has no text, or names no code.
+/// The fallback for error types that have no message or no code.
 #[derive(Debug)]
 pub struct Unexplained;
 
 impl Context {
-    /// Adds a header to the answer, for a caller from outside of the mesh: a gRPC client reads it as
-    /// initial metadata. Typed clients get no headers. Call this before the handler returns.
+    /// Adds a response header for external clients. A gRPC client reads it as initial metadata. Typed clients
+    /// get no headers. Call this before the handler returns.
     ///
     /// # Errors
-    /// The key is none of [`Metadata`](crate::Metadata), the value is not printable ASCII, or the answer
-    /// would have more than 64 headers and trailers, or more than 8 KiB of them. The entry is left out.
+    /// The key is not a valid [`Metadata`](crate::Metadata) key, the value is not printable ASCII, or the
+    /// response would exceed 64 headers and trailers or 8 KiB of them. The entry is not added.
     pub fn add_header(
         &self,
         key: impl Into<String>,
@@ -33,8 +33,8 @@ impl Context {
         self.add_to_answer(Section::Headers, key.into(), value.into())
     }
 
-    /// As [`add_header`](Self::add_header), for a trailer, which follows the answer or the last item of
-    /// its stream. Call this, too, before the handler returns.
+    /// Adds a trailer, which follows the response or the last item of its stream. Like
+    /// [`add_header`](Self::add_header), call this before the handler returns.
     ///
     /// # Errors
     /// As [`add_header`](Self::add_header).
@@ -54,14 +54,14 @@ impl Context {
     ) -> Result<(), AnswerMetadataError> {
         match self.head().labels.notepad() {
             Some(notepad) => notepad.write(|notes| notes.metadata.add(section, key, value)),
-            // Checked all the same, so that a test with a typed client finds a wrong entry.
+            // Validate anyway, so that a test with a typed client catches an invalid entry.
             None => AnswerMetadata::default().add(section, key, value),
         }
     }
 }
 
-/// Returns the handler's answer. If that is an error and the caller takes notes, `explain` is asked for
-/// the text and the code.
+/// Returns the handler's result. If it is an error and the caller requested response metadata, `explain`
+/// provides the message and code.
 ///
 /// # Errors
 /// The handler's own error.
@@ -83,7 +83,7 @@ pub fn explained<T, E>(
 // === impl ErrorProbe, Unexplained ===
 
 impl<E: Display> ErrorProbe<'_, E> {
-    /// The text of the error.
+    /// The error message.
     #[must_use]
     pub fn probed_text(&self) -> Option<String> {
         Some(self.0.to_string())
@@ -107,13 +107,13 @@ impl<E> Deref for ErrorProbe<'_, E> {
 }
 
 impl Unexplained {
-    /// No text.
+    /// Returns no message.
     #[must_use]
     pub const fn probed_text(&self) -> Option<String> {
         None
     }
 
-    /// No code.
+    /// Returns no code.
     #[must_use]
     pub const fn probed_code(&self) -> Option<Code> {
         None

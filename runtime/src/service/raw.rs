@@ -1,5 +1,5 @@
-//! Services without a Rust contract: their methods come from a description, and their handler takes and
-//! returns bytes. In all other ways they are endpoints like the others.
+//! Raw services, which have no Rust contract. Their methods come from a description, and their handler takes
+//! and returns bytes. Otherwise they are ordinary endpoints.
 
 mod queued;
 mod table;
@@ -21,21 +21,21 @@ use crate::{
 };
 pub use queued::QueuedRawCall;
 
-/// Makes servers of services without a Rust contract.
+/// Creates servers for services without a Rust contract.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RawServer;
 
 /// The handler of a service without a Rust contract.
 pub trait RawService: Send + Sync + 'static {
-    /// Serves a call. Calls run at the same time, as those of `&self` methods do, and the future is dropped
-    /// when its caller gives up.
+    /// Serves a call. Calls run concurrently, like `&self` methods, and the future is dropped when its caller
+    /// abandons the call.
     ///
-    /// The answer has items if the method returns a stream, and otherwise a value; that of a one-way method
-    /// goes nowhere. Headers and trailers that [`Context::add_header`] would refuse are left out.
+    /// Return items if the method returns a stream, and a value otherwise. The value of a one-way method is
+    /// discarded. Headers and trailers that [`Context::add_header`] would reject are omitted.
     ///
-    /// The caller gets a [`RawError::Failed`] with its outcome, and may retry the call by that outcome. So
-    /// return *not executed* only if the call had no effect.
+    /// The caller gets a [`RawError::Failed`] with its outcome, and may retry the call based on that outcome.
+    /// Return *not executed* only if the call had no effect.
     fn call(&self, cx: &Context, call: RawCall) -> impl Future<Output = Result<RawAnswer, RawError>> + Send;
 }
 
@@ -43,11 +43,11 @@ pub trait RawService: Send + Sync + 'static {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RawCall {
-    /// The place of the method in the description.
+    /// The index of the method in the description.
     pub method: usize,
-    /// The codec of the arguments, the items and the answer: one of those that the server was given.
+    /// The codec of the arguments, items and response. It is one of the server's codecs.
     pub codec: Codec,
-    /// The arguments without the stream, as the caller sent them. Nothing has checked them.
+    /// The arguments, excluding any stream, as the caller sent them. They have not been validated.
     pub arguments: Bytes,
     /// The caller's stream, if the method takes one.
     pub upload: Option<Receiver<Bytes>>,
@@ -57,19 +57,19 @@ pub struct RawCall {
     pub tracestate: Option<String>,
 }
 
-/// The contract of all services without a Rust contract, for the type of their [`Server`].
+/// The placeholder contract in the [`Server`] type of every service without a Rust contract.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct RawContract;
 
-/// Why a description cannot be served.
+/// The error for a description that cannot be served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RawServerError {
-    /// No service can have the name; the text says why.
+    /// The service name is invalid. The string gives the reason.
     #[error("{0}")]
     Name(String),
-    /// The description has this many methods, which is more than a contract may have.
+    /// The description has more methods than a contract may have. Contains the count.
     #[error("the service has {0} methods; a contract has at most 256")]
     TooManyMethods(usize),
     /// Two methods have this name.
@@ -86,14 +86,14 @@ pub enum RawServerError {
 }
 
 impl RawServer {
-    /// A server of the methods in `description`, under its name. It speaks these codecs alone. `factory`
-    /// makes the handler: at the start, and again after each panic.
+    /// Creates a server with the name and methods of `description`, which supports only the given codecs.
+    /// `factory` creates the handler at startup and after each panic.
     ///
-    /// Typed clients can call the methods whose signatures they share. When a call of a method that is
-    /// described as `exclusive` has ended, watchers learn that the service has changed.
+    /// Typed clients can call any method whose signature matches theirs. When a call to a method described as
+    /// `exclusive` finishes, watchers are notified that the service has changed.
     ///
-    /// A method that returns `_` or `Receiver<_>` is *untyped*. `add(a: _, b: _) -> _` takes typed clients whose
-    /// parameters have these names in this order, whatever their types are. `add(args: ..) -> _` takes any
+    /// A method that returns `_` or `Receiver<_>` is *untyped*. `add(a: _, b: _) -> _` accepts typed clients
+    /// whose parameters have these names in this order, with any types. `add(args: ..) -> _` accepts any
     /// parameters.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl RawServer {
 
 // === impl RawContract ===
 
-/// The table is empty, and decodes nothing: the methods are those of [`Described`].
+/// The method table is empty and decodes nothing. The methods come from [`Described`].
 impl Contract for RawContract {
     const NAME: &'static str = "qmesh.Raw";
     const METHODS: &'static [Method] = &[];
@@ -179,7 +179,7 @@ async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
     reply.answer(cx, service.call(cx, call).await);
 }
 
-/// Tells watchers of a change when a call ends, also if its handler is dropped halfway.
+/// Notifies watchers of a change when a call finishes, even if its handler is dropped midway.
 struct ChangeAtEnd<'a>(&'a Context);
 
 impl Drop for ChangeAtEnd<'_> {

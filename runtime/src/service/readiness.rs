@@ -1,4 +1,4 @@
-//! Whether a service can work at the moment, as the service itself says.
+//! Readiness that a service reports about itself.
 
 use std::{
     fmt,
@@ -7,14 +7,14 @@ use std::{
 
 use crate::service::{Context, ServiceCore};
 
-/// Says whether a service can work at the moment: see [`Context::readiness`]. Clones say it of the same
-/// service.
+/// A handle with which a service reports whether it is ready for calls. See [`Context::readiness`]. Clones
+/// refer to the same service.
 #[derive(Clone)]
 pub struct Readiness(Weak<ServiceCore>);
 
 impl Context {
-    /// With this, a service says while it runs that it cannot work, since a database does not answer, for
-    /// example, and later that it can again. A task that watches the database can keep it.
+    /// Returns a handle with which the running service can mark itself as not ready, for example while its
+    /// database is down, and later as ready again. A task that monitors the database can keep the handle.
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -28,7 +28,7 @@ impl Context {
     /// # }
     /// ```
     ///
-    /// A service that has to wait for something at its start has a [warm-up](crate::Server::ready_when).
+    /// To wait for something at startup, use a [warm-up](crate::Server::ready_when) instead.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
         Readiness(Arc::downgrade(self.core()))
@@ -36,9 +36,9 @@ impl Context {
 }
 
 impl Readiness {
-    /// Takes the service out of the directory, so that calls go to other instances, or puts it back. Calls
-    /// that have reached this instance still run. A restart of the service makes it ready again. No effect in
-    /// a service with entities.
+    /// Removes the service from the directory so that calls go to other instances, or adds it back. Calls
+    /// that have reached this instance still run. A restart makes the service ready again. Has no effect in a
+    /// service with entities.
     pub fn set(&self, is_ready: bool) {
         let Some(core) = self.0.upgrade().filter(|core| core.life.is_none()) else { return };
         if let Err(why) = core.host.set_ready(&core, is_ready) {

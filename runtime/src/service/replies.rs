@@ -1,5 +1,4 @@
-//! The sending half of a call channel at the service: replies and acknowledgements on their way to
-//! the caller.
+//! The service's sending half of a call channel, which carries replies and acknowledgements to the caller.
 
 use std::sync::{
     Arc,
@@ -38,13 +37,13 @@ pub(crate) struct Replies {
     queue_age: Arc<AtomicU64>,
     body_bytes_max: usize,
     pub(crate) one_way: Acknowledgement,
-    /// Answers that the peer has not read yet, on all channels of its session.
+    /// Responses that the peer has not read yet, on all channels of its session.
     pub(crate) unread: Arc<Unread>,
     /// Notified when the last call is answered, if a task waits for that.
     all_answered: Notify,
 }
 
-/// What the channel owes its caller.
+/// The channel's unanswered calls and unread responses.
 #[derive(Debug, Default)]
 pub(crate) struct Owed {
     calls: CallTable,
@@ -81,7 +80,7 @@ impl Replies {
         }
     }
 
-    /// Ends the outbox when no call is queued or running. At most one task may wait at a time.
+    /// Closes the outbox once no call is queued or running. At most one task may wait at a time.
     pub(crate) async fn end_when_answered(&self) {
         while self.outbox.with(|_, owed| {
             owed.is_awaited = !owed.calls.is_empty();
@@ -92,19 +91,18 @@ impl Replies {
         self.outbox.end();
     }
 
-    /// Whether too many answers wait for the peer to read them, on this channel or on all channels
-    /// of its session.
+    /// Whether the peer has too many unread responses, on this channel or across its session.
     pub(crate) fn is_crowded(&self) -> bool {
         self.outbox.is_full() || self.unread.is_full()
     }
 
-    /// Waits until the peer has read enough answers.
+    /// Waits until the peer has read enough responses.
     pub(crate) async fn wait_for_room(&self) {
         self.outbox.wait_for_room().await;
         self.unread.wait_for_room().await;
     }
 
-    /// Writes all frames until the outbox has ended and is empty, or the channel fails.
+    /// Writes frames until the outbox is closed and empty, or the channel fails.
     pub(crate) async fn write_to(&self, writer: &mut ChannelWriter) -> Result<(), WriteError> {
         while let Some(batch) = self.outbox.take().await {
             let length = batch.len();
@@ -115,8 +113,7 @@ impl Replies {
         Ok(())
     }
 
-    /// Drops the frames that wait, and cancels all calls of the channel. For a channel that has
-    /// ended.
+    /// Drops the pending frames and cancels all calls, after the channel has closed.
     pub(crate) fn end(&self) {
         self.outbox.close();
         let owed = self.outbox.with(|_, owed| std::mem::take(owed));
@@ -136,8 +133,8 @@ impl Replies {
         let pushed = queued.push(|buffer| {
             let before = buffer.len();
             frame::put(buffer, kind, write);
-            // Counted under the lock of the outbox: before the frame can be written, and never
-            // after the channel has ended.
+            // Counted under the outbox lock, so that it happens before the frame can be written and never
+            // after the channel has closed.
             let length = buffer.len() - before;
             owed.unread_bytes += length;
             self.unread.add(length);
@@ -149,8 +146,8 @@ impl Replies {
         self.outbox.with(|queued, owed| self.push_locked(queued, owed, kind, write))
     }
 
-    /// Sends an answer. Sends a failure instead if the answer exceeds the size limit, or if the
-    /// peer has too many unread answers already.
+    /// Sends a response. Sends a failure instead if the response exceeds the size limit, or if the peer
+    /// already has too many unread responses.
     pub(crate) fn send_answer(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
         if body.len() > self.body_bytes_max {
             return self.send_failure(call, &too_large(body.len(), self.body_bytes_max), retries_spent);
@@ -164,7 +161,7 @@ impl Replies {
     fn send(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
         let queue_age = queue_age_byte(self.queue_age.load(Relaxed));
         let pushed = self.outbox.with(|queued, owed| {
-            // The caller may use the number again as soon as it reads the reply.
+            // The caller may reuse the call id as soon as it reads the reply.
             owed.calls.leave(call);
             if owed.is_awaited && owed.calls.is_empty() {
                 self.all_answered.notify_one();
@@ -185,14 +182,14 @@ impl Replies {
         self.send(call, status::FAILURE, &body, retries_spent);
     }
 
-    /// Tells the caller which one-way methods it may not use now.
+    /// Notifies the caller of the one-way methods that it may not use now.
     pub(crate) fn send_news(&self, news: &Opened) {
         if self.push(kind::OPENED, |buffer| news.encode_raw(buffer)).is_err() {
             tracing::trace!(target: "qmesh::service", "the channel ended before its caller learned its rights");
         }
     }
 
-    /// Counts one-way sends that have ended, and acknowledges them to the sender when it is time.
+    /// Counts finished one-way sends, and sends an acknowledgement when one is due.
     pub(crate) fn finish_one_way(&self, ended: OneWays) {
         if !self.one_way.finish(ended) {
             return;

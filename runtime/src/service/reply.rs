@@ -1,8 +1,7 @@
-//! Where the answer of a call goes: to a caller in this process as a value, to another process as
-//! bytes.
+//! Reply handles, which deliver a response as a value to a local caller, or as bytes to another process.
 //!
-//! A reply that is dropped without an answer reports a failure: *not executed* if the handler never
-//! began, otherwise *unknown*.
+//! A reply that is dropped without a response reports a failure: *not executed* if the handler never started,
+//! otherwise *unknown*.
 
 use std::{sync::Arc, thread};
 
@@ -28,22 +27,22 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Never {}
 
-/// How a call ended.
+/// The result of a finished call.
 #[derive(Debug)]
 pub(crate) struct Settled<T> {
-    /// The answer, or why there is none.
+    /// The response, or the failure.
     pub(crate) result: Result<T, Failure>,
-    /// How many retries the handler and all calls below it made.
+    /// The number of retries that the handler and its nested calls used.
     pub(crate) retries_spent: u32,
 }
 
-/// What a caller in this process waits for.
+/// The result that a caller in this process receives.
 pub(crate) type LocalAnswer<T, E> = Settled<Result<T, E>>;
 
-/// Where the answer of one call goes.
+/// The handle for responding to one call.
 #[derive(Debug)]
 pub struct Reply<T, E> {
-    /// None once the reply is answered.
+    /// `None` once the response is sent.
     target: Option<ReplyTarget<T, E>>,
     has_begun: bool,
 }
@@ -54,17 +53,17 @@ enum ReplyTarget<T, E> {
     Wire(Responder, Codec),
 }
 
-/// Sends the answer of one call that came as bytes.
+/// Sends the response to a call that arrived as bytes.
 #[derive(Debug)]
 pub struct Responder(ResponderTarget);
 
 #[derive(Debug)]
 enum ResponderTarget {
-    /// The channel that the call came by, and the number of the call there.
+    /// The channel on which the call arrived, and the call's id on it.
     Channel(Arc<Replies>, u32),
-    /// For calls without a channel, and for calls whose answer passes layers before the channel.
+    /// For calls without a channel, and for responses that pass through layers before the channel.
     Single(oneshot::Sender<Settled<RawReply>>),
-    /// For a caller that takes notes.
+    /// For a caller that requested response metadata.
     Noted(Box<NotedResponder>),
 }
 
@@ -74,7 +73,7 @@ struct NotedResponder {
     notepad: Arc<Notepad>,
 }
 
-/// An answer in the form in which it travels between nodes.
+/// A response in its wire form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RawReply {
     pub(crate) status: u8,
@@ -82,7 +81,7 @@ pub(crate) struct RawReply {
 }
 
 impl<T> Settled<T> {
-    /// The end of a call that made no retries.
+    /// The result of a call that used no retries.
     pub(crate) const fn without_retries(result: Result<T, Failure>) -> Self {
         Self { result, retries_spent: 0 }
     }
@@ -110,7 +109,7 @@ impl RawReply {
         }
     }
 
-    /// Encodes `value` as the answer.
+    /// Encodes `value` as the response.
     pub(crate) fn of(codec: Codec, value: &impl Serialize) -> Result<Self, Failure> {
         Ok(Self { status: status::VALUE, body: codec.encode(value)?.into() })
     }
@@ -135,14 +134,14 @@ impl<T: 'static, E: 'static> Reply<T, E> {
         Self { target: Some(ReplyTarget::Wire(responder, codec)), has_begun: false }
     }
 
-    /// Marks the handler as begun. If the reply is dropped after that, the outcome is *unknown*.
+    /// Marks the handler as started. If the reply is dropped after that, the outcome is *unknown*.
     #[must_use]
     pub const fn begin(mut self) -> Self {
         self.has_begun = true;
         self
     }
 
-    /// Answers with what the handler returned.
+    /// Responds with the handler's result.
     pub fn answer(mut self, answer: Result<T, E>, (value, error): (Form<T>, Form<E>)) {
         inherited::answered(answer.is_ok());
         let Some(ReplyTarget::Wire(_, codec)) = self.target else {
@@ -152,8 +151,8 @@ impl<T: 'static, E: 'static> Reply<T, E> {
             }
             return;
         };
-        // The target is taken only after the answer is encoded, so that `Drop` still reports a
-        // failure if `Serialize` panics.
+        // The target is taken only after encoding, so that `Drop` still reports a failure if `Serialize`
+        // panics.
         let mut send = |status, body: &[u8]| {
             if let Some(ReplyTarget::Wire(responder, _)) = self.target.take() {
                 responder.send(status, body);
@@ -176,7 +175,7 @@ impl<T, E> Reply<T, E> {
         self.fail(failure, 0);
     }
 
-    /// Answers with a failure that the handler reports.
+    /// Responds with a failure that the handler reported.
     pub(super) fn answer_with_failure(mut self, failure: Failure) {
         inherited::failed(failure.reason());
         self.fail(failure, inherited::spent());
@@ -202,13 +201,13 @@ impl<T, E> Drop for Reply<T, E> {
     }
 }
 
-/// How many retries the dropped handler made. A handler that never began may be dropped while
-/// another handler is polled, whose retries do not count for it.
+/// The number of retries that the dropped handler used. A handler that never started may be dropped while
+/// another handler is polled, and must not be charged for that handler's retries.
 pub(super) fn retries_spent_by(has_begun: bool) -> u32 {
     if has_begun { inherited::spent() } else { 0 }
 }
 
-/// The failure that a reply reports if it is dropped without an answer.
+/// The failure that a reply reports if it is dropped without a response.
 pub(super) fn unanswered(has_begun: bool) -> Failure {
     match (has_begun, thread::panicking()) {
         (true, true) => Failure::unknown(Reason::Panicked, "the handler panicked"),
@@ -217,13 +216,13 @@ pub(super) fn unanswered(has_begun: bool) -> Failure {
     }
 }
 
-/// The failure of a call whose handler ran, but whose answer the codec cannot encode.
+/// The failure of a call whose handler ran, but whose response cannot be encoded.
 pub(super) fn not_encodable(error: &EncodeError) -> Failure {
     let detail = format!("the handler ran, but its answer cannot be encoded: {error}");
     Failure::unknown(Reason::BadReply, detail)
 }
 
-/// The failure of a call whose handler ran, but whose answer exceeds the size limit.
+/// The failure of a call whose handler ran, but whose response exceeds the size limit.
 pub(super) fn too_large(length: usize, limit: usize) -> Failure {
     let detail = format!("the handler ran, but its answer is {length} bytes; the limit is {limit}");
     Failure::unknown(Reason::TooLarge, detail)
@@ -232,17 +231,17 @@ pub(super) fn too_large(length: usize, limit: usize) -> Failure {
 // === impl Responder ===
 
 impl Responder {
-    /// Answers the call of that number on a channel.
+    /// Creates a responder for the call with this id on a channel.
     pub(crate) const fn call(replies: Arc<Replies>, call: u32) -> Self {
         Self(ResponderTarget::Channel(replies, call))
     }
 
-    /// Answers a call by itself, apart from any channel.
+    /// Creates a responder for a call without a channel.
     pub(crate) const fn single(caller: oneshot::Sender<Settled<RawReply>>) -> Self {
         Self(ResponderTarget::Single(caller))
     }
 
-    /// Sends the handler's notes with the answer, if the call with these labels asks for notes.
+    /// Includes the response metadata in the response, if `labels` requests it.
     #[inline]
     pub(crate) fn noted(self, labels: &Labels) -> Self {
         match labels.notepad() {
@@ -279,7 +278,7 @@ impl Responder {
                 drop(caller.send(Settled { result: Err(failure), retries_spent }));
             }
             ResponderTarget::Noted(noted) => {
-                // The next attempt on this node writes on the same notepad.
+                // Clear the buffer, because the next attempt on this node reuses it.
                 drop(noted.notepad.take());
                 noted.responder.fail(failure, retries_spent);
             }
@@ -298,8 +297,8 @@ impl NotedResponder {
     }
 }
 
-/// Appends what follows the number of the call in a reply: the status, the age of the service's
-/// queue, and how many retries were made, if any.
+/// Appends the fields that follow the call id in a reply: the status, the service's queue age, and the number
+/// of retries used, if any.
 pub(crate) fn put_reply_head(buffer: &mut BytesMut, status: u8, queue_age: u8, retries_spent: u32) {
     let flag = if retries_spent == 0 { 0 } else { status::SPENT };
     buffer.put_slice(&[status | flag, queue_age]);

@@ -1,4 +1,4 @@
-//! How the return type of a service's method becomes the return type of the client's method.
+//! Maps the return type of a service method to the return type of the client method.
 
 use std::marker::PhantomData;
 
@@ -13,16 +13,16 @@ pub trait Returns: 'static {
     type Value: Send + 'static;
     /// The service's own error.
     type Error: Send + 'static;
-    /// What the client's method returns.
+    /// The return type of the client method.
     type Output;
-    /// Converts the answer into what the client's method returns.
+    /// Converts the response into the client method's return type.
     fn output(answer: CallResult<Self>) -> Self::Output;
 }
 
-/// How the value and the error are encoded.
+/// The encodings of the value and the error.
 pub type Forms<R> = (Form<<R as Returns>::Value>, Form<<R as Returns>::Error>);
 
-/// The service's answer, which may be its own error, or the failure of the call.
+/// The service's response, which may be its own error, or the failure of the call.
 pub type CallResult<R> = Result<Result<<R as Returns>::Value, <R as Returns>::Error>, Failure>;
 
 /// A method that returns `T`. The client's method returns `Result<T, Failure>`.

@@ -1,7 +1,7 @@
-//! Tells watchers that the state of a service has changed.
+//! Notifies watchers when the state of a service changes.
 //!
-//! A change costs one load while nobody watches. A watcher marks the revision that it has seen, and
-//! only the first change after that makes a new revision.
+//! Without watchers, a change needs only one atomic load. A watcher marks the revision that it has seen, and
+//! only the first change after that creates a new revision.
 
 use std::{
     pin::pin,
@@ -17,10 +17,10 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// The bit of a revision that says that a watcher has seen it.
+/// The revision bit that is set once a watcher has seen the revision.
 const SEEN: u64 = 1;
 
-/// Says that a service has changed, from outside of a handler: see
+/// A handle that signals a change of a service from outside a handler. See
 /// [`Context::change_signal`](crate::Context::change_signal). Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ChangeSignal(pub(super) Arc<StateChanges>);
@@ -28,16 +28,17 @@ pub struct ChangeSignal(pub(super) Arc<StateChanges>);
 /// The revision of a service on this node. The entities of a service share one revision.
 #[derive(Debug, Default)]
 pub(crate) struct Revision {
-    /// The number and [`SEEN`] are one word, so that no change falls between the two.
+    /// The number and [`SEEN`] share one atomic word, so that no change can happen between accesses to the
+    /// two.
     number: AtomicU64,
     renewed: Notify,
 }
 
-/// The changes of a service, or of one life of an entity.
+/// Tracks the changes of a service, or of one entity activation.
 #[derive(Debug, Default)]
 pub(crate) struct StateChanges {
     revision: Arc<Revision>,
-    /// Whether the state is that of an entity, and still as the factory made it.
+    /// Whether the state belongs to an entity and is unchanged since the factory created it.
     is_fresh_entity: AtomicBool,
 }
 
@@ -53,7 +54,7 @@ impl ChangeSignal {
 }
 
 impl Revision {
-    /// The present revision. The next change makes another one.
+    /// Returns the current revision and marks it as seen, so that the next change creates a new one.
     pub(crate) fn see(&self) -> u64 {
         let number = self.number.fetch_or(SEEN, SeqCst) | SEEN;
         // Pairs with the fence in `made_elsewhere`.
@@ -84,7 +85,7 @@ impl Revision {
 }
 
 impl StateChanges {
-    /// The changes of a new life of one of this service's entities.
+    /// Creates the tracker for a new activation of one of this service's entities.
     pub(super) fn of_entity(&self) -> Self {
         Self { revision: Arc::clone(&self.revision), is_fresh_entity: AtomicBool::new(true) }
     }
@@ -103,12 +104,12 @@ impl StateChanges {
         }
     }
 
-    /// Notes a change that the loss of the state is about to report.
+    /// Records a change that will be reported together with the loss of the state.
     pub(super) fn made_before_loss(&self) {
         self.is_fresh_entity.store(false, Relaxed);
     }
 
-    /// Reports a change that was made beside the actor, where no queue orders it with reads.
+    /// Reports a change made outside the actor, where no queue orders it with reads.
     pub(super) fn made_elsewhere(&self) {
         fence(SeqCst);
         self.made();
@@ -119,8 +120,8 @@ impl StateChanges {
 
 impl Drop for StateLoss {
     fn drop(&mut self) {
-        // The next life of an unchanged entity has the same state. Reporting its end would make
-        // watchers read again, which would wake the entity each time that it is put away.
+        // An unchanged entity has the same state when it is reactivated. Reporting its passivation would make
+        // watchers read again, which would reactivate it every time.
         if !self.0.is_fresh_entity.load(Relaxed) {
             self.0.made_elsewhere();
         }

@@ -1,7 +1,7 @@
-//! The rights of callers on open channels: what the policies said when they were last asked.
+//! The permissions of callers on open channels, cached from the last evaluation of the policies.
 //!
-//! The policies are asked for each method when a channel opens, and again when the program asks for
-//! it. A call only reads a flag.
+//! The policies are evaluated for each method when a channel opens, and again when the program requests it.
+//! Each call only reads a flag.
 
 use std::{
     ops::Deref,
@@ -19,8 +19,8 @@ use slab::Slab;
 
 use crate::{call::Caller, service::Replies, task::Changes, wire::messages::Opened};
 
-/// Who calls on a channel: a peer, and the command line for which the peer calls, if any. The
-/// policies must allow both.
+/// The callers on a channel: a peer, and the CLI client on whose behalf it calls, if any. The policies must
+/// allow both.
 #[derive(Clone, Debug)]
 pub(crate) struct ChannelCallers {
     pub(crate) caller: Caller,
@@ -41,7 +41,8 @@ pub(crate) struct Rights {
     pub(crate) callers: ChannelCallers,
     /// For each method number of the caller, the service's method.
     methods: Vec<Option<MethodRight>>,
-    /// Tells the caller about its one-way methods. Unset if the caller does not take such news.
+    /// Sends the caller permission updates for its one-way methods. Unset if the caller does not accept
+    /// updates.
     news: OnceLock<Arc<Replies>>,
 }
 
@@ -55,13 +56,13 @@ struct MethodRight {
 #[derive(Debug, Default)]
 pub(crate) struct OpenChannels {
     rights: Mutex<Slab<Arc<Rights>>>,
-    /// How often the policies were asked again.
+    /// The number of times that the policies were re-evaluated.
     rounds: AtomicU64,
-    /// Wakes the streams that are under way, after the policies were asked again.
+    /// Wakes open streams after the policies are re-evaluated.
     changes: Arc<Changes>,
 }
 
-/// The rights on an open channel. They are followed until this value is dropped.
+/// The rights on an open channel. They are kept up to date until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct ChannelRights {
     rights: Arc<Rights>,
@@ -72,8 +73,8 @@ pub(crate) struct ChannelRights {
 }
 
 impl OpenChannels {
-    /// Asks the policies about a new channel. `methods` are the service's methods, by the method
-    /// numbers of the caller.
+    /// Evaluates the policies for a new channel. `methods` maps the caller's method numbers to the service's
+    /// methods.
     pub(crate) fn add(
         self: &Arc<Self>,
         callers: ChannelCallers,
@@ -83,16 +84,16 @@ impl OpenChannels {
         let right = |number| MethodRight { number, is_allowed: AtomicBool::new(false) };
         let methods = methods.into_iter().map(|number| number.map(right)).collect();
         let rights = Arc::new(Rights { callers, methods, news: OnceLock::new() });
-        // Listed first and asked second: otherwise a change between the two would be missed.
+        // Register before evaluating, so that a change between the two steps is not missed.
         let key = self.rights.lock().insert(Arc::clone(&rights));
         let opened_in = self.ask(&rights, &admits);
         ChannelRights { rights, channels: Arc::clone(self), key, opened_in }
     }
 
-    /// Asks the policies again about all open channels. Returns the rights on these channels.
+    /// Re-evaluates the policies for all open channels, and returns their rights.
     pub(crate) fn ask_again(&self, admits: impl Fn(&Caller, usize) -> bool) -> Vec<Arc<Rights>> {
         self.rounds.fetch_add(1, SeqCst);
-        // The policies are foreign code, and run without the lock.
+        // The policies are user code, so they run without the lock.
         let open = self.open();
         for rights in &open {
             self.ask(rights, &admits);
@@ -106,7 +107,7 @@ impl OpenChannels {
         self.rights.lock().iter().map(|(_, rights)| Arc::clone(rights)).collect()
     }
 
-    /// Asks the policies about one channel. Returns the round of the answer.
+    /// Evaluates the policies for one channel. Returns the round that the result belongs to.
     fn ask(&self, rights: &Rights, admits: &impl Fn(&Caller, usize) -> bool) -> u64 {
         loop {
             let round = self.rounds.load(SeqCst);
@@ -116,7 +117,7 @@ impl OpenChannels {
                     && guest.as_ref().is_none_or(|guest| admits(guest, method.number));
                 method.is_allowed.store(is_allowed, Relaxed);
             }
-            // A later round may have stored its answers in between.
+            // A later round may have stored its results concurrently.
             if self.rounds.load(SeqCst) == round {
                 return round;
             }
@@ -137,12 +138,13 @@ impl Rights {
         (0..self.methods.len()).map(|theirs| self.method(theirs))
     }
 
-    /// Where the caller learns of changed rights to one-way methods, if it takes such news.
+    /// The destination of permission updates for one-way methods, if the caller accepts them.
     pub(crate) fn news(&self) -> Option<&Replies> {
         self.news.get().map(|replies| &**replies)
     }
 
-    /// Tells the caller that the endpoint has ended. Otherwise it would keep the channel, and send one way for ever.
+    /// Notifies the caller that the endpoint has stopped. Otherwise it would keep the channel and continue
+    /// its one-way sends forever.
     pub(crate) fn tell_of_end(&self) {
         if let Some(replies) = self.news() {
             replies.send_news(&Opened { has_ended: true, ..Opened::default() });
@@ -151,8 +153,8 @@ impl Rights {
 }
 
 impl ChannelRights {
-    /// Sends news of changed rights by `replies` from now on. Returns whether the rights may have
-    /// changed since the channel was opened.
+    /// Sends future permission updates through `replies`. Returns whether the rights may have changed since
+    /// the channel was opened.
     pub(crate) fn send_news_by(&self, replies: &Arc<Replies>) -> bool {
         // Never set before: a channel is served once.
         drop(self.rights.news.set(Arc::clone(replies)));

@@ -1,5 +1,4 @@
-//! The description of a service: its factory, settings, policies and layers. A node starts the
-//! service from it.
+//! The definition of a service, from which a node starts it: its factory, settings, policies and layers.
 
 use std::{
     fmt,
@@ -35,20 +34,20 @@ use crate::{
     time::rate_limit::RateLimit,
 };
 
-/// At most one event about calls that policies refused is reported in this time, with the number of
-/// refusals.
+/// Minimum interval between events about calls that policies denied. Each event includes the number of
+/// denials.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
 const QUEUE: usize = 1024;
-/// The time without a call after which an entity is put away, unless the server says otherwise.
+/// Default idle time after which an entity is passivated.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How many entities may live on a node, unless the server says otherwise.
+/// Default limit of active entities per node.
 const ENTITIES_MAX: usize = 100_000;
-/// At most this many events about failed jobs are reported at once, and then one in each second.
+/// Maximum burst of events about failed jobs. After it, one event per second is emitted.
 const JOB_EVENTS: u32 = 16;
 
-/// A service of contract `C` that a node can run: pass it to
-/// [`NodeBuilder::serve`](crate::NodeBuilder::serve).
+/// The definition of a service with contract `C`. Pass it to
+/// [`NodeBuilder::serve`](crate::NodeBuilder::serve) to run it.
 ///
 /// It holds a factory instead of a value, because the service needs a new state after a panic.
 pub struct Server<C, S> {
@@ -56,8 +55,8 @@ pub struct Server<C, S> {
     factory: Factory<S>,
     /// Unused if the service has one state for all calls.
     entities: EntityLimits,
-    /// Makes the actor, or the keeper of entities. As a pointer, it lets the compiler leave out the
-    /// code of the other one.
+    /// Creates the actor or the entity manager. A function pointer lets the compiler omit the code of the
+    /// unused variant.
     spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
     queue: usize,
     restart: Option<RestartPolicy>,
@@ -74,28 +73,28 @@ pub struct Server<C, S> {
     /// Set for a callback.
     callback: Option<CallbackId>,
     companions: Vec<Box<dyn AnyServer>>,
-    /// Set for a companion: the name of the service that it accompanies.
+    /// For a companion, the name of its main service.
     main: Option<Arc<str>>,
     contract: PhantomData<fn() -> C>,
 }
 
-/// How long entities live without calls, and how many.
+/// The idle timeout and the maximum number of entities.
 #[derive(Clone, Copy, Debug)]
 struct EntityLimits {
     idle_timeout: Duration,
     entities_max: usize,
 }
 
-/// Why a node does not start a service.
+/// The reason that a node cannot start a service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServiceStartError {
     /// The node serves another service of the same name.
     #[error("{0} is served already")]
     NameTaken(Arc<str>),
-    /// No service can have that name.
+    /// The service name is invalid.
     #[error("{0}")]
     WrongName(String),
-    /// A job would run again and again without a pause.
+    /// A periodic job has a period of zero.
     #[error("its job `{0}` would run without a pause: give `every` a period above zero")]
     NoPeriod(&'static str),
     /// The supervisor could not start its actor.
@@ -115,11 +114,11 @@ pub(crate) trait AnyServer: Send + Sync + 'static {
     fn contract(&self) -> &'static str;
     fn record(&self) -> ServiceRecord;
     fn restart(&self) -> RestartPolicy;
-    /// Makes the service a callback.
+    /// Turns the service into a callback.
     fn unlist(&mut self, id: CallbackId);
-    /// Takes the companions, which now know this service and have its policies.
+    /// Takes the companions, after linking them to this service and giving them its policies.
     fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>>;
-    /// Makes the service a companion.
+    /// Turns the service into a companion of `main`.
     fn accompany(&mut self, main: &Arc<str>, policies: &[Policy]);
     /// The service that this one accompanies.
     fn main(&self) -> Option<Arc<str>>;
@@ -136,30 +135,29 @@ pub(crate) type SpawnService =
     Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
 impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
-    /// A service whose state is made by `factory`, at the start and after every panic.
+    /// Creates a server whose state is built by `factory`, at startup and after every panic.
     pub fn new(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
         Self::of(Arc::new(move |_no_key| Ok(factory())), Self::into_actor)
     }
 
-    /// As [`new`](Self::new), with a factory that may fail, since it opens a database, for example.
+    /// Like [`new`](Self::new), but with a factory that can fail, for example because it opens a database.
     ///
-    /// If it fails when the node starts, the node does not start:
-    /// [`StartError::Service`](crate::StartError::Service) has the text of the error. If it fails after
-    /// a panic, that is one more failure of the service, and its [restart policy](Self::restart)
-    /// decides.
+    /// If the factory fails during node startup, the node does not start, and
+    /// [`StartError::Service`](crate::StartError::Service) contains the error message. If it fails after a
+    /// panic, that counts as another failure of the service, and the [restart policy](Self::restart) applies.
     pub fn try_new<E: fmt::Display>(factory: impl Fn() -> Result<S, E> + Send + Sync + 'static) -> Self {
         Self::of(Arc::new(move |_no_key| factory().map_err(|error| format!("{error:#}"))), Self::into_actor)
     }
 
-    /// A service with an *entity* for each key: a state and a queue of its own, which `factory` makes
-    /// when the first call for the key arrives. A client [for a key](crate::ServiceClient::by_key)
-    /// reaches it.
+    /// Creates a server with one *entity* per key. Each entity has its own queue and its own state, which
+    /// `factory` builds when the first call for the key arrives. Call an entity through a [keyed
+    /// client](crate::ServiceClient::by_key).
     ///
-    /// An entity lives on one node at a time. When instances of the service join or leave, some
-    /// entities move: the last calls and the job at the [end](Self::stopping) run on the old node,
-    /// before the entity is made anew on the next one. So keep the state in a store that all
-    /// nodes reach, and load it at the [start](Self::started). During a partition or a pause, an entity may live
-    /// twice: fence its writes with its [epoch](crate::Context::epoch).
+    /// An entity is active on one node at a time. When instances of the service join or leave, some entities
+    /// move: the remaining calls and the [`stopping`](Self::stopping) hook run on the old node, and then the
+    /// entity is activated on the new node. Keep the state in a store that all nodes can reach, and load it
+    /// in the [`started`](Self::started) hook. During a partition or a process pause, an entity may be active
+    /// twice, so fence its writes with its [epoch](crate::Context::epoch).
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -215,7 +213,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         }
     }
 
-    /// This server with the methods of a description, in these codecs.
+    /// Sets the server's methods from a description, and its codecs.
     pub(super) fn described(self, described: Arc<Described>, codecs: &[Codec]) -> Self {
         let name = described.description.service.as_str().into();
         Self { name, described: Some(described), codecs: codecs.to_vec(), ..self }
@@ -225,13 +223,12 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self.described.as_ref().map_or(C::METHODS, |described| described.methods)
     }
 
-    /// The name of the service in the mesh (default: the name of its contract).
+    /// Sets the name of the service in the mesh (default: the name of its contract).
     ///
-    /// One contract may have several names, each for services of its own, also on one node. Clients
-    /// find such a service by [`Node::client_named`](crate::Node::client_named). The directory,
-    /// rules, traces, metrics and tools know the service by this name alone. A name is made as that
-    /// of a contract: of letters, digits and `_` in segments joined by `.`. Otherwise the node does
-    /// not start.
+    /// One contract can be served under several names as separate services, even on one node. Clients find
+    /// such a service with [`Node::client_named`](crate::Node::client_named). The directory, rules, traces,
+    /// metrics and tools use only this name. Like a contract name, it must consist of segments of letters,
+    /// digits and `_`, joined by `.`. Otherwise the node does not start.
     ///
     /// ```
     /// # use qmesh::{NodeBuilder, prelude::*};
@@ -254,62 +251,61 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// How many calls may wait or run at a time (default 1024, at least 1). Further calls wait up
-    /// to 100 ms for a place and are then refused as *not executed*; one-way sends wait without a
-    /// limit. If the service has [entities](Self::per_key), this is how many calls may wait at each
-    /// one.
+    /// Sets the maximum number of queued and running calls (default 1024, at least 1). Further calls wait up
+    /// to 100 ms for a slot and are then rejected as *not executed*; one-way sends wait without a limit. If
+    /// the service has [entities](Self::per_key), this is the maximum number of queued calls per entity.
     #[must_use]
     pub fn queue(mut self, calls: usize) -> Self {
         self.queue = calls.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
         self
     }
 
-    /// After how long without a call an entity is put away (default 2 min). The job at its
-    /// [end](Self::stopping) runs, and the next call makes the entity anew. A stream that goes on after
-    /// its call was answered does not count as a call. No effect without [entities](Self::per_key).
+    /// Sets the time without a call after which an entity is passivated (default 2 min). Its
+    /// [`stopping`](Self::stopping) hook runs, and the next call reactivates it. A stream that continues
+    /// after its call has returned does not keep the entity active. Has no effect without
+    /// [entities](Self::per_key).
     #[must_use]
     pub fn idle_timeout(mut self, time: Duration) -> Self {
         self.entities.idle_timeout = time;
         self
     }
 
-    /// How many entities may live on this node (default 100,000). Past that, those without calls are
-    /// put away, the longest unused first. No effect without [entities](Self::per_key).
+    /// Sets the maximum number of active entities on this node (default 100,000). Beyond it, idle entities
+    /// are passivated, least recently used first. Has no effect without [entities](Self::per_key).
     #[must_use]
     pub fn entities_max(mut self, count: usize) -> Self {
         self.entities.entities_max = count;
         self
     }
 
-    /// How often the service may be restarted after panics, and how long each restart is delayed.
+    /// Sets the restart policy: how often the service may restart after panics, and the backoff before each
+    /// restart.
     ///
-    /// Without a policy, the service is never given up. It restarts with a backoff of 10 ms to 1 s. After the
-    /// panic of a handler, a waiting call ends that backoff, so that one bad request does not delay the others.
+    /// Without a policy, the service restarts indefinitely, with a backoff of 10 ms to 1 s. After a handler
+    /// panics, a queued call cuts the backoff short, so that one bad request does not delay other requests.
     #[must_use]
     pub const fn restart(mut self, policy: RestartPolicy) -> Self {
         self.restart = Some(policy);
         self
     }
 
-    /// The version that the directory shows (default empty). It has no effect on who can call the
-    /// service.
+    /// Sets the version shown in the directory (default empty). It does not affect who can call the service.
     #[must_use]
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.version = version.into();
         self
     }
 
-    /// The share of calls that this endpoint gets relative to other endpoints of the service
-    /// (default 1).
+    /// Sets this endpoint's share of calls, relative to other endpoints of the service (default 1).
     #[must_use]
     pub const fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
         self
     }
 
-    /// Lets callers use a [codec of the program's own](crate::CustomCodec), too. Every service speaks
-    /// MessagePack and JSON, and a contract from a `.proto` file speaks Protobuf; naming a built-in
-    /// codec here changes nothing.
+    /// Adds a [custom codec](crate::CustomCodec) that callers may use. Every service supports MessagePack and
+    /// JSON, and a contract from a `.proto` file also supports Protobuf. Passing a built-in codec has no
+    /// effect.
     #[must_use]
     pub fn codec(mut self, codec: Codec) -> Self {
         if matches!(codec, Codec::Custom(_)) && !self.codecs.contains(&codec) {
@@ -330,18 +326,18 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Prepares the service before it takes calls. For example, it fills a cache that the factory's
-    /// state shares.
+    /// Sets a warm-up that prepares the service before it accepts calls, for example by filling a cache that
+    /// the state shares.
     ///
-    /// Until the future has resolved, the service is not in the directory. Callers use other
-    /// endpoints, or wait for one as they do when no node serves the service. A channel that is
-    /// opened to it anyway is refused as *not executed*. [`Node::tree`](crate::Node::tree) shows
-    /// that the service warms up, and for how long. There is no time limit except your own. The
-    /// node and its other services are ready meanwhile. An error or a panic counts as a failure of
-    /// the service, which is restarted with backoff, or by a [restart policy](Self::restart) of its own.
+    /// The service is not in the directory until the future resolves. Callers use other endpoints, or wait as
+    /// they do when no node serves the service. A channel opened to it anyway is rejected as *not executed*.
+    /// [`Node::tree`](crate::Node::tree) shows that the service is warming up, and for how long. There is no
+    /// built-in timeout. The node and its other services do not wait for the warm-up. An error or a panic
+    /// counts as a failure of the service, which restarts with the default backoff or under its [restart
+    /// policy](Self::restart).
     ///
-    /// A restarted service warms up again, and leaves the directory unless that is brief. Calls in its
-    /// queue, and calls that arrive on open channels, wait for the warm-up until their deadline.
+    /// A restarted service warms up again, and leaves the directory unless the warm-up is brief. Queued
+    /// calls, and calls that arrive on open channels, wait for the warm-up until their deadline.
     ///
     /// # Cancel safety
     /// The future is dropped when the service stops.
@@ -355,13 +351,13 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Runs a job on the state when the service has started, before it takes calls: for example
-    /// one that loads what an earlier run has saved. It runs again after each restart, and after the
-    /// [warm-up](Self::ready_when), if there is one. Until then the service is not in the
-    /// directory. An error or a panic counts as a failure of the service.
+    /// Sets a job that runs on the state at startup, before the service accepts calls, for example to load
+    /// saved state. It runs after the [warm-up](Self::ready_when), if any, and again after each restart. The
+    /// service is not in the directory until the job finishes. An error or a panic counts as a failure of the
+    /// service.
     ///
-    /// A job runs alone, like a `&mut self` call. It is an `async fn` of the service, which needs
-    /// no place in the contract, or an async closure with the types of its parameters.
+    /// A job has exclusive access to the state, like a `&mut self` call. It is either an `async fn` of the
+    /// service, which need not be part of the contract, or an async closure with annotated parameter types.
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -402,44 +398,42 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Runs a job on the state again and again, as [`started`](Self::started) runs one: first
-    /// `period` after the start, and then `period` after it has ended. Several jobs may have
-    /// periods of their own. If a job fails, [`MeshEvent::JobFailed`](crate::MeshEvent::JobFailed)
-    /// reports it, and the service keeps its state. A panic restarts the service. With a period of
-    /// zero, the node does not start.
+    /// Adds a periodic job, which runs on the state like a [`started`](Self::started) job. It first runs
+    /// `period` after startup, and then `period` after each run finishes. Each job has its own period. If a
+    /// job fails, [`MeshEvent::JobFailed`](crate::MeshEvent::JobFailed) reports it, and the service keeps its
+    /// state. A panic restarts the service. With a period of zero, the node does not start.
     #[must_use]
     pub fn every(mut self, period: Duration, job: impl for<'a> Job<'a, S> + 'static) -> Self {
         self.lifecycle.intervals.push((period, NamedJob::new(job)));
         self
     }
 
-    /// Runs a job on the state when the node [shuts down](crate::Node::shutdown), after the last
-    /// call: for example one that saves the state. The node waits for it until its
-    /// [`drain_timeout`](crate::Config::drain_timeout) has passed, and for two seconds at least.
+    /// Sets a job that runs on the state after the last call when the node [shuts
+    /// down](crate::Node::shutdown), for example to save the state. The node waits for the job until its
+    /// [`drain_timeout`](crate::Config::drain_timeout) has passed, and for at least two seconds.
     ///
-    /// It does not run if the node is dropped or killed, nor when the service restarts after a
-    /// panic. To lose little then, save at intervals, too.
+    /// The job does not run if the node is dropped or killed, or when the service restarts after a panic. To
+    /// limit data loss in those cases, also save periodically.
     #[must_use]
     pub fn stopping(mut self, job: impl for<'a> Job<'a, S> + 'static) -> Self {
         self.lifecycle.stopping = Some(NamedJob::new(job));
         self
     }
 
-    /// Adds a policy that decides who may call what, by caller, service and method (default: every
-    /// member of the mesh may call everything). If there are several policies, here and in
-    /// [`NodeBuilder::authorize`](crate::NodeBuilder::authorize), all of them must allow the call.
-    /// A policy that panics denies.
+    /// Adds an authorization policy, which decides by caller, service and method (default: every member of
+    /// the mesh may call everything). If there are several policies, here and in
+    /// [`NodeBuilder::authorize`](crate::NodeBuilder::authorize), all of them must allow the call. A policy
+    /// that panics denies the call.
     ///
-    /// The policy is asked for each method when a caller opens a channel to the service, and for
-    /// calls of this node itself when the service starts. So a call costs no further question. A
-    /// policy that has changed its mind is asked again by
-    /// [`Node::reauthorize`](crate::Node::reauthorize). If a node calls for a command line, the policy is asked
-    /// about both, so that a command line cannot use the rights of a node.
+    /// The policy is evaluated for each method when a caller opens a channel to the service, and for this
+    /// node's own calls when the service starts. It is not evaluated per call. If its decisions change, call
+    /// [`Node::reauthorize`](crate::Node::reauthorize) to evaluate it again. If a node calls on behalf of a
+    /// CLI client, the policy must allow both, so that the client cannot use the node's permissions.
     ///
-    /// A refused call is *not executed*, has the reason [`Refused`](crate::Reason::Refused), and is
-    /// not retried. The caller learns its own identity and the method that it may not call.
-    /// [`Counts::refused_calls`](crate::Counts::refused_calls) counts refused calls, and the log
-    /// names one refused caller per second.
+    /// A denied call is *not executed*, has the reason [`Refused`](crate::Reason::Refused), and is not
+    /// retried. The error names the caller's identity and the denied method.
+    /// [`Counts::refused_calls`](crate::Counts::refused_calls) counts denied calls, and the log names one
+    /// denied caller per second.
     #[must_use]
     pub fn authorize(
         mut self,
@@ -449,43 +443,41 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// As [`authorize`](Self::authorize), with [`Rules`] as the policy: calls that no rule allows
-    /// are denied.
+    /// Adds [`Rules`] as a policy, like [`authorize`](Self::authorize). Calls that no rule allows are denied.
     #[must_use]
     pub fn authorize_by(self, rules: Rules) -> Self {
         self.authorize(move |caller, service, method| rules.decide(caller, service, method))
     }
 
-    /// Adds a service that [`NodeBuilder::serve`](crate::NodeBuilder::serve) starts after this one. So a library can
-    /// offer a further contract, and the programs that serve it need not change.
+    /// Adds a companion service, which [`NodeBuilder::serve`](crate::NodeBuilder::serve) starts after this
+    /// one. This lets a library offer an additional contract without changes to the programs that serve it.
     ///
-    /// The companion is an actor of its own, and takes calls only while this service does. The
-    /// [policies](Self::authorize) of this service stand in front of the companion too, and are asked with the
-    /// companion's name. A [callback](crate::Node::callback) has no companions.
+    /// The companion is a separate actor, and accepts calls only while this service does. This service's
+    /// [policies](Self::authorize) also apply to the companion, and are evaluated with the companion's name.
+    /// A [callback](crate::Node::callback) has no companions.
     #[must_use]
     pub fn companion<D: Serve<T>, T: Send + 'static>(mut self, server: Server<D, T>) -> Self {
         self.companions.push(Box::new(server));
         self
     }
 
-    /// Puts a `tower` layer in front of the service, for example a concurrency limit, a log, or a
-    /// fault for a test. The first of several layers is the outermost one, as in a
-    /// `tower::ServiceBuilder`, whose `into_inner` combines many layers into one. All callers share
-    /// the layer, and it outlives restarts of the service.
+    /// Wraps the service in a `tower` layer, for example for concurrency limiting, logging, or fault
+    /// injection. The first layer added is the outermost, as in a `tower::ServiceBuilder`, whose `into_inner`
+    /// combines many layers into one. All callers share the layer, and it survives restarts of the service.
     ///
-    /// - All kinds of calls pass the layer, from this node and from others. Each call is authorised
-    ///   before and has its place in the [`queue`](Self::queue), whose size so also limits the
-    ///   calls in the layers. [`Request::caller`](crate::Request::caller) names the caller.
-    /// - Calls reach the layers in the order in which they were admitted. If the layers forward
-    ///   them at once, they begin in that order.
-    /// - A call that the layers drop, fail, or hold until its deadline is *not executed*, and will
-    ///   not be later.
-    /// - If a layer fails after it has forwarded the call, the outcome is *unknown*, unless the
-    ///   layer returns the [`Failure`](crate::Failure) from below. The outcome is also *unknown* if
-    ///   a layer still holds the answer when the deadline passes.
-    /// - Dropping the future of the `tower` service below cancels the call.
-    /// - If a layer panics, its call gets no answer.
-    /// - A one-way send is answered once it is queued, a call with streams once the handler has
+    /// - All kinds of calls pass through the layer, both local and remote. Each call is already authorised
+    ///   and holds a slot in the [`queue`](Self::queue), so the queue size also limits the calls in the
+    ///   layers. [`Request::caller`](crate::Request::caller) identifies the caller.
+    /// - Calls reach the layers in admission order. If the layers forward them immediately, they start in
+    ///   that order.
+    /// - A call that the layers drop, fail, or hold until its deadline is *not executed*, and never runs
+    ///   later.
+    /// - If a layer fails after it has forwarded the call, the outcome is *unknown*, unless the layer returns
+    ///   the inner service's [`Failure`](crate::Failure). The outcome is also *unknown* if a layer still
+    ///   holds the response when the deadline passes.
+    /// - Dropping the future of the inner `tower` service cancels the call.
+    /// - If a layer panics, its call gets no response.
+    /// - A one-way send completes once it is queued. A streaming call completes once the handler has
     ///   returned.
     ///
     /// ```
@@ -579,7 +571,7 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
     }
 }
 
-/// What a service has on its node, with entities and without.
+/// The per-node resources of a service, with or without entities.
 struct Installed<C: Contract> {
     inbox: Arc<Inbox<C>>,
     core: Arc<ServiceCore>,

@@ -1,18 +1,18 @@
 //! How the actor of a service holds its state between calls.
 //!
-//! `&self` calls share the state between threads, so it has to be `Sync`. If all methods of a
-//! contract take `&mut self`, one call uses the state at a time, and the state may own what is not
-//! `Sync`: a database connection, or a `RefCell`.
+//! `&self` calls share the state between threads, so it must be `Sync`. If all methods of a contract take
+//! `&mut self`, only one call uses the state at a time, and it may contain values that are not `Sync`, such
+//! as a database connection or a `RefCell`.
 
 use std::fmt;
 
 use sync_wrapper::SyncWrapper;
 
-/// Holds a state of type `S`. `#[qmesh::service]` chooses the type that does.
+/// A container for a state of type `S`. `#[qmesh::service]` chooses the implementation.
 pub trait Holder<S>: Send + Sync + 'static {
-    /// Takes the state.
+    /// Wraps the state.
     fn hold(state: S) -> Self;
-    /// The state, for a call that runs alone.
+    /// Returns the state for a call with exclusive access.
     fn state(&mut self) -> &mut S;
 }
 

@@ -1,4 +1,4 @@
-//! Where the answer of a call with streams goes, together with the stream that the service sends.
+//! Reply handles for streaming calls, which deliver the response and the service's stream.
 
 use std::{fmt, sync::Arc};
 
@@ -20,9 +20,9 @@ use crate::{
     },
 };
 
-/// Where the answer of one call with streams goes.
+/// The handle for responding to one streaming call.
 pub struct StreamReply<A: Answers> {
-    /// None once the reply is answered.
+    /// `None` once the response is sent.
     target: Option<StreamReplyTarget<A>>,
     has_begun: bool,
 }
@@ -37,33 +37,33 @@ enum StreamReplyTarget<A: Answers> {
     },
 }
 
-/// How a call with streams ended that came by a channel.
+/// The result of a streaming call that arrived on a channel.
 pub(crate) type SettledStream = Settled<RawStreamReply>;
 
-/// An answer as bytes, and the stream that follows it.
+/// An encoded response, and the stream that follows it.
 pub(crate) struct RawStreamReply {
     pub(crate) status: u8,
     pub(crate) body: Vec<u8>,
     pub(crate) items: Option<Box<dyn Outgoing>>,
 }
 
-/// Connects a call with streams to the channel that it came by.
+/// Connects a streaming call to the channel on which it arrived.
 pub struct Ports {
     codec: Codec,
     item_bytes_max: usize,
-    /// Where the handler writes its notes, if the caller takes some.
+    /// The buffer for response metadata, if the caller requested it.
     notepad: Option<Arc<Notepad>>,
     /// None once [`reply`](Self::reply) has taken it.
     answer: Option<oneshot::Sender<SettledStream>>,
-    /// Where the items of the caller's stream go, if the method takes one.
+    /// The destination of the caller's stream items, if the method takes a stream.
     pub(crate) incoming: Option<Incoming>,
 }
 
 impl RawStreamReply {
-    /// Adds the handler's notes, if there are some.
+    /// Adds the response metadata, if any.
     ///
     /// # Errors
-    /// The answer is larger than `bytes_max`.
+    /// The response is larger than `bytes_max`.
     fn finish(mut self, notepad: Option<&Notepad>, bytes_max: usize) -> Result<Self, Failure> {
         if let Some(written) = notepad.and_then(Notepad::take) {
             (self.status, self.body) = (self.status | status::NOTED, notes::put(*written, &self.body));
@@ -86,14 +86,14 @@ impl<A: Answers> StreamReply<A> {
         Self { target: Some(StreamReplyTarget::Local(caller)), has_begun: false }
     }
 
-    /// Marks the handler as begun. If the reply is dropped after that, the outcome is *unknown*.
+    /// Marks the handler as started. If the reply is dropped after that, the outcome is *unknown*.
     #[must_use]
     pub const fn begin(mut self) -> Self {
         self.has_begun = true;
         self
     }
 
-    /// Answers with what the handler returned.
+    /// Responds with the handler's result.
     pub fn answer(mut self, answer: Result<A::Value, A::Error>, forms: (A::Form, Form<A::Error>)) {
         inherited::answered(answer.is_ok());
         match self.target.take() {
@@ -116,7 +116,7 @@ impl<A: Answers> StreamReply<A> {
         self.fail(failure, 0);
     }
 
-    /// Answers with a failure that the handler reports.
+    /// Responds with a failure that the handler reported.
     pub(super) fn answer_with_failure(mut self, failure: Failure) {
         inherited::failed(failure.reason());
         self.fail(failure, inherited::spent());
@@ -173,7 +173,7 @@ impl Ports {
         Self { codec, item_bytes_max, notepad: None, answer: Some(answer), incoming: None }
     }
 
-    /// Sends the handler's notes with the answer, if the call with these labels asks for notes.
+    /// Includes the response metadata in the response, if `labels` requests it.
     pub(crate) fn noted(self, labels: &Labels) -> Self {
         Self { notepad: labels.notepad().cloned(), ..self }
     }
@@ -185,7 +185,7 @@ impl Ports {
         receiver
     }
 
-    /// Where the answer goes.
+    /// Takes the reply handle.
     ///
     /// # Panics
     /// When it is called a second time.

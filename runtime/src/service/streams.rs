@@ -1,4 +1,4 @@
-//! What methods with streams take and return, and how their values and items are encoded.
+//! The parameter and return types of streaming methods, and the encoding of their values and items.
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
@@ -11,20 +11,20 @@ use crate::{
     wire::items::{Incoming, Outgoing},
 };
 
-/// The answer of a method with streams: at the service, on the wire, and at the client.
+/// The response of a streaming method: at the service, on the wire, and at the client.
 pub trait Answers: Sized + 'static {
     /// The value that the service returns, or the stream that it sends.
     type Value: Send + 'static;
     /// The service's own error.
     type Error: Send + 'static;
-    /// What the client's method returns.
+    /// The return type of the client method.
     type Output;
-    /// What the client keeps until the answer arrives: the receiver of the stream, if there is one.
+    /// The state that the client keeps until the response arrives: the stream's receiver, if any.
     type Coming: Send + 'static;
     /// How the value is encoded.
     type Form: Copy + Send + Unpin + 'static;
 
-    /// Converts the answer into what the client's method returns.
+    /// Converts the response into the client method's return type.
     fn output(answer: StreamResult<Self>) -> Self::Output;
 
     /// Encodes the value. Returns its bytes, and the stream that follows them.
@@ -38,20 +38,20 @@ pub trait Answers: Sized + 'static {
         item_bytes_max: usize,
     ) -> Result<EncodedValue, EncodeError>;
 
-    /// Prepares the client for the service's stream, if there is one: where its items go, and what
-    /// the client keeps.
+    /// Prepares the client for the service's stream, if any. Returns the destination of its items, and the
+    /// state that the client keeps.
     fn expect(form: Self::Form, codec: Codec) -> (Option<IncomingItems>, Self::Coming);
 
     /// Applies the call's idle limit to the value, if the value is a stream.
     fn watched(value: Self::Value, idle: &Idle) -> Self::Value;
 
-    /// Cuts the value when the policies forbid the call, if the value is a stream within this node.
+    /// If the value is a local stream, aborts it when the policies revoke the call's permission.
     fn cut_by(value: Self::Value, withdrawal: &Withdrawal) -> Self::Value;
 
     /// Decodes the value at the client, or returns the stream that the client kept.
     ///
     /// # Errors
-    /// The bytes are no value of the type.
+    /// The bytes are not a valid value of the type.
     fn arrived(
         coming: Self::Coming,
         form: Self::Form,
@@ -60,8 +60,8 @@ pub trait Answers: Sized + 'static {
     ) -> Result<Self::Value, BadArguments>;
 }
 
-/// How the parts of a call with streams are encoded: the items that the caller sends, the value of
-/// the answer, and the service's own error.
+/// The encodings of a streaming call: for the caller's items, the response value, and the service's own
+/// error.
 pub type StreamForms<U, R> = (<U as Upload>::Form, <R as Answers>::Form, Form<<R as Answers>::Error>);
 
 /// A method that returns `Receiver<T>`. The client's method returns `Result<Receiver<T>, Failure>`.
@@ -79,7 +79,7 @@ pub struct OutgoingItems(pub(crate) Box<dyn Outgoing>);
 /// Decodes the items of a stream that this node receives.
 pub struct IncomingItems(pub(crate) Incoming);
 
-/// What the caller sends after the arguments: nothing, or a stream.
+/// The data that the caller sends after the arguments: nothing, or a stream.
 pub trait Upload: Send + 'static {
     /// How the items are encoded.
     type Form: Copy + Send + Unpin + 'static;
@@ -92,7 +92,7 @@ pub trait Upload: Send + 'static {
     #[must_use]
     fn watched(self, idle: &Idle) -> Self;
 
-    /// Cuts a stream within this node when the policies forbid the call.
+    /// Aborts a local stream when the policies revoke the call's permission.
     #[must_use]
     fn cut_by(self, withdrawal: &Withdrawal) -> Self;
 
@@ -100,7 +100,7 @@ pub trait Upload: Send + 'static {
     fn outgoing(self, form: Self::Form, codec: Codec, item_bytes_max: usize) -> Option<OutgoingItems>;
 }
 
-/// The service's answer, which may be its own error, or the failure of the call.
+/// The service's response, which may be its own error, or the failure of the call.
 pub type StreamResult<R> = Result<Result<<R as Answers>::Value, <R as Answers>::Error>, Failure>;
 
 /// The bytes of a value, and the stream that follows them.

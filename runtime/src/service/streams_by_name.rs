@@ -1,5 +1,5 @@
-//! A call with streams that this node makes to its own service without a contract, by the name of
-//! the method. Arguments, answer and items are bytes.
+//! Streaming calls to a local service by method name, without using its contract. Arguments, response and
+//! items are bytes.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::{
     wire::items::Incoming,
 };
 
-/// What is called.
+/// The parameters of the call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamsByName<'a> {
-    /// For whom this node calls, if not for itself.
+    /// The client on whose behalf this node calls, if any.
     pub(crate) guest: Option<&'a Caller>,
     /// The number of the method.
     pub(crate) method: usize,
@@ -28,13 +28,13 @@ pub(crate) struct StreamsByName<'a> {
     pub(crate) item_bytes_max: usize,
 }
 
-/// A call that the service has taken.
+/// A call that the service has accepted.
 pub(crate) struct LocalStreams {
-    /// Where the items of the caller's stream go, if the method takes one.
+    /// The destination of the caller's stream items, if the method takes a stream.
     pub(crate) incoming: Option<Incoming>,
-    /// The answer, and the stream that follows it. Dropping it cancels the call.
+    /// The response, and the stream that follows it. Dropping it cancels the call.
     pub(crate) answer: BoxFuture<'static, SettledStream>,
-    /// Ends the streams when the policies forbid the call.
+    /// Aborts the streams when the policies revoke the call's permission.
     pub(crate) withdrawal: Withdrawal,
 }
 

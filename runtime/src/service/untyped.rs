@@ -1,10 +1,10 @@
-//! Methods whose signatures name no types, since a program in another language serves them.
+//! Methods whose signatures have no types, because a program in another language serves them.
 
 use crate::call::Method;
 
 /// The type of a parameter that stands for any number of arguments.
 const ANY_ARGUMENTS: &str = "..";
-/// How the type of a stream begins.
+/// The prefix of a stream type.
 const STREAM: &str = "Receiver<";
 
 /// Whether the method leaves its types to its callers. No Rust contract can have these outputs.
@@ -12,8 +12,8 @@ pub(crate) fn is_untyped(method: &Method) -> bool {
     matches!(method.output, "_" | "Receiver<_>")
 }
 
-/// Whether an untyped method takes a caller with this signature. Both have the same streams, and the same names
-/// of parameters in the same order, unless the method takes any arguments.
+/// Whether an untyped method accepts a caller with this signature. The streams must match. The parameter
+/// names must match in order, unless the method accepts any arguments.
 pub(super) fn takes(method: &Method, signature: &str) -> bool {
     let rest = signature.strip_prefix(method.name).and_then(|rest| rest.strip_prefix('('));
     let Some((list, output)) = rest.and_then(|rest| rest.split_once(") -> ")) else { return false };

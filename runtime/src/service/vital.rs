@@ -7,8 +7,8 @@ use futures_util::FutureExt as _;
 use crate::service::{Context, JobResult, actor::ServiceMessage};
 
 impl Context {
-    /// As [`spawn`](Self::spawn), for a task that the service cannot work without. If the task returns an
-    /// error or panics, the service has failed, and its [restart policy](crate::Server::restart) decides.
+    /// Like [`spawn`](Self::spawn), but for a task that the service cannot work without. If the task returns
+    /// an error or panics, the service fails, and its [restart policy](crate::Server::restart) applies.
     ///
     /// ```
     /// # use qmesh::prelude::*;

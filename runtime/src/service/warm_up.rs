@@ -1,4 +1,4 @@
-//! The warm-up of a service: work that it does after each start, before it takes calls.
+//! The warm-up of a service: work that runs after each start, before the service accepts calls.
 
 use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
 
@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 
 use crate::service::Host;
 
-/// What a warm-up can use. See [`Server::ready_when`](crate::Server::ready_when).
+/// The context passed to a warm-up. See [`Server::ready_when`](crate::Server::ready_when).
 #[derive(Clone, Debug)]
 pub struct WarmUp {
     pub(crate) host: Arc<dyn Host>,
@@ -37,7 +37,7 @@ impl Hook {
         }))
     }
 
-    /// Runs the warm-up to its end.
+    /// Runs the warm-up to completion.
     ///
     /// # Errors
     /// The warm-up failed or panicked.

@@ -1,4 +1,4 @@
-//! The end of a call with streams that the policies forbid while it is under way.
+//! Aborts a streaming call whose permission is revoked while it is in flight.
 
 use std::{
     fmt,
@@ -10,7 +10,7 @@ use crate::{
     service::{CallScope, DrainedCall, Settled, rights::ChannelRights},
 };
 
-/// Ends one call with streams when the policies forbid it. Clones are the same.
+/// Aborts one streaming call when the policies revoke its permission. Clones refer to the same call.
 #[derive(Clone)]
 pub struct Withdrawal(Arc<Inner>);
 
@@ -20,7 +20,7 @@ struct Inner {
     /// The number and the name of the service's method.
     method: usize,
     name: &'static str,
-    /// Counted once, although both streams and the answer end.
+    /// Ensures that the denial is counted once, although it aborts both streams and the response.
     why: OnceLock<Failure>,
 }
 
@@ -35,14 +35,14 @@ impl Withdrawal {
         Self(Arc::new(Inner { scope, rights, method, name, why: OnceLock::new() }))
     }
 
-    /// Resolves when the policies forbid the call, with the reason for its other ends. Cancel safe.
+    /// Resolves when the policies forbid the call, with the failure for the streams' other ends. Cancel safe.
     pub(crate) async fn begun(&self) -> Failure {
         let Inner { scope, rights, method, name, why } = &*self.0;
         rights.withdrawn(*method).await;
         why.get_or_init(|| scope.refuse(name).with_outcome(Outcome::Unknown)).clone()
     }
 
-    /// Resolves when the streams are cut, also by a drain, with the reason for their other ends. Cancel
+    /// Resolves when the policies or a drain abort the streams, with the failure for their other ends. Cancel
     /// safe.
     pub(super) async fn cut(&self, drained: &DrainedCall) -> Failure {
         tokio::select! {
@@ -52,7 +52,7 @@ impl Withdrawal {
         }
     }
 
-    /// Waits for the answer of the handler. Drops the handler when the policies forbid the call.
+    /// Waits for the handler's response. Drops the handler if the policies forbid the call.
     pub(crate) async fn cut_answer<T>(&self, answer: impl Future<Output = Settled<T>>) -> Settled<T> {
         tokio::select! {
             biased;
@@ -61,7 +61,7 @@ impl Withdrawal {
         }
     }
 
-    /// A stream between this node and its own service, which is cut when the policies forbid the call.
+    /// Wraps a local stream so that it is aborted when the policies forbid the call.
     pub(super) fn cut_stream<T: Send + 'static>(&self, items: Receiver<T>) -> Receiver<T> {
         let (asked, waiting) = (self.clone(), self.clone());
         let is_cut = move || !asked.0.rights.allows(asked.0.method);

@@ -1,7 +1,7 @@
 //! An actor that runs a loop: a listener, a session, a channel, gossip, or the seeds.
 //!
-//! The actor fails when the loop fails, ends when the loop ends, and drops the loop when it is
-//! stopped. Bytes flow through the loop, never through the actor's queue.
+//! The actor fails when the loop fails, exits when the loop exits, and drops the loop when it is stopped.
+//! Bytes flow through the loop, never through the actor's queue.
 
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
@@ -18,7 +18,7 @@ pub(crate) type Work = BoxFuture<'static, Result<(), String>>;
 
 struct Looper;
 
-/// The loop has ended.
+/// The loop has exited.
 #[derive(Debug)]
 struct LoopEnded(Result<(), String>);
 
@@ -58,7 +58,7 @@ impl Actor for Looper {
     }
 }
 
-/// Starts the loop that `work` makes at `place`, the first time and after each failure.
+/// Runs the loop that `work` creates on the executor `place`, initially and after each failure.
 pub(crate) fn looper(place: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
     let work = Arc::new(work);
     Box::new(move |supervisor| {

@@ -5,20 +5,20 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-/// Allows up to `intensity` restarts within `period`. The pause before a restart doubles from
-/// `backoff_min` to `backoff_max`, and starts over when the child has run for `period`.
+/// A restart policy that allows up to `intensity` restarts within `period`. The backoff before a restart
+/// doubles from `backoff_min` to `backoff_max`, and resets once the child has run for `period`.
 ///
 /// A service has such a limit only if its program [sets a policy](crate::Server::restart).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
-    /// The number of restarts that are allowed within `period`. After one more failure the child is
-    /// stopped for good. Default 5.
+    /// The number of restarts allowed within `period`. One more failure stops the child permanently. Default
+    /// 5.
     pub intensity: u32,
     /// The period for `intensity`. Default 10 s.
     pub period: Duration,
-    /// The pause before the first restart. Default 10 ms.
+    /// The backoff before the first restart. Default 10 ms.
     pub backoff_min: Duration,
-    /// The longest pause. Default 1 s.
+    /// The maximum backoff. Default 1 s.
     pub backoff_max: Duration,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct RestartHistory {
 }
 
 impl RestartPolicy {
-    /// The policy of a service whose program sets none.
+    /// The default policy of a service.
     pub(crate) const UNLIMITED: Self = Self {
         intensity: u32::MAX,
         period: Duration::from_secs(10),
@@ -37,7 +37,7 @@ impl RestartPolicy {
         backoff_max: Duration::from_secs(1),
     };
 
-    /// Restarts without a limit, for parts that the node cannot do without.
+    /// Returns a policy that restarts without a limit, for components that the node cannot do without.
     #[must_use]
     pub const fn forever() -> Self {
         Self {
@@ -48,7 +48,7 @@ impl RestartPolicy {
         }
     }
 
-    /// The pause before the next restart. `None` if the child has to be stopped for good.
+    /// Returns the backoff before the next restart, or `None` if the child must be stopped permanently.
     pub(crate) fn decide(&self, history: &mut RestartHistory, now: Instant) -> Option<Duration> {
         while history.recent.front().is_some_and(|&at| now.saturating_duration_since(at) >= self.period) {
             history.recent.pop_front();
@@ -57,7 +57,7 @@ impl RestartPolicy {
         if count >= self.intensity {
             return None;
         }
-        // A policy without a limit only needs the restarts that determine the pause.
+        // A policy without a limit only needs enough history to compute the backoff.
         if self.intensity == u32::MAX && history.recent.len() >= 64 {
             history.recent.pop_front();
         }

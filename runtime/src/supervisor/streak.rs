@@ -1,12 +1,12 @@
-//! Tells a restart loop from failures that are far apart.
+//! Distinguishes a restart loop from isolated failures.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So many failures in a row are a restart loop.
+/// The number of consecutive failures that counts as a restart loop.
 const LOOP_FROM: u64 = 3;
-/// A failure that comes this long after the last one begins a new streak.
+/// A failure this long after the previous one starts a new streak.
 const APART: Duration = Duration::from_mins(5);
 /// An actor that has not failed for this long, and for twice the time between its last two failures, has
 /// left its loop.
@@ -17,7 +17,7 @@ const STABLE: Duration = Duration::from_secs(30);
 pub(super) struct FailureStreak {
     failures: u64,
     last: Option<Instant>,
-    /// The time between the last two.
+    /// The time between the last two failures.
     interval: Duration,
 }
 

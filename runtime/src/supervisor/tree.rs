@@ -1,4 +1,4 @@
-//! The supervision tree of a node as people see it.
+//! The supervision tree of a node, as shown to operators.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     time::{duration::millis, rate_limit::RateLimit},
 };
 
-/// Asks an actor for its load.
+/// Queries an actor's load.
 pub(crate) type ActorProbe = Arc<dyn Fn(Instant) -> ActorReport + Send + Sync>;
 
 /// The load of an actor.
@@ -28,7 +28,7 @@ pub(crate) enum ActorReport {
         is_warming: bool,
         /// How many entities there are, if the service has entities.
         entities: Option<usize>,
-        /// The job or `&mut self` method that runs now.
+        /// The job or `&mut self` method that is currently running.
         running: Option<&'static str>,
     },
     /// Whether a session is up, and for how long it has been up or down.
@@ -51,7 +51,7 @@ pub(crate) enum ActorKind {
     Callback,
 }
 
-/// This many restarts of an actor are reported at once, and then one in each second.
+/// Maximum burst of restart events per actor. After it, one event per second is emitted.
 const RESTART_EVENTS: u32 = 16;
 
 /// All actors of a node by path. Failures and restarts are reported as events here.
@@ -59,22 +59,22 @@ const RESTART_EVENTS: u32 = 16;
 pub(crate) struct Tree {
     actors: Mutex<BTreeMap<String, TreeEntry>>,
     events: Arc<EventLog>,
-    /// Wakes those that wait for the failure of an actor.
+    /// Wakes the tasks that are waiting for an actor to fail.
     failures: Arc<Changes>,
 }
 
 /// The runs of an actor. Each failure ends one.
 #[derive(Debug)]
 pub(crate) struct Runs {
-    /// The number of the current run: how many failures there were.
+    /// The number of the current run, which equals the number of failures so far.
     pub(crate) run: u64,
     pub(crate) last_failure: Option<String>,
-    /// Whether there is no further run.
+    /// Whether the actor has stopped permanently.
     pub(crate) is_given_up: bool,
 }
 
 struct TreeEntry {
-    /// Callers can cause restarts as often as they like. Set by the first restart.
+    /// Rate-limits restart events, because callers can trigger restarts at will. Set on the first restart.
     restart_log: Option<Arc<RateLimit>>,
     kind: ActorKind,
     state: ActorState,
@@ -86,7 +86,7 @@ struct TreeEntry {
     look: Option<ActorProbe>,
 }
 
-/// One actor of a node.
+/// The status of one actor in a node's supervision tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ActorInfo {
@@ -103,19 +103,19 @@ pub struct ActorInfo {
     pub since_ms: u64,
     /// Its last failure.
     pub last_failure: Option<String>,
-    /// How many calls wait in its queue or run. `None` for an actor without a queue.
+    /// The number of queued and running calls. `None` for an actor without a queue.
     pub queue_depth: Option<usize>,
     /// How long the oldest call in its queue has waited, in milliseconds.
     pub oldest_ms: Option<u64>,
-    /// For a service with [entities](crate::Server::per_key): how many there are.
+    /// The number of entities, for a service with [entities](crate::Server::per_key).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entities: Option<usize>,
-    /// For an actor that keeps a session: whether the session is up. `since_ms` is then the age of
-    /// the session, or the time without one.
+    /// Whether the session is up, for an actor that maintains a session. `since_ms` is then the age of the
+    /// session, or the time without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected: Option<bool>,
-    /// For a service: the [job](crate::Job) or the `&mut self` method that runs on its state now. Those
-    /// of entities are not named.
+    /// The [job](crate::Job) or `&mut self` method currently running on a service's state. Not reported for
+    /// entities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<String>,
 }
@@ -125,13 +125,13 @@ pub struct ActorInfo {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ActorState {
-    /// It runs.
+    /// The actor is running.
     Running,
-    /// It warms up, and takes no calls yet.
+    /// The actor is warming up, and accepts no calls yet.
     Warming,
-    /// It failed and waits for its restart.
+    /// The actor failed and is waiting to restart.
     Restarting,
-    /// It failed more often than its policy allows, and was stopped.
+    /// The actor failed more often than its policy allows, and was stopped.
     Failed,
     /// A state of a later version of qmesh, which this version does not know.
     #[serde(other)]
@@ -203,12 +203,12 @@ impl Tree {
         self.failures.bump();
     }
 
-    /// Follows the failures of all actors.
+    /// Subscribes to the failures of all actors.
     pub(crate) fn follow_failures(&self) -> Following {
         self.failures.follow()
     }
 
-    /// Wakes those that follow failures, since a callback has ended.
+    /// Wakes the failure subscribers because a callback has stopped.
     pub(crate) fn wake_followers(&self) {
         self.failures.bump();
     }
@@ -232,13 +232,13 @@ impl Tree {
         self.actors.lock().contains_key(path)
     }
 
-    /// Whether an actor of this kind belongs below another one.
+    /// Whether the actor at `path` has a descendant of this kind.
     pub(crate) fn has_below(&self, path: &str, kind: ActorKind) -> bool {
         let below = format!("{path}/");
         self.actors.lock().iter().any(|(known, entry)| entry.kind == kind && known.starts_with(&below))
     }
 
-    /// Removes an actor and all below it.
+    /// Removes an actor and all its descendants.
     pub(crate) fn ended_below(&self, path: &str) {
         let below = format!("{path}/");
         self.actors.lock().retain(|known, _| known != path && !known.starts_with(&below));

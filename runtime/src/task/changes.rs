@@ -1,7 +1,7 @@
-//! Wakes waiting calls when something has changed that they may wait for.
+//! A change notifier that wakes waiting calls.
 //!
-//! Waiting tasks are woken in the order in which they began to wait. Tokio's `watch` wakes them in
-//! random order, which no seed could replay.
+//! Tasks are woken in the order in which they started waiting. Tokio's `watch` wakes them in random order,
+//! which a seeded simulation could not replay.
 
 use std::{
     pin::pin,
@@ -20,7 +20,7 @@ pub(crate) struct Changes {
     changed: Notify,
 }
 
-/// Follows the changes from a certain moment on.
+/// A subscription to changes.
 #[derive(Debug)]
 pub(crate) struct Following {
     changes: Arc<Changes>,
@@ -34,19 +34,19 @@ impl Changes {
         self.changed.notify_waiters();
     }
 
-    /// How many changes there were.
+    /// The number of changes so far.
     pub(crate) fn count(&self) -> u64 {
         self.count.load(SeqCst)
     }
 
-    /// Follows the changes from now on.
+    /// Subscribes to future changes.
     pub(crate) fn follow(self: &Arc<Self>) -> Following {
         Following { changes: Arc::clone(self), seen: self.count.load(SeqCst) }
     }
 }
 
 impl Following {
-    /// Waits for a change since the last call, or since the follower was made.
+    /// Waits for a change since the last call, or since the subscription was created.
     pub(crate) async fn changed(&mut self) {
         loop {
             let mut changed = pin!(self.changes.changed.notified());

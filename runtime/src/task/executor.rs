@@ -1,9 +1,8 @@
-//! Where the tasks of a node run: in the runtime that started them, or on one of the node's shards.
+//! Executors for a node's tasks: the runtime that spawned them, or one of the node's shards.
 //!
-//! A shard is a thread with a single-threaded runtime. A session stays on one shard: quinn's
-//! driver, its own loop, the loops of its channels, and the services that ask for it. Messages
-//! between these tasks wake no other thread. In a runtime with several threads, such wake-ups are
-//! most of the cost of a small call.
+//! A shard is a thread with a single-threaded runtime. All tasks of a session stay on one shard: quinn's
+//! driver, the session's loop, its channels' loops, and services that opt in. Messages between these tasks
+//! wake no other thread. In a multi-threaded runtime, such wake-ups are most of the cost of a small call.
 
 use std::{
     cell::OnceCell,
@@ -23,12 +22,12 @@ use tokio::{
 use tokio_util::{context::TokioContext, sync::CancellationToken, task::AbortOnDropHandle};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How long a shard may go on after its node was dropped, so that its sessions can close in order.
+/// How long a shard may keep running after its node is dropped, so that its sessions can close gracefully.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 /// How often the shard checks whether its sessions are closed.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Where a task runs. Tasks that it starts run there, too.
+/// The executor that a task runs on. Tasks that it spawns run there too.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Executor {
     /// The runtime that is current when the task is started.
@@ -37,7 +36,7 @@ pub(crate) enum Executor {
     Shard(Handle),
 }
 
-/// The shards of a node. When they are dropped, their sessions still close in order.
+/// The shards of a node. When they are dropped, their sessions still close gracefully.
 #[derive(Debug, Default)]
 pub(crate) struct Shards {
     places: Vec<Executor>,
@@ -46,12 +45,12 @@ pub(crate) struct Shards {
     leave: CancellationToken,
     /// Set when the node has shut down.
     end: CancellationToken,
-    /// One receiver per thread, which resolves when the thread has ended.
+    /// One token per thread, cancelled when the thread has exited.
     ended: Vec<CancellationToken>,
 }
 
-/// The runtime of a shard. Dropping it waits for nothing, for example not for a host name that is
-/// still being resolved. Unlike tokio's own runtime it may be dropped anywhere.
+/// The runtime of a shard. Dropping it never blocks, not even on a pending DNS lookup. Unlike tokio's own
+/// runtime, it may be dropped anywhere.
 struct ShardRuntime(Option<Runtime>);
 
 thread_local! {
@@ -60,12 +59,12 @@ thread_local! {
 }
 
 impl Executor {
-    /// Where tasks of this thread run.
+    /// The executor of the current thread.
     pub(crate) fn here() -> Self {
         HERE.with(|here| here.get().cloned().unwrap_or_default())
     }
 
-    /// The current runtime, also for futures that are polled in another one.
+    /// The current runtime, even for futures that are later polled in another runtime.
     ///
     /// # Panics
     /// If there is no current runtime.
@@ -74,7 +73,7 @@ impl Executor {
         Self::Shard(Handle::current())
     }
 
-    /// Starts `work` at this place.
+    /// Spawns `work` on this executor.
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub(crate) fn start<T: Send + 'static>(
         &self,
@@ -86,8 +85,8 @@ impl Executor {
         }
     }
 
-    /// Runs `work` at this place to its end. Dropping the future drops the work. Never resolves if
-    /// the shard ends before.
+    /// Runs `work` to completion on this executor. Dropping the future drops the work. Never resolves if the
+    /// shard stops first.
     ///
     /// # Panics
     /// If the work panics.
@@ -102,7 +101,7 @@ impl Executor {
         }
     }
 
-    /// Wraps `work` so that the tasks it starts run at this place, wherever it is polled.
+    /// Wraps `work` so that the tasks it spawns run on this executor, wherever it is polled.
     pub(crate) fn within<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         match self {
             Self::Ambient => Either::Left(work),
@@ -110,7 +109,7 @@ impl Executor {
         }
     }
 
-    /// Calls `make`. Sockets and tasks that it makes belong to this place.
+    /// Calls `make` so that the sockets and tasks it creates belong to this executor.
     pub(crate) fn enter<T>(&self, make: impl FnOnce() -> T) -> T {
         match self {
             Self::Ambient => make(),
@@ -157,7 +156,7 @@ impl Shards {
         self.at(xxh3_64(name))
     }
 
-    /// The shards in turn.
+    /// Returns the next shard in round-robin order.
     pub(crate) fn next(&self) -> Executor {
         self.at(self.next.fetch_add(1, Relaxed))
     }
@@ -168,15 +167,15 @@ impl Shards {
         place.cloned().unwrap_or_default()
     }
 
-    /// Drops all tasks on the shards, and resolves when their threads have ended. Cancel safe.
+    /// Drops all tasks on the shards, and resolves when their threads have exited. Cancel safe.
     pub(crate) async fn end(&self) {
         self.end.cancel();
         join_all(self.ended.iter().map(CancellationToken::cancelled)).await;
     }
 }
 
-/// The main loop of a shard's thread. It ends when the node has shut down, or was dropped and its
-/// sessions are closed.
+/// The main loop of a shard's thread. It exits when the node has shut down, or when the node was dropped and
+/// its sessions are closed.
 async fn until_over(leave: &CancellationToken, end: &CancellationToken) {
     let idle = async {
         leave.cancelled().await;
@@ -240,7 +239,7 @@ mod tests {
         shards.end().await;
     }
 
-    /// Where the system has no thread for it, say.
+    /// This happens, for example, when the system cannot create the shard's thread.
     #[tokio::test]
     async fn a_runtime_that_has_no_thread_is_dropped_without_a_panic() {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,7 +1,7 @@
-//! The tasks of a simulated node as one process, which a test can pause.
+//! Groups the tasks of a simulated node into one process, which a test can pause.
 //!
-//! A task belongs to the process of the task that spawned it. ractor spawns its own tasks, so actors keep their
-//! process and run their handlers in it.
+//! A task belongs to the process of the task that spawned it. ractor spawns its own tasks, so actors store
+//! their process and run their handlers in it.
 
 use std::{
     cell::RefCell,
@@ -17,7 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 
-/// The process of a simulated node. The default stands for the real process, and changes nothing.
+/// The process of a simulated node. The default represents the real process, and has no effect.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Process(Option<Arc<Pause>>);
 
@@ -25,7 +25,7 @@ pub(crate) struct Process(Option<Arc<Pause>>);
 struct Pause {
     /// Written under the lock.
     is_on: AtomicBool,
-    /// The tasks that became due during the pause, in that order.
+    /// The tasks that were woken during the pause, in order.
     due: Mutex<Vec<Waker>>,
 }
 
@@ -38,7 +38,7 @@ pin_project! {
     }
 }
 
-/// Holds the outer process while another one is the current one, and swaps them back when it is dropped.
+/// Holds the outer process while another is current, and restores it when dropped.
 struct Entered<'a>(&'a mut Process);
 
 thread_local! {
@@ -52,7 +52,7 @@ impl Process {
 
     /// The process of the running code.
     pub(crate) fn current() -> Self {
-        // Fails in destructors at the end of a thread.
+        // Fails in destructors during thread exit.
         CURRENT.try_with(|current| current.borrow().clone()).unwrap_or_default()
     }
 
@@ -84,7 +84,7 @@ impl Process {
         self.0.as_ref().is_some_and(|pause| pause.is_on.load(Relaxed))
     }
 
-    /// Wakes the task when the pause ends. Returns false if it has ended already.
+    /// Wakes the task when the pause ends. Returns `false` if it has already ended.
     #[cold]
     fn defer(&self, task: &Waker) -> bool {
         let Some(pause) = &self.0 else { return false };

@@ -1,4 +1,4 @@
-//! Stands in for `process.rs` in programs without simulations, at no cost.
+//! A zero-cost replacement for `process.rs` in programs without simulations.
 
 /// The real process.
 #[derive(Clone, Debug)]

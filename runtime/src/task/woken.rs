@@ -1,7 +1,7 @@
 //! Skips the polls of a future that was not woken.
 //!
-//! `select!` polls all of its branches whenever one of them wakes the task. That is costly if a branch needs
-//! a lock to learn that it still has to wait, as the read of a QUIC stream does.
+//! `select!` polls all of its branches whenever one of them wakes the task. This is expensive if a branch
+//! must take a lock to find that it is still pending, as a QUIC stream read does.
 
 use std::{
     future::poll_fn,
@@ -39,7 +39,7 @@ pub(crate) fn when_woken_or<F: Future>(
             let state = Arc::new(BranchWaker { is_woken: AtomicBool::new(true), task: cx.waker().clone() });
             (Arc::clone(&state), Waker::from(state))
         });
-        // The load spares most polls the swap, which takes longer.
+        // Load first, so that most polls skip the slower swap.
         if (state.is_woken.load(Relaxed) && state.is_woken.swap(false, Acquire)) || is_due() {
             branch.as_mut().poll(&mut Context::from_waker(waker))
         } else {

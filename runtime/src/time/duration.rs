@@ -1,9 +1,10 @@
-//! Durations as whole numbers for the wire, and as text for people. A value that does not fit
-//! becomes the largest possible one.
+//! Converts durations to integers for the wire, and to human-readable strings. Values that do not fit
+//! saturate.
 
 use std::{fmt, time::Duration};
 
-/// A duration as people read it, rounded: three digits of one unit below a minute, and two units from there on.
+/// Displays a duration in rounded, human-readable form: three digits of one unit below a minute, and two
+/// units from a minute up.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -29,7 +30,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Microseconds, rounded to what is shown of them.
+/// Rounds microseconds to the displayed precision.
 fn rounded(us: u64) -> u64 {
     let step = match us {
         0..1000 => return us,
@@ -41,7 +42,7 @@ fn rounded(us: u64) -> u64 {
     (us / step + u64::from(us % step >= step / 2)).saturating_mul(step)
 }
 
-/// An amount that has three digits of a unit at most, without zeros at the end.
+/// Formats an amount with at most three digits and no trailing zeros, followed by its unit.
 fn with_unit(amount: u64, unit: u64, name: &str) -> String {
     let whole = amount / unit;
     let (places, parts) = match whole {

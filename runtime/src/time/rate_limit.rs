@@ -10,8 +10,8 @@ use std::{
 
 use tokio::time::Instant;
 
-/// Lets `burst` events through at once, then one per `every`, and counts the events that it holds
-/// back. It uses no lock.
+/// A lock-free rate limiter. It allows a burst of `burst` events, then one per `every`, and counts the events
+/// that it suppresses.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     epoch: Instant,
@@ -35,7 +35,7 @@ impl RateLimit {
         }
     }
 
-    /// Whether an event may pass now. If so, returns how many were held back before it.
+    /// If an event may pass now, returns the number of events suppressed before it.
     pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
         let now = nanos(now.saturating_duration_since(self.epoch));
         let taken = self.due.fetch_update(AcqRel, Relaxed, |due| {

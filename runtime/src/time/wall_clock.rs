@@ -1,5 +1,4 @@
-//! The wall clock of a node. It numbers the node's incarnations and says whether a certificate has
-//! expired.
+//! The wall clock of a node, used for incarnation numbers and certificate expiry.
 //!
 //! Timers and deadlines use tokio's clock instead.
 
@@ -11,7 +10,7 @@ use std::{
 
 use crate::time::duration::millis;
 
-/// A clock that tells milliseconds since 1970.
+/// A clock that returns milliseconds since the Unix epoch.
 #[derive(Clone)]
 pub(crate) struct WallClock(Arc<dyn Fn() -> u64 + Send + Sync>);
 
@@ -26,7 +25,7 @@ impl WallClock {
     }
 }
 
-/// Formats a date given in seconds since 1970.
+/// Converts a time to seconds since the Unix epoch.
 pub(crate) fn unix_secs(date: SystemTime) -> u64 {
     date.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
@@ -34,7 +33,7 @@ pub(crate) fn unix_secs(date: SystemTime) -> u64 {
 // === impl WallClock ===
 
 impl Default for WallClock {
-    /// The system's.
+    /// The system clock.
     fn default() -> Self {
         Self(Arc::new(|| millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())))
     }

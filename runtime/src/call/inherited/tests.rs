@@ -1,4 +1,4 @@
-//! Who spends what, and what comes back.
+//! Tests of how retry budgets, deadlines and nesting depth are inherited.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ async fn a_poll_that_panics_leaves_nothing_behind() {
     assert!(CURRENT.get().is_none());
 }
 
-/// Every call fails without a reply as often as it is repeated, in a chain of five.
+/// In a chain of five services, every attempt of every call fails without a reply.
 #[tokio::test(start_paused = true)]
 async fn repeats_are_not_multiplied() {
     fn call(depth: u32, handler: &mut Inherited, executions: &mut u32) {

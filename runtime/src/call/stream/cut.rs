@@ -1,4 +1,4 @@
-//! A stream that others can cut.
+//! A stream that a third party can abort.
 
 use std::task::Poll::{Pending, Ready};
 
@@ -8,8 +8,8 @@ use super::Receiver;
 use crate::call::Failure;
 
 impl<T: Send + 'static> Receiver<T> {
-    /// The same items, until the stream is cut: `is_cut` is asked before each item, and `cut` resolves
-    /// when the answer changes. Both ends get the failure.
+    /// Wraps the stream so that it can be aborted. `is_cut` is checked before each item, and `cut` resolves
+    /// when its result changes. Both ends get the failure.
     pub(crate) fn cut_when(
         self,
         is_cut: impl Fn() -> bool + Send + 'static,
@@ -24,7 +24,7 @@ impl<T: Send + 'static> Receiver<T> {
                 {
                     return Ready(next);
                 }
-                // A stream without a next item has to notice by itself that it is cut.
+                // No item is ready, so register for a wake-up in case the stream is aborted.
                 let Ready(why) = cut.as_mut().poll(cx) else { return Pending };
                 if let Some(from) = items.take() {
                     from.give_up(why.clone());

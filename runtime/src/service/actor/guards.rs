@@ -1,5 +1,5 @@
-//! What a running handler holds, and gives back however it ends: the state of the service, and
-//! the count of one-way sends.
+//! Guards that a running handler releases however it exits: access to the service state, and the count of
+//! one-way sends.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -8,25 +8,24 @@ use tokio::sync::Notify;
 
 use crate::service::{CallScope, Contract, Mailbox, OneWays, actor::taken_batch::TakenBatch};
 
-/// What the handlers of a service share until it stops or restarts.
+/// State shared by a service's handlers until the service stops or restarts.
 pub(super) struct ServiceLife<C: Contract> {
-    /// Notified when a `&self` handler has ended.
+    /// Notified when a `&self` handler has finished.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
     pub(super) actor: Mailbox,
-    /// Where a turn of `&self` handlers leaves its batch for the actor, within the turn's first poll.
+    /// A turn of `&self` handlers returns its batch to the actor here, during its first poll.
     pub(super) returned: Mutex<Option<TakenBatch<C>>>,
 }
 
-/// The access of a running `&self` handler to the state of the service.
+/// A running `&self` handler's reference to the service state.
 pub(super) struct HandlerHold<C: Contract, H> {
-    /// None only while the hold is dropped.
+    /// `None` only during `drop`.
     pub(super) service: Option<Arc<H>>,
     pub(super) life: Arc<ServiceLife<C>>,
 }
 
-/// One-way sends whose handlers have begun. Those that are not handled when this is dropped are
-/// reported as *unknown*.
+/// One-way sends whose handlers have started. Any still unhandled on drop are reported as *unknown*.
 pub(super) struct BegunOneWays<'a> {
     scope: &'a CallScope,
     pub(super) begun: u64,
@@ -35,7 +34,7 @@ pub(super) struct BegunOneWays<'a> {
 
 impl<C: Contract, H> Drop for HandlerHold<C, H> {
     fn drop(&mut self) {
-        // Before the notification: whoever waits for it wants to be the only one with the state.
+        // Release the state before notifying, because the waiter needs exclusive access.
         self.service = None;
         self.life.handler_ended.notify_one();
     }

@@ -1,6 +1,5 @@
-//! Calls for a key at a service that has one state for all keys. Such a call begins when this
-//! instance has the key. Until then, the later calls for that key wait behind it, and other calls
-//! pass.
+//! Keyed calls to a service that has one state for all keys. A keyed call starts once this instance holds the
+//! key. Until then, later calls for the same key queue behind it, while other calls proceed.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,19 +21,18 @@ use crate::{
     task,
 };
 
-/// How often calls that wait for a key are looked through for those that nobody waits for any more. A
-/// call is refused as long before its deadline, so that its caller learns the reason.
+/// How often calls waiting for a key are checked for cancellation and expiry. A call is rejected this long
+/// before its deadline, so that its caller gets the reason.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The calls that wait for keys, with their slots. Dropping this puts them back into the queue of the
-/// service.
+/// The calls waiting for keys, with their slots. Dropping this returns them to the service's queue.
 pub(super) struct KeyedCalls<C: Contract> {
     inbox: Arc<Inbox<C>>,
     waiting: Arc<WaitingCalls<C>>,
 }
 
-/// The calls, each in a batch of its own, by their keys. Only the actor adds and removes a key, so that
-/// no call for it can pass those that wait.
+/// The waiting calls by key, each in its own batch. Only the actor adds or removes a key, so a new call
+/// cannot overtake the calls waiting for the same key.
 struct WaitingCalls<C: Contract>(Mutex<BTreeMap<Arc<str>, VecDeque<Batch<C>>>>);
 
 impl ServiceCore {
@@ -44,8 +42,8 @@ impl ServiceCore {
             .get_or_init(|| Arc::new(Keys::new(Arc::clone(&self.name), Arc::<dyn Host>::clone(&self.host))))
     }
 
-    /// Forgets what other instances have said of their keys. They take keys of this one while it takes
-    /// no calls.
+    /// Discards what other instances have reported about their keys, because they take over this instance's
+    /// keys while it accepts no calls.
     pub(crate) fn forget_clear_instances(&self) {
         if let Some(keys) = self.keys.get() {
             keys.forget();
@@ -54,8 +52,8 @@ impl ServiceCore {
 }
 
 impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
-    /// Gives the first call of the batch its key. Takes the call out of the batch if it has to wait for
-    /// the key, or cannot have it.
+    /// Acquires the key for the first call of the batch. Removes the call from the batch if it must wait for
+    /// the key or cannot get it.
     #[cold]
     pub(super) fn take_key(&mut self, taken: &mut TakenBatch<C>) {
         let Some(mut envelope) = taken.batch.calls.pop_front() else { return };
@@ -79,7 +77,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         }
     }
 
-    /// Asks the other instances for a key, as long as calls wait for it.
+    /// Claims a key from the other instances for as long as calls are waiting for it.
     fn claim(&self, key: Arc<str>) {
         let Some(keyed) = &self.keyed else { return };
         let (waiting, inbox) = (Arc::clone(&keyed.waiting), Arc::clone(&self.inbox));
@@ -94,20 +92,20 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                     break None;
                 }
             };
-            // If the actor has ended, the calls are back in the queue, and the next one claims the key.
+            // If the actor has stopped, the calls are back in the queue, and the next one claims the key.
             let _has_arrived = actor.cast(ServiceMessage::Claimed(key, claimed));
         });
     }
 
-    /// Puts the calls that wait for a key in front of all others, since this instance has the key now;
-    /// or refuses them, since it cannot have it. `None` if no call waited when the claim ended.
+    /// Moves the calls waiting for a key to the front of the queue if the claim succeeded, or rejects them if
+    /// it failed. `claimed` is `None` if no call was waiting when the claim finished.
     pub(super) fn end_wait_for_key(&self, key: &Arc<str>, claimed: Option<Result<HeldKey, Failure>>) {
         let calls = self.keyed.as_ref().and_then(|keyed| keyed.waiting.0.lock().remove(key));
         for mut call in calls.into_iter().flatten().rev() {
             let held = match &claimed {
                 Some(Ok(_held)) => self.core.keys().enter_now(key),
                 Some(Err(failure)) => Err(failure.clone()),
-                // It has come since. It claims the key anew.
+                // The call arrived after the claim finished, so it claims the key again.
                 None => Ok(None),
             };
             match held {
@@ -133,8 +131,7 @@ impl<C: Contract> KeyedCalls<C> {
 }
 
 impl<C: Contract> WaitingCalls<C> {
-    /// Refuses the calls for a key that were cancelled, or whose time is over. Returns whether others
-    /// wait.
+    /// Rejects the cancelled and expired calls for a key. Returns whether any calls are still waiting.
     fn refuse_abandoned(&self, key: &Arc<str>, keys: &Keys, inbox: &Inbox<C>) -> bool {
         let soon = Instant::now() + LOOK_EVERY;
         let (mut abandoned, mut still_wait) = (Vec::new(), false);
@@ -160,7 +157,7 @@ impl<C: Contract> WaitingCalls<C> {
     }
 }
 
-/// Why a call need not wait for its key any more: it is cancelled, or its deadline comes before `soon`.
+/// The reason for a call to stop waiting for its key: it is cancelled, or its deadline is before `soon`.
 fn reason_to_refuse<C: Contract>(call: &Batch<C>, soon: Instant) -> Option<Reason> {
     let conditions = &call.calls.front()?.conditions;
     if conditions.is_cancelled() {

@@ -1,5 +1,5 @@
-//! Where the messages for the state of a service go: to its actor, or to an entity, which has no
-//! actor of its own while it has nothing to do.
+//! The destination of messages for a service state: either its actor, or an entity, which has no actor while
+//! it is idle.
 
 use std::{
     fmt,
@@ -10,22 +10,22 @@ use ractor::ActorRef;
 
 use crate::service::actor::ServiceMessage;
 
-/// Where messages go.
+/// The destination of a [`ServiceMessage`].
 #[derive(Clone, Debug)]
 pub(crate) enum Mailbox {
     Actor(ActorRef<ServiceMessage>),
-    /// Its owner ends it.
+    /// The recipient's owner is responsible for stopping it.
     Recipient(Weak<dyn Recipient>),
 }
 
-/// Takes messages without being an actor of ractor.
+/// A message recipient that is not a ractor actor.
 pub(crate) trait Recipient: fmt::Debug + Send + Sync {
-    /// Takes a message, unless the recipient has ended.
+    /// Accepts a message, unless the recipient has stopped.
     fn take(self: Arc<Self>, message: ServiceMessage) -> bool;
 }
 
 impl Mailbox {
-    /// Sends a message. Returns whether it arrives: not if the recipient has ended.
+    /// Sends a message. Returns `false` if the recipient has stopped.
     #[inline]
     pub(crate) fn cast(&self, message: ServiceMessage) -> bool {
         match self {

@@ -10,18 +10,19 @@ use crate::{call::Failure, service::keys::HeldKey};
 pub(crate) enum ServiceMessage {
     /// There are calls in the inbox.
     Work,
-    /// A `&self` handler panicked that runs in a task of its own.
+    /// A `&self` handler running in its own task panicked.
     Panicked,
     /// A vital task has failed.
     Failed(String),
-    /// The warm-up has ended.
+    /// The warm-up has finished.
     Warmed(Result<(), String>),
-    /// This instance has a key for which calls wait, or cannot have it. None if they wait no more.
+    /// The result of claiming a key. `None` if no call is waiting for it any longer.
     Claimed(Arc<str>, Option<Result<HeldKey, Failure>>),
-    /// The job at the start of the service may run.
+    /// The `started` hook may run.
     Start,
-    /// A job of this number is due, of those that run at intervals.
+    /// The periodic job with this index is due.
     Due(usize),
-    /// The node shuts down, and no call is left. Runs the last job, and then tells the node.
+    /// The node is shutting down and no call is left. The actor runs the `stopping` hook and then notifies
+    /// the node.
     Stop(oneshot::Sender<()>),
 }

@@ -1,8 +1,7 @@
 //! Runs the calls of a service in the order in which they were admitted.
 //!
-//! A `&mut self` handler runs alone. `&self` handlers overlap: a handler that does not finish at
-//! its first poll goes on in a task of its own, and the next `&mut self` handler waits for all of
-//! these tasks.
+//! A `&mut self` handler runs alone. `&self` handlers run concurrently: a handler that does not finish on its
+//! first poll continues in its own task, and the next `&mut self` handler waits for all of these tasks.
 
 use std::{
     collections::VecDeque,
@@ -44,33 +43,32 @@ use crate::{
     wire::head::Head,
 };
 
-/// A service's state, and what its calls need to run on it.
+/// A service's state, and the resources needed to run calls on it.
 pub(crate) struct CallRunner<C: Serve<S>, S> {
     /// Shared only with running `&self` handlers: this is the only reference when none runs.
     service: Arc<C::State>,
     pub(super) life: Arc<ServiceLife<C>>,
     pub(super) inbox: Arc<Inbox<C>>,
     pub(super) core: Arc<ServiceCore>,
-    /// The allocation of the last turn of `&self` handlers that ended at its first poll, for the next
-    /// turn.
+    /// The allocation of the last `&self` turn that finished on its first poll, kept for reuse.
     spare_future: Option<ReusableBoxFuture<'static, bool>>,
-    /// The calls that wait for their keys. None before the first one.
+    /// The calls waiting for their keys. `None` until the first call has to wait.
     pub(super) keyed: Option<KeyedCalls<C>>,
     _loss: StateLoss,
 }
 
-/// What a `&mut self` handler gives back when it has to wait.
+/// The resources that a `&mut self` handler releases when it has to wait.
 struct ExclusiveTurn<'a, 'scope, C: Contract> {
     taken: &'a mut TakenBatch<C>,
     one_way: &'a mut BegunOneWays<'scope>,
     core: &'a ServiceCore,
     method: &'static Method,
-    /// Set once the handler has waited. No further handler runs in this turn then.
+    /// Set once the handler has waited. After that, no further handler runs in this turn.
     blocking: Option<BlockingGuard<'a>>,
 }
 
 impl<C: Contract> ExclusiveTurn<'_, '_, C> {
-    /// Lets the handler delay nothing but the calls behind it, and shows that those wait for it.
+    /// Ensures that the handler delays only the calls behind it, and records that it is blocking them.
     #[inline(never)]
     fn wait(&mut self) {
         self.taken.hand_back_all_but_current();
@@ -93,10 +91,11 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         Self { service, life: Arc::new(life), inbox, core, spare_future: None, keyed: None, _loss: loss }
     }
 
-    /// Runs the calls of a batch in order, and returns its empty buffer. The batch was taken `now`.
+    /// Runs the calls of a batch in order, and returns its empty buffer. `now` is when the batch was
+    /// dequeued.
     ///
     /// # Errors
-    /// A handler panicked. The calls that had not begun are back in the queue.
+    /// A handler panicked. The calls that had not started are back in the queue.
     pub(super) async fn run(
         &mut self,
         batch: Batch<C>,
@@ -114,20 +113,20 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             }
         }
         if self.core.is_discarded() {
-            // The next life runs the others.
+            // The remaining calls run after the restart.
             taken.hand_back();
         }
         Ok(std::mem::take(&mut taken.batch.calls))
     }
 
-    /// Runs the `&self` calls at the front of the batch, up to the first one that has to wait. That one goes
-    /// on in a task of its own. Returns the rest of the batch.
+    /// Runs the `&self` calls at the front of the batch until one has to wait. That call continues in its own
+    /// task. Returns the rest of the batch.
     ///
     /// # Errors
     /// A handler panicked.
     fn run_shared(&mut self, taken: TakenBatch<C>) -> Result<TakenBatch<C>, ActorProcessingErr> {
         let held = HandlerHold { service: Some(Arc::clone(&self.service)), life: Arc::clone(&self.life) };
-        // Boxed, and no part of the actor's future, which ractor moves for each message.
+        // Boxed to keep it out of the actor's future, which ractor moves for each message.
         let turn = shared_turn::run::<C, S>(held, taken);
         let mut turn = match self.spare_future.take() {
             Some(mut spare) => {
@@ -136,7 +135,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             }
             None => ReusableBoxFuture::new(turn),
         };
-        // The task polls a waiting turn again, with a waker that works.
+        // If the turn is pending, its task polls it again with a real waker.
         let polled = turn.poll(&mut TaskContext::from_waker(Waker::noop()));
         let rest = self.life.returned.lock().take().expect("a turn returns its batch at its first poll");
         match polled {
@@ -155,8 +154,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         Ok(rest)
     }
 
-    /// Runs the `&mut self` calls at the front of the batch, one after the other, after all `&self`
-    /// handlers have ended. `next` is the method of the first call.
+    /// Runs the `&mut self` calls at the front of the batch sequentially, after all `&self` handlers have
+    /// finished. `next` is the method of the first call.
     ///
     /// # Errors
     /// A handler panicked.
@@ -185,8 +184,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             let mut turn =
                 ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
             let (service, context) = (&mut *service, &context);
-            // A run of one-way sends enters the surroundings of its handlers once. The sends that have not
-            // begun stay in the batch, so that a panic or a wait loses none of them.
+            // Consecutive one-way sends share one setup of the handler context. Sends that have not started
+            // stay in the batch, so that a panic or a wait loses none of them.
             let mut run = pin!(async move {
                 loop {
                     let mut handler = pin!(match turn.taken.take_entered_or_encoded() {
@@ -210,22 +209,22 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                 }
             });
             let ended = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
-            // What ran before the panic may have been saved.
+            // Changes made before the panic may have been saved.
             ended.inspect_err(|_panic| self.core.changes.made_before_loss())?;
             inherited.end();
             if context.is_cancelled() {
                 scope.core.host.counters().ran_cancelled();
             }
         }
-        // Once for all of these calls: no read could run between them.
+        // One change covers all of these calls, because no read could run between them.
         self.core.changes.made();
         Ok(())
     }
 
-    /// Runs a job of the service's life on the state, after all `&self` handlers have ended.
+    /// Runs a lifecycle job on the state, after all `&self` handlers have finished.
     ///
     /// # Errors
-    /// The job or a handler panicked. The inner error is that of the job itself.
+    /// The job or a handler panicked. The inner error is the job's own.
     pub(super) async fn run_job(
         &mut self,
         name: &'static str,
@@ -243,19 +242,20 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let context = Context::new(Arc::new(scope), Conditions::one_way(Head::USUAL));
         let _blocking = self.core.block(name, true);
         let service = sole_state::<C, S>(&mut self.service);
-        // A job may be a closure that works before it returns its future: a panic there is one of the job.
+        // A job may be a closure that does work before it returns its future. A panic there counts as a panic
+        // of the job.
         let mut running = pin!(async { job.run(service, &context).await });
         let log_span = LogSpan::of_job(&self.core.name, name);
         poll_fn(|cx| log_span.run(|| poll_caught(running.as_mut(), cx))).await
     }
 
-    /// Whether a `&self` handler still uses the state. A panic ends the service without waiting.
+    /// Whether a `&self` handler is still using the state. After a panic, the service stops without waiting.
     pub(super) fn must_wait_for_handlers(&mut self) -> bool {
         Arc::get_mut(&mut self.service).is_none() && !self.life.has_panicked.load(Ordering::Acquire)
     }
 }
 
-/// The state, which no `&self` call uses.
+/// Exclusive access to the state. No `&self` call may be running.
 fn sole_state<C: Serve<S>, S>(held: &mut Arc<C::State>) -> &mut S {
     let held = Arc::get_mut(held).expect("no `&self` call runs");
     <C::State as Holder<S>>::state(held)

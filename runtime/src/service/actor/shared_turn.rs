@@ -1,6 +1,6 @@
-//! A turn of `&self` handlers: one future that runs the calls at the front of a batch, each in place.
+//! A turn of `&self` handlers: one future that runs the calls at the front of a batch inline.
 //!
-//! Most handlers end at their first poll, and the turn goes on with the next call. If a handler has to
+//! Most handlers finish on their first poll, and the turn continues with the next call. If a handler has to
 //! wait, the turn returns the rest of the batch to the actor, and becomes the task of that one call.
 
 use std::{
@@ -26,13 +26,12 @@ use crate::{
     wire::head::Head,
 };
 
-/// How long a `&self` handler may run past its deadline. Callers check their deadlines at
-/// intervals, and should report by themselves that the time is over, not learn from the service
-/// that the handler was dropped.
+/// How long a `&self` handler may run past its deadline. Callers check their deadlines periodically. The
+/// delay lets them report the timeout themselves before the service reports the dropped handler.
 const GRACE: Duration = Duration::from_millis(50);
 
-/// Runs the turn. Its first poll leaves the rest of the batch in [`returned`]. If that poll is pending,
-/// nothing wakes the turn: it has to be polled again. Resolves to whether no handler has panicked.
+/// Runs the turn. The first poll stores the rest of the batch in [`returned`]. If that poll is pending, no
+/// wake-up is registered, so the caller must poll again. Resolves to `false` if a handler panicked.
 ///
 /// [`returned`]: super::guards::ServiceLife::returned
 #[expect(
@@ -44,11 +43,11 @@ pub(super) fn run<C: Serve<S>, S>(
     mut taken: TakenBatch<C>,
 ) -> impl Future<Output = bool> + Send + use<C, S> {
     async move {
-        // The whole hold belongs to the future, not only the fields that it uses.
+        // Makes the future capture the whole guard, not just the fields that it uses.
         let HandlerHold { service, life } = &held;
         let service = service.as_deref().expect("the hold has the state until it is dropped");
         let scope = Arc::clone(&taken.batch.scope);
-        // Given back last, after the handler was dropped.
+        // Released last, after the handler is dropped.
         let _slot;
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
         let mut one_way = BegunOneWays::new(&scope);
@@ -59,7 +58,7 @@ pub(super) fn run<C: Serve<S>, S>(
                     scope.core.host.counters().ran_cancelled();
                 }
             } else {
-                // Set before `held` gives the state back: no further handler may run on it.
+                // Set before `held` releases the state, so that no further handler runs on it.
                 life.has_panicked.store(true, Ordering::Release);
             }
             is_sound
@@ -86,7 +85,7 @@ pub(super) fn run<C: Serve<S>, S>(
             return tokio::select! {
                 biased;
                 has_returned = poll_fn(poll) => end(has_returned, &context, &mut one_way),
-                // The caller has given up, so the handler is dropped.
+                // The caller abandoned the call, so the handler is dropped.
                 () = wait_until_abandoned(&context) => true,
             };
         }
@@ -95,7 +94,7 @@ pub(super) fn run<C: Serve<S>, S>(
     }
 }
 
-/// Pending at its first poll, without a wake-up.
+/// Returns `Pending` on its first poll, without scheduling a wake-up.
 fn pause() -> impl Future<Output = ()> {
     let mut has_paused = false;
     poll_fn(move |_| if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending })

@@ -1,4 +1,4 @@
-//! The batch that a service's actor has in hand.
+//! The batch that a service's actor is processing.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use crate::{
     wire::{head::Head, unread::Unread},
 };
 
-/// A batch in the actor's hand. When it is dropped, also by a panic, the calls that have not begun
-/// go back to the queue.
+/// A batch that the actor has dequeued. On drop, including during a panic, the calls that have not started
+/// return to the queue.
 pub(super) struct TakenBatch<C: Contract> {
     inbox: Arc<Inbox<C>>,
     pub(super) batch: Batch<C>,
-    /// Calls that have begun or were refused, and whose slots are not given back yet.
+    /// The number of started or rejected calls whose slots have not been released yet.
     pub(super) slots_to_release: usize,
     taken_at: Instant,
-    /// Whether no call has begun.
+    /// Whether no call has started yet.
     is_fresh: bool,
 }
 
@@ -30,7 +30,7 @@ impl<C: Contract> TakenBatch<C> {
         Self { inbox, batch, slots_to_release: 0, taken_at: now, is_fresh: true }
     }
 
-    /// The next call. Decodes it if it is encoded, and refuses the sends before it that cannot be read.
+    /// Returns the next call, decoding it if necessary. Rejects any earlier sends that fail to decode.
     #[inline]
     pub(super) fn next_call(&mut self) -> Option<&Envelope<C>> {
         if self.batch.calls.is_empty() && self.batch.encoded_len() > 0 {
@@ -39,8 +39,8 @@ impl<C: Contract> TakenBatch<C> {
         self.batch.calls.front()
     }
 
-    /// Whether an encoded send is left that may begin before the batch goes back to the queue. Looks at the
-    /// clock at least every [`BATCH`] sends.
+    /// Whether another encoded send may start before the batch returns to the queue. Reads the clock at least
+    /// every [`BATCH`] sends.
     #[inline]
     fn has_encoded_send(&self) -> bool {
         let left = self.batch.encoded_len();
@@ -64,8 +64,9 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// The method of the next call that should begin, if that method takes `&mut self` as `is_exclusive` says, and if the
-    /// call has its key. Refuses the calls before it that are cancelled or late, or whose answers have no room.
+    /// Returns the method of the next runnable call, if its receiver (`&mut self` or `&self`) matches
+    /// `is_exclusive` and the call holds its key. Rejects earlier calls that are cancelled or expired, or for
+    /// whose responses there is no capacity.
     #[inline]
     pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
         loop {
@@ -79,7 +80,7 @@ impl<C: Contract> TakenBatch<C> {
                 return None;
             }
             self.slots_to_release += 1;
-            // The first call begins when the batch is taken, and needs no look at the clock.
+            // The first call starts when the batch is dequeued, so it needs no clock read.
             let known_time = std::mem::take(&mut self.is_fresh).then_some(self.taken_at);
             let skip = if method.one_way { None } else { self.reason_to_skip(next, known_time) };
             match skip {
@@ -89,8 +90,8 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// Sets `context` and `inherited` for the call that [`next_method`](Self::next_method) has found.
-    /// They are changed where they are, since they are large. Returns the number of the method.
+    /// Sets `context` and `inherited` for the call that [`next_method`](Self::next_method) found. They are
+    /// large, so they are updated in place. Returns the method index.
     #[inline]
     pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {
         self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
@@ -106,7 +107,7 @@ impl<C: Contract> TakenBatch<C> {
         let is_alike = |next: &Envelope<C>| {
             next.method_number() == method && next.conditions.head.is_plain_like(context.head())
         };
-        // Encoded sends are like the send before them.
+        // An encoded send always matches the previous send.
         let is_entered = match self.batch.calls.front() {
             Some(next) => is_alike(next) && !self.batch.scope.core.is_discarded(),
             None => self.has_encoded_send(),
@@ -115,8 +116,8 @@ impl<C: Contract> TakenBatch<C> {
         is_entered
     }
 
-    /// As [`take_entered`](Self::take_entered), after [`enter_like`](Self::enter_like) too. `None` if the call is
-    /// an encoded send that cannot be read.
+    /// Like [`take_entered`](Self::take_entered), but also valid after [`enter_like`](Self::enter_like).
+    /// Returns `None` if the call is an encoded send that fails to decode.
     #[inline(always)]
     pub(super) fn take_entered_or_encoded(&mut self) -> Option<C::Call> {
         match &mut self.batch {
@@ -132,7 +133,7 @@ impl<C: Contract> TakenBatch<C> {
             unreachable!("a call was entered")
         };
         debug_assert!(conditions.cancel.is_none() && conditions.head.is_plain_like(&conditions.head));
-        // They own nothing. To drop them, the whole envelope would be copied twice.
+        // The conditions own nothing, and dropping them would copy the whole envelope twice.
         std::mem::forget(conditions);
         call
     }
@@ -144,22 +145,20 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// The failure with which a queued call is answered that should not begin; `None` if it should.
+    /// Returns the failure for a queued call that should not start, or `None` if it should.
     #[inline]
     fn reason_to_skip(&self, call: &Envelope<C>, known_time: Option<Instant>) -> Option<Failure> {
         call.reason_to_skip(|| known_time.unwrap_or_else(Instant::now))
             .or_else(|| self.batch.scope.unread().filter(|unread| unread.is_full()).map(Unread::call_refused))
     }
 
-    /// Takes the slot of the call that runs out of this batch, for a handler that goes on in a task of its
-    /// own.
+    /// Detaches the running call's slot from this batch, for a handler that continues in its own task.
     pub(super) fn take_current_slot(&mut self) -> OccupiedSlot<C> {
         self.slots_to_release -= 1;
         OccupiedSlot(Arc::clone(&self.inbox))
     }
 
-    /// Gives back the slots of the calls that have ended, and puts the calls that have not begun
-    /// back into the queue.
+    /// Releases the slots of finished calls, and returns the calls that have not started to the queue.
     pub(super) fn hand_back(&mut self) {
         self.is_fresh = false;
         self.inbox.release(std::mem::take(&mut self.slots_to_release));
@@ -168,8 +167,8 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// As [`hand_back`](Self::hand_back), but the call that runs keeps its slot. For a handler that
-    /// has to wait: it delays neither the slots of the calls before it nor the calls behind it.
+    /// Like [`hand_back`](Self::hand_back), but the running call keeps its slot. Used when a handler has to
+    /// wait, so that it holds up neither the slots of earlier calls nor the later calls.
     pub(super) fn hand_back_all_but_current(&mut self) {
         self.slots_to_release -= 1;
         self.hand_back();

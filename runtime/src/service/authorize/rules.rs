@@ -9,18 +9,18 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{call::Caller, service::authorize::Decision};
 
-/// Rules that decide who may call what. **A call is denied if no rule allows it, or if any rule
-/// denies it.** The order of the rules does not matter.
+/// Authorization rules that match callers and methods. **A call is denied if no rule allows it, or if any
+/// rule denies it.** The order of the rules does not matter.
 ///
 /// A rule has patterns for callers and for calls, in which `*` stands for any number of characters:
 ///
 /// | pattern | means |
 /// |---|---|
-/// | `node/billing-*` | nodes whose name in the certificate begins with `billing-` |
-/// | `client/ops` | the command line whose name in the certificate is `ops` |
-/// | `id/6mrhyw…` | the node or command line with this id, as `qmesh nodes` shows it, in full |
+/// | `node/billing-*` | nodes whose certificate name starts with `billing-` |
+/// | `client/ops` | the client whose certificate name is `ops` |
+/// | `id/6mrhyw…` | the node or client with this full id, as `qmesh nodes` shows it |
 /// | `*` | as a caller: every member of the mesh; as a call: every method |
-/// | `shop.Cart/*`, `shop.*/list` | methods of services, with the names that they have in the trait |
+/// | `shop.Cart/*`, `shop.*/list` | service methods, named as in the trait |
 ///
 /// ```
 /// use qmesh::Rules;
@@ -77,20 +77,20 @@ struct CallPattern {
     method: Glob,
 }
 
-/// A text in which `*` stands for any number of characters.
+/// A pattern in which `*` matches any number of characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Glob(String);
 
-/// A rule that is invalid. The existing rules are unchanged.
+/// The error for an invalid rule. The existing rules are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RuleError {
-    /// The text is not a pattern for callers.
+    /// The string is not a valid caller pattern.
     #[error(
         "`{0}` names no callers: write node/NAME, client/NAME, id/ID or *, for example node/billing-* (names have no capitals)"
     )]
     Callers(String),
-    /// The text is not a pattern for calls.
+    /// The string is not a valid call pattern.
     #[error(
         "`{0}` names no calls: write SERVICE/METHOD or *, for example shop.Cart/* (the method as in its trait, without capitals: say, not Say)"
     )]
@@ -100,7 +100,7 @@ pub enum RuleError {
     Empty,
 }
 
-/// Which rules match a call. Rules are numbered by their place in their list, from 0.
+/// The rules that match a call, each given as a zero-based index into its list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verdict {
@@ -149,8 +149,7 @@ impl Rules {
         self.allow.is_empty()
     }
 
-    /// Whether a rule names callers by their id. [`explain`](Self::explain) cannot judge such a
-    /// rule.
+    /// Whether any rule matches callers by id. [`explain`](Self::explain) cannot evaluate such a rule.
     #[must_use]
     pub fn name_ids(&self) -> bool {
         let mut callers = self.allow.iter().chain(&self.deny).flat_map(|rule| &rule.callers);
@@ -163,8 +162,8 @@ impl Rules {
         self.judge(|callers| callers.matches(caller), service, method).decision()
     }
 
-    /// Shows which rules would match a caller with this role and name, so that rules can be tried
-    /// out. The caller's id is not known, so rules for an id never match.
+    /// Returns the rules that would match a caller with this role and name, for testing rules. The caller's
+    /// id is unknown, so rules for an id never match.
     #[must_use]
     pub fn explain_call(&self, role: Role, name: &str, service: &str, method: &str) -> Verdict {
         self.judge(|callers| callers.are_named(role, name), service, method)
@@ -216,7 +215,7 @@ impl Rule {
     }
 }
 
-/// A list of patterns, at least one.
+/// Deserializes a non-empty list of patterns.
 fn patterns<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -276,8 +275,7 @@ impl FromStr for CallPattern {
         let (service, method) =
             if text == "*" { ("*", "*") } else { text.split_once('/').ok_or_else(wrong)? };
         let is_service = |byte: u8| byte.is_ascii_alphanumeric() || b"_.*".contains(&byte);
-        // Methods have no capitals: a pattern with capitals would never match, and so would deny
-        // nothing.
+        // Method names are lowercase. A pattern with capitals would never match, and so would deny nothing.
         let is_method =
             |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_*".contains(&byte);
         if service.is_empty()

@@ -1,4 +1,4 @@
-//! Decides when other instances may have presumed this one dead, and so may have taken its keys over.
+//! Detects when other instances may have declared this instance dead and taken over its keys.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,17 +10,17 @@ use crate::{service::keys::KeyHost, wire::link::SessionId};
 /// Maximum unresponsive nodes that an instance tracks. The oldest is evicted.
 const SILENT_MAX: usize = 1024;
 
-/// How likely another life of an entity has changed the stored state.
+/// The likelihood that another activation of an entity has changed the stored state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Staleness {
     #[default]
     None,
-    /// An ordinary crash of another instance looks the same. Only entities with fencing reload, since others may have
-    /// state that no store has.
+    /// Indistinguishable from an ordinary crash of another instance. Only entities that use fencing reload,
+    /// because the rest may have state that is not stored anywhere.
     Possible,
-    /// This instance was away, and cannot learn which keys were taken over.
+    /// This instance was absent, and cannot find out which keys were taken over.
     Likely,
-    /// The entity has lived elsewhere.
+    /// The entity was active on another instance.
     Certain,
 }
 
@@ -31,27 +31,27 @@ pub(super) struct Absences(BTreeMap<NodeId, KnownNode>);
 #[derive(Clone, Copy, Debug)]
 struct KnownNode {
     incarnation: u64,
-    /// The last session that there was.
+    /// The most recent session.
     session: Option<SessionId>,
     is_instance: bool,
     silent_since: Option<Instant>,
 }
 
-/// What follows from a review.
+/// The result of a review.
 #[derive(Debug, Default)]
 pub(super) struct Review {
     pub(super) questions: Vec<Question>,
-    /// Holds for all entities, whatever the answers are.
+    /// Applies to all entities, regardless of the replies.
     pub(super) staleness: Staleness,
 }
 
-/// An instance has to be asked for its takeovers.
+/// A query to send to an instance for the keys that it took over.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Question {
     pub(super) node: NodeId,
-    /// Whether it has just entered the directory.
+    /// Whether the instance has just entered the directory.
     pub(super) has_arrived: bool,
-    /// What holds for all entities if it does not answer.
+    /// Applies to all entities if the instance does not reply.
     pub(super) unanswered: Staleness,
 }
 
@@ -61,7 +61,7 @@ impl Absences {
         self.0.get(&node).is_some_and(|known| known.silent_since.is_none())
     }
 
-    /// This process stood still for so long that others may have presumed it dead.
+    /// Reviews after this process was paused long enough that other nodes may have declared it dead.
     pub(super) fn after_pause(&self) -> Review {
         let instances = self.0.iter().filter(|(_, known)| known.is_instance && known.silent_since.is_none());
         let ask = |(node, _): (&NodeId, _)| Question {
@@ -69,13 +69,13 @@ impl Absences {
             has_arrived: false,
             unanswered: Staleness::Likely,
         };
-        // An instance may have started meanwhile.
+        // An instance may have started during the pause.
         let staleness = if self.0.is_empty() { Staleness::None } else { Staleness::Possible };
         Review { questions: instances.map(ask).collect(), staleness }
     }
 
-    /// Compares the directory and the sessions with those of the last review. A node that was silent for `memory` is
-    /// forgotten when another one returns.
+    /// Compares the directory and sessions with their state at the last review. A node that has been
+    /// unresponsive for `memory` is forgotten when another node returns.
     pub(super) fn review(
         &mut self,
         host: &dyn KeyHost,
@@ -89,7 +89,7 @@ impl Absences {
             let is_replaced = member.is_some_and(|member| member.incarnation != known.incarnation);
             let has_left = (member.is_none() || is_replaced) && host.has_left(*node, known.incarnation);
             let (was_silent, is_over) = (known.silent_since.is_some(), is_replaced || has_left);
-            // What it took over has ended with it.
+            // Any activations that it took over stopped with it.
             if is_over && known.is_instance && (was_silent || !has_left) {
                 review.staleness = Staleness::Possible;
             }
@@ -141,7 +141,8 @@ impl Absences {
         })
     }
 
-    /// A silent node has returned. It may have seen writes at instances that are still silent.
+    /// Handles the return of an unresponsive node. It may have seen writes at instances that are still
+    /// unreachable.
     fn end_partition(&mut self, review: &mut Review, memory: Duration, now: Instant) {
         self.0.retain(|node, known| {
             let Some(since) = known.silent_since else { return true };

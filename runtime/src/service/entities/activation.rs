@@ -1,7 +1,7 @@
-//! One entity: its state, which the factory makes for its key, and the calls that run on it.
+//! One activation of an entity: the state that the factory creates for its key, and the calls that run on it.
 //!
-//! An entity that has nothing to do is a value in memory, without a task. Its first message starts
-//! a task, which handles messages until none is left.
+//! An idle entity is a value in memory, without a task. A message starts a task, which runs until no messages
+//! are left.
 
 use std::{
     collections::VecDeque,
@@ -29,26 +29,26 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// The pause before the next attempt to reload an entity whose last job has failed.
+/// Delay before retrying the reload of an entity whose `stopping` hook failed.
 const RELOAD_PAUSE: Duration = Duration::from_secs(1);
 
-/// One life of an entity: from its state's making to its last job, or to a panic.
+/// One activation of an entity, from the creation of its state to its `stopping` hook or a panic.
 pub(super) struct Activation<C: Serve<S>, S> {
     key: Arc<str>,
     making: Arc<Making<S>>,
     inbox: Arc<Inbox<C>>,
-    /// What the calls of this life share.
+    /// State shared by the calls of this activation.
     core: Arc<ServiceCore>,
-    /// The service that the entity belongs to. The tasks of its entities end with it.
+    /// The service that the entity belongs to. Entity tasks are dropped when it stops.
     service: Arc<ServiceCore>,
     events: mpsc::Sender<Event>,
     desk: Arc<Desk>,
-    /// How long the job at the start may take.
+    /// Timeout of the `started` hook.
     start_limit: Duration,
     mail: Mutex<Mail<C, S>>,
 }
 
-/// What differs between the lives of an entity.
+/// The parameters that differ between activations of an entity.
 #[derive(Clone, Copy)]
 pub(super) struct LifeTerms {
     pub(super) epoch: u64,
@@ -57,11 +57,11 @@ pub(super) struct LifeTerms {
 
 struct Mail<C: Serve<S>, S> {
     messages: VecDeque<ServiceMessage>,
-    /// The state, while no task handles messages. None before the first one.
+    /// The state, while no task is handling messages. `None` before the first message.
     state: Option<ServiceState<C, S>>,
     is_running: bool,
     has_ended: bool,
-    /// Whether the job at the start has asked for the epoch.
+    /// Whether the `started` hook has read the epoch.
     is_fenced: bool,
     staleness: Staleness,
     reload_failed_at: Option<Instant>,
@@ -69,7 +69,7 @@ struct Mail<C: Serve<S>, S> {
 }
 
 impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
-    /// Begins a life of the entity with this key. Its end is reported by an event.
+    /// Activates the entity with this key. An event reports when the activation stops.
     pub(super) fn begin(
         key: &Arc<str>,
         inbox: &Arc<Inbox<C>>,
@@ -102,15 +102,15 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         life
     }
 
-    /// Ends the life, after its last job. If calls use it, or the job fails, it lives on, and says so by
-    /// an event.
+    /// Stops the activation after running its `stopping` hook. If calls are using it or the hook fails, it
+    /// stays active and reports that with an event.
     pub(super) fn end(self: &Arc<Self>, job: Option<Arc<LastJob>>) {
         self.mail.lock().last_job = job;
         let (stopped, _nobody_waits) = oneshot::channel();
         let _is_alive = Arc::clone(self).take(ServiceMessage::Stop(stopped));
     }
 
-    /// Ends the life without its last job.
+    /// Stops the activation without running its `stopping` hook.
     pub(super) fn discard(self: &Arc<Self>) {
         self.core.discard();
         self.end(None);
@@ -120,22 +120,23 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         self.core.life.as_ref().map_or(0, |life| life.epoch)
     }
 
-    /// Whether it handles a message.
+    /// Whether the activation is handling a message.
     pub(super) fn is_running(&self) -> bool {
         self.mail.lock().is_running
     }
 
-    /// Whether one of the calls of its latest last job was refused for good.
+    /// Whether a call made by the latest run of its `stopping` hook was permanently rejected.
     pub(super) fn is_last_job_refused(&self) -> bool {
         self.mail.lock().last_job.as_ref().is_some_and(|job| job.is_refused.load(Acquire))
     }
 
-    /// Whether it has ended, or will, because its state may be stale.
+    /// Whether the activation has stopped or will stop because its state may be stale.
     pub(super) fn reloads(&self) -> bool {
         self.mail.lock().must_reload()
     }
 
-    /// Lets it reload before its next call or job; at once if it is certainly stale. Returns whether that is news.
+    /// Schedules a reload before the next call or job, or immediately if the state is certainly stale.
+    /// Returns whether the mark is new.
     pub(super) fn mark(self: &Arc<Self>, staleness: Staleness) -> bool {
         {
             let mut mail = self.mail.lock();
@@ -164,14 +165,14 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
             }
         };
         self.mail.lock().has_ended = true;
-        // Before the key is let go. A panic here has nothing left to break.
+        // Drop the state before the key is released. A panic here is harmless.
         drop(catch_unwind(AssertUnwindSafe(move || drop(state))));
         self.core.tasks.end();
-        // Fails if the service has ended.
+        // Fails if the service has stopped.
         drop(self.events.send(Event::Ended(Arc::clone(&self.key), ended)).await);
     }
 
-    /// The next message. If there is none, the state is put back, and the task ends.
+    /// Takes the next message. If there is none, stores the state so that the task can exit.
     fn next_message(&self, state: &mut Option<ServiceState<C, S>>) -> Option<ServiceMessage> {
         let mut mail = self.mail.lock();
         let next = mail.messages.pop_front();
@@ -182,7 +183,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         next
     }
 
-    /// Handles a message. Returns whether the life has ended in order.
+    /// Handles a message. Returns whether the activation has stopped gracefully.
     async fn handle(
         self: &Arc<Self>,
         state: &mut Option<ServiceState<C, S>>,
@@ -218,16 +219,17 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         })??;
         self.mail.lock().is_fenced =
             self.core.life.as_ref().is_some_and(|life| life.uses_epoch.load(Acquire));
-        // Fails if the service has ended.
+        // Fails if the service has stopped.
         drop(self.events.send(Event::Started(Arc::clone(&self.key))).await);
         Ok(())
     }
 
-    /// Ends a life whose state may be stale. Returns false if it lives on, since it may have unsaved state.
+    /// Stops an activation whose state may be stale. Returns `false` if it stays active because it may have
+    /// unsaved state.
     async fn end_stale(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
         let Mail { staleness, is_fenced, .. } = *self.mail.lock();
         let is_certain = staleness == Staleness::Certain;
-        // Without fencing, the last job would overwrite what the other life has saved.
+        // Without fencing, the `stopping` hook would overwrite what the other activation saved.
         if is_fenced || !is_certain {
             let saved = self.waiter(None).run(running.run_last_job(LAST_JOB_MAX)).await?;
             if saved.is_err() && !is_certain && !self.core.is_discarded() {
@@ -239,13 +241,14 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         Ok(true)
     }
 
-    /// This entity as the caller in a job.
+    /// Identifies this entity as the caller of a job's calls.
     fn waiter(&self, last_job: Option<Arc<LastJob>>) -> Waiter {
         let work = if last_job.is_some() { EntityWork::LastJob } else { EntityWork::Exclusive };
         Waiter { entity: self.core.address() as u64, work, last_job }
     }
 
-    /// Runs the last job, unless calls use the state. Returns whether the life has ended.
+    /// Runs the `stopping` hook, unless calls are using the state. Returns whether the activation has
+    /// stopped.
     async fn stop(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
         let waiter = self.waiter(self.mail.lock().last_job.clone());
         let failed = if self.inbox.waiting() > 0 || running.is_used() {
@@ -254,11 +257,11 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
             match waiter.run(running.run_last_job(LAST_JOB_MAX)).await? {
                 Ok(()) => return Ok(true),
                 Err(_why) if self.core.is_discarded() => return Ok(true),
-                // What was not saved is not thrown away.
+                // Unsaved state is kept.
                 Err(why) => Some(why),
             }
         };
-        // Fails if the service has ended.
+        // Fails if the service has stopped.
         drop(self.events.send(Event::LivesOn(Arc::clone(&self.key), failed)).await);
         Ok(false)
     }
@@ -276,7 +279,7 @@ impl<C: Serve<S>, S> Mail<C, S> {
         self.staleness >= if self.is_fenced { Staleness::Possible } else { Staleness::Likely }
     }
 
-    /// A life that stops anyway takes the usual way, unless it is certainly stale.
+    /// An activation that is already stopping does so normally, unless it is certainly stale.
     fn is_reload_due(&self, is_stop: bool) -> bool {
         self.staleness == Staleness::Certain
             || (!is_stop

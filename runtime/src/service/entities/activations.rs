@@ -1,5 +1,5 @@
-//! The entities of a service as others see them: how many there are, which ones live, and how the
-//! last lives have ended. The keeper writes this list, and monitors and other instances read it.
+//! The shared view of a service's entities: their count, which are active, and how recent activations
+//! stopped. The entity manager writes it, and monitors and other instances read it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,37 +22,37 @@ use crate::{
 /// a failure is lost.
 const FAILURES_MAX: usize = 1024;
 
-/// The lives of a service's entities.
+/// The activations of a service's entities.
 #[derive(Debug, Default)]
 pub(crate) struct Activations {
     entities: AtomicUsize,
     unsaved: AtomicUsize,
-    /// Why the last job of an entity has failed the last time.
+    /// The most recent error of a `stopping` hook.
     why_unsaved: Mutex<String>,
     list: Mutex<LifeList>,
     history: Mutex<History>,
-    /// The keys of living entities that other instances have claimed, until the keeper takes them.
+    /// The keys of active entities that other instances have claimed, pending for the entity manager.
     claims: Mutex<BTreeSet<Arc<str>>>,
-    /// The instances that have run entities without knowing of this one, until the keeper takes them.
+    /// The instances that ran entities while unaware of this instance, pending for the entity manager.
     notices: Mutex<BTreeSet<NodeId>>,
 }
 
-/// The entities whose last job has failed, and runs again.
+/// The entities whose `stopping` hook has failed and will be retried.
 #[derive(Clone, Debug)]
 pub(crate) struct Unsaved {
     pub(crate) entities: usize,
-    /// Why it failed the last time.
+    /// The most recent error.
     pub(crate) why: String,
 }
 
 #[derive(Debug, Default)]
 struct LifeList {
-    /// How many lives have begun, which numbers them.
+    /// The number of activations so far, used to assign sequence numbers.
     begun: u64,
     living: BTreeMap<Arc<str>, Living>,
-    /// The monitored lives that have failed last, and why. All others have ended in order.
+    /// The most recent monitored activations that failed, with their errors. All others stopped gracefully.
     failed: VecDeque<FailedLife>,
-    /// The highest number of a failed life that is not remembered any more.
+    /// The highest sequence number evicted from `failed`.
     forgotten: u64,
 }
 
@@ -66,28 +66,28 @@ struct FailedLife {
 struct Living {
     number: u64,
     activity: Activity,
-    /// Set when the life ends, if somebody monitors it.
+    /// Set when the activation stops, if it is monitored.
     end: Option<Arc<Cancel>>,
 }
 
-/// What became of a life.
+/// The status of an activation.
 #[derive(Clone, Debug)]
 pub(crate) enum LifeState {
-    /// It goes on. The flag is set when it ends.
+    /// The activation is running. The flag is set when it stops.
     Activations { number: u64, end: Arc<Cancel> },
-    /// It has ended in order, after its last job, or by a failure.
+    /// The activation stopped, either gracefully after its `stopping` hook or with an error.
     Ended(Result<(), String>),
-    /// No entity of this key lives.
+    /// The key has no active entity.
     NotThere,
 }
 
 impl Activations {
-    /// How many entities there are.
+    /// The number of entities.
     pub(crate) fn entities(&self) -> usize {
         self.entities.load(Relaxed)
     }
 
-    /// Notes how many entities there are, and how many of them could not be saved.
+    /// Records the number of entities, and how many of them could not be saved.
     pub(super) fn count(&self, entities: usize, unsaved: usize) {
         self.entities.store(entities, Relaxed);
         self.unsaved.store(unsaved, Relaxed);
@@ -102,7 +102,7 @@ impl Activations {
         why.clone_into(&mut self.why_unsaved.lock());
     }
 
-    /// Whether an entity of this key lives.
+    /// Whether the key has an active entity.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.list.lock().living.contains_key(key)
     }
@@ -128,12 +128,13 @@ impl Activations {
         self.history().takeovers(asker, &living, now, is_askers)
     }
 
-    /// As [`Activity::last_epoch`], if the entity lives.
+    /// As [`Activity::last_epoch`], if the entity is active.
     fn last_epoch(&self, key: &str, now: u64) -> Option<u64> {
         self.list.lock().living.get(key).map(|life| life.activity.last_epoch(now))
     }
 
-    /// Notes that another instance waits for a key. Returns whether that is news for the keeper.
+    /// Records that another instance is waiting for a key. Returns whether the claim is new to the entity
+    /// manager.
     pub(crate) fn note_claim(&self, key: &Arc<str>) -> bool {
         self.has(key) && self.claims.lock().insert(Arc::clone(key))
     }
@@ -174,7 +175,7 @@ impl Activations {
         end.cancel();
     }
 
-    /// Ends all lives, since the service has failed.
+    /// Marks all activations as stopped because the service has failed.
     pub(super) fn end_all(&self, epoch: u64) {
         let keys: Vec<_> = self.list.lock().living.keys().cloned().collect();
         for key in keys {
@@ -182,7 +183,7 @@ impl Activations {
         }
     }
 
-    /// What became of the life of this number; without a number, of the current life.
+    /// The status of the activation with this number, or of the current activation if `number` is `None`.
     pub(crate) fn state(&self, key: &str, number: Option<u64>) -> LifeState {
         let mut list = self.list.lock();
         if let Some(life) = list.living.get_mut(key)
@@ -224,7 +225,7 @@ mod tests {
         assert!(matches!(lives.state("ada", None), LifeState::NotThere));
     }
 
-    /// Begins a life, monitors it, and ends it. Returns its number.
+    /// Starts, monitors and stops an activation. Returns its number.
     fn live(lives: &Activations, how: Result<(), String>) -> u64 {
         lives.begin(&"ada".into(), Activity::default());
         let LifeState::Activations { number, .. } = lives.state("ada", None) else { panic!() };

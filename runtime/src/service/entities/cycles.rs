@@ -1,7 +1,7 @@
-//! Deadlock detection: refuses the call that closes a cycle of entities that wait for each other.
+//! Deadlock detection: rejects the call that closes a cycle of entities waiting for each other.
 //!
-//! The youngest call of a cycle waits in a queue. So each queued call of an entity looks once who waits for its caller,
-//! and who waits for those, on whichever node.
+//! The newest call of a cycle is always in a queue. Each queued call from an entity therefore runs one
+//! search, across nodes, for the entities that directly or transitively wait for its caller.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -18,7 +18,7 @@ use crate::{
     wire::key_messages::{Topic, Waiters, WaitingCall},
 };
 
-/// How long a call waits before it looks for a cycle.
+/// How long a call waits before it searches for a cycle.
 const SEARCH_AFTER: Duration = Duration::from_millis(100);
 /// Maximum entities visited in one search for a cycle. An undetected cycle lasts until a deadline expires.
 const VISITS_MAX: usize = 1024;
@@ -27,22 +27,24 @@ const SEARCH_MAX: Duration = Duration::from_secs(5);
 /// Maximum further entities of a cycle that are listed in its error.
 const NAMED_MAX: usize = 8;
 
-/// A call that waits, through other calls, for the call that searches.
+/// A call that transitively waits for the call that started the search.
 struct Step {
     call: WaitingCall,
-    /// The first entities on that way.
+    /// The first entities on that path.
     names: Vec<String>,
 }
 
-/// Refuses the call if it still waits after a while, and closes a cycle. `inbox` is that of the entity `called`.
+/// Rejects the call if it is still queued after a delay and closes a cycle. `inbox` belongs to the entity
+/// `called`.
 pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>, called: u64, wait: Wait) {
     sleep(SEARCH_AFTER).await;
     if inbox.waiting() == 0 {
         return;
     }
-    // Without a finding, the call waits until its deadline.
+    // If no cycle is found, the call waits until its deadline.
     let Ok(Some(names)) = timeout(SEARCH_MAX, search(&host, called, wait.call())).await else { return };
-    // A cycle of several last jobs resolves when one of them runs again later. Others come back each time.
+    // A cycle of several `stopping` hooks resolves when one of them is retried later. Other cycles recur
+    // every time.
     let comes_back = names.is_empty() || wait.waiter.work != EntityWork::LastJob;
     if let Some(job) = wait.waiter.last_job.as_ref().filter(|_| comes_back) {
         job.is_refused.store(true, Relaxed);
@@ -79,7 +81,7 @@ async fn search(host: &Arc<dyn Host>, called: u64, call: WaitingCall) -> Option<
     None
 }
 
-/// The calls at the entity that makes this call.
+/// The calls pending at the entity that made `call`.
 async fn waiters(host: &Arc<dyn Host>, call: &WaitingCall) -> Option<Waiters> {
     let node = NodeId::from_bytes(call.node.as_slice().try_into().ok()?);
     if node == host.id() {

@@ -1,4 +1,5 @@
-//! Which entities end next: how many at a time, and when the end of one that has failed is tried again.
+//! Schedules entity passivation: limits how many entities stop concurrently, and times the retries of failed
+//! `stopping` hooks.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,19 +11,20 @@ use tokio::time::Instant;
 
 /// Maximum `stopping` hooks that run concurrently. The rest wait.
 pub(super) const ENDINGS_MAX: usize = 256;
-/// How many run theirs beside those because other instances wait for their keys. The others may wait for these.
+/// Maximum additional concurrent hooks for entities whose keys other instances are waiting for. The regular
+/// hooks may depend on these.
 const CLAIMED_MAX: usize = 256;
-/// How many run a last job at a time that has failed before. They take no places of the others.
+/// Maximum concurrent retries of failed hooks. They do not count against the other limits.
 const REPEATED_MAX: usize = 64;
-/// How long a last job may take. Past that it has failed.
+/// Timeout of a `stopping` hook. Exceeding it counts as a failure.
 pub(super) const LAST_JOB_MAX: Duration = Duration::from_secs(30);
 
-/// The ends of entities, by their keys.
+/// The pending and running passivations, by key.
 #[derive(Debug, Default)]
 pub(super) struct Endings {
     running: Vec<Ending>,
-    /// Those that wait: for their turn, or until their last job runs again. Each waits once, and what
-    /// else the three lists below have is outdated.
+    /// The entities waiting for their turn or for a retry. Each appears once. Entries in the three lists
+    /// below that disagree with this map are stale.
     waiting: BTreeMap<Arc<str>, Turn>,
     next: VecDeque<Arc<str>>,
     urgent: VecDeque<Arc<str>>,
@@ -31,54 +33,55 @@ pub(super) struct Endings {
     claimed: BTreeSet<Arc<str>>,
 }
 
-/// When an entity may end.
+/// When an entity may stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
     Next,
     Again(Instant),
 }
 
-/// An entity that runs its last job.
+/// An entity that is running its `stopping` hook.
 #[derive(Clone, Debug)]
 pub(super) struct Ending {
     pub(super) key: Arc<str>,
     since: Instant,
-    /// Whether its last job has failed before.
+    /// Whether its hook has failed before.
     is_repeated: bool,
 }
 
 impl Endings {
-    /// Adds an entity that ends when it is its turn.
+    /// Queues an entity for passivation.
     pub(super) fn add(&mut self, key: Arc<str>) {
         if self.waiting.insert(Arc::clone(&key), Turn::Next) != Some(Turn::Next) {
             if self.claimed.contains(&key) { &mut self.urgent } else { &mut self.next }.push_back(key);
         }
     }
 
-    /// Lets a living entity pass the others when it is to end, since another instance waits for its key.
+    /// Prioritizes the passivation of an active entity, because another instance is waiting for its key.
     pub(super) fn prefer(&mut self, key: Arc<str>) {
         if self.claimed.insert(Arc::clone(&key)) && self.waiting.get(&key) == Some(&Turn::Next) {
             self.urgent.push_back(key);
         }
     }
 
-    /// Adds an entity whose last job has failed, and runs again at `at`.
+    /// Schedules a retry of an entity's failed `stopping` hook for `at`.
     pub(super) fn add_again(&mut self, key: Arc<str>, at: Instant) {
         self.waiting.insert(Arc::clone(&key), Turn::Again(at));
         self.again.insert((at, key));
     }
 
-    /// Whether an entity is to end.
+    /// Whether an entity is scheduled to stop.
     pub(super) fn has(&self, key: &str) -> bool {
         self.waiting.contains_key(key)
     }
 
-    /// The next entity that may end now. It has its place as soon as it is [begun](Self::begin).
+    /// Returns the next entity that may stop now. It occupies a slot once passed to [`begin`](Self::begin).
     pub(super) fn next(&mut self, now: Instant) -> Option<Ending> {
         if self.next.is_empty() && self.urgent.is_empty() && self.again.is_empty() {
             return None;
         }
-        // One that waits for something else than its last job keeps nobody else waiting.
+        // An entity that is stuck on something other than its hook loses its slot, so that it cannot block
+        // the rest.
         self.running.retain(|ending| now < ending.since + LAST_JOB_MAX);
         let ending = |key, is_repeated| Some(Ending { key, since: now, is_repeated });
         while self.running(false) < ENDINGS_MAX + CLAIMED_MAX
@@ -118,13 +121,13 @@ impl Endings {
         self.running.push(ending);
     }
 
-    /// Notes that an entity runs its last job no more.
+    /// Records that an entity's `stopping` hook is no longer running.
     pub(super) fn end(&mut self, key: &str) {
         self.running.retain(|ending| *ending.key != *key);
         self.claimed.remove(key);
     }
 
-    /// When to ask for the [next](Self::next) one, if none ends before.
+    /// When to call [`next`](Self::next) again, unless an entity stops first.
     pub(super) fn next_at(&self) -> Option<Instant> {
         let again = self.again.first().filter(|_| self.has_place(true)).map(|(at, _)| *at);
         let waits =
@@ -133,12 +136,12 @@ impl Endings {
         again.into_iter().chain(places).min()
     }
 
-    /// How many entities end, or are about to, without those whose last job has failed.
+    /// The number of entities that are stopping or queued to stop, excluding those whose hook has failed.
     pub(super) fn len(&self) -> usize {
         self.next.len() + self.urgent.len() + self.running(false)
     }
 
-    /// How many entities could not be saved, and try it again.
+    /// The number of entities that could not be saved and are retrying.
     pub(super) fn unsaved(&self) -> usize {
         self.again.len() + self.running(true)
     }
@@ -160,7 +163,7 @@ mod tests {
         number.to_string().into()
     }
 
-    /// Begins all that may end now.
+    /// Starts every passivation that may start now.
     fn begin(endings: &mut Endings, now: Instant) -> Vec<Arc<str>> {
         let mut begun = Vec::new();
         while let Some(ending) = endings.next(now) {

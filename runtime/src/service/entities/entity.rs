@@ -1,4 +1,4 @@
-//! One entry in the list of entities: how far the entity is in its life, and when it was last used.
+//! The manager's entry for one entity: its lifecycle phase, and when it was last used.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -39,72 +39,72 @@ const UNSAVED_MAX: Duration = Duration::from_mins(5);
 /// Maximum runs of a `stopping` hook during shutdown, if each run has a permanently rejected call. After
 /// that, the state is lost, and the node emits `entity_failed`.
 const REFUSED_RUNS_MAX: u32 = 3;
-/// How long the job at the start may take at first. The limit doubles each time that it was reached.
+/// Initial timeout of the `started` hook. It doubles after each timeout.
 const FIRST_START_MAX: Duration = Duration::from_secs(10);
 /// Maximum consecutive failed activations that calls wait for. After that, queued calls are *not executed:
 /// unavailable*, and the next call tries again.
 const FAILED_STARTS_MAX: u32 = 5;
-/// The pause after a failure. It doubles with those failed starts.
+/// Initial backoff after a failure. It doubles with each consecutive failed activation.
 const RESTART_PAUSE: Duration = Duration::from_millis(10);
 
-/// An entity, as its keeper knows it. Its queue outlives its lives.
+/// The entity manager's record of an entity. Its queue survives reactivation.
 pub(super) struct Entity<C: Serve<S>, S> {
     key: Arc<str>,
     pub(super) inbox: Arc<Inbox<C>>,
     pub(super) phase: Phase,
-    /// Whether its key belongs to another instance now. It takes no further calls.
+    /// Whether another instance now owns the key. If so, the entity accepts no further calls.
     pub(super) is_leaving: bool,
-    /// Whether another instance may hold its key, so that its next life has to claim the key.
+    /// Whether another instance may hold the key, so that the next activation must claim it.
     pub(super) must_claim: bool,
-    /// When the keeper looks at the deadlines of its calls.
+    /// When the manager next checks the deadlines of the entity's calls.
     pub(super) check_at: Option<Instant>,
     /// As [`LastJob::depth`].
     pub(super) depth: u32,
     refused_runs: u32,
-    /// None once a life has started, until the next one begins.
+    /// `None` from a successful activation until the next attempt.
     starts: Option<Box<Starts>>,
     life: Option<Arc<Activation<C, S>>>,
     usage: Arc<Usage>,
     failures: RestartHistory,
     unsaved: Option<Unsaved>,
-    /// Why its state was thrown away before it was saved, once that is decided.
+    /// The reason for discarding unsaved state, once that is decided.
     lost: Option<String>,
-    /// Until when it takes no calls, and why, if it has failed too often.
+    /// Set after too many failures: until when the entity rejects calls, and why.
     broken: Option<Broken>,
 }
 
-/// The attempts to start an entity.
+/// The attempts to activate an entity.
 #[derive(Debug)]
 struct Starts {
-    /// When the last one began, and how long it may take.
+    /// When the latest attempt started, and its timeout.
     since: Instant,
     limit: Duration,
     failed: u32,
     why: String,
 }
 
-/// How far an entity is in its life.
+/// The lifecycle phase of an entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Other instances have to let its key go.
+    /// Waiting for other instances to release the key.
     Claims,
-    /// It runs calls.
+    /// Running calls.
     Activations,
-    /// It runs the last calls and its last job.
+    /// Running the remaining calls and the `stopping` hook.
     Ends,
-    /// It has failed, and pauses before its next life.
+    /// Backing off after a failure, before the next activation.
     Rests,
-    /// It has no life. The next call begins one.
+    /// Not active. The next call activates it.
     Sleeps,
 }
 
-/// The use of an entity by calls.
+/// Tracks the calls that are using an entity.
 #[derive(Debug)]
 struct Usage {
     key: Arc<str>,
     desk: Arc<Desk>,
     calls: Mutex<UsingCalls>,
-    /// The right to the key. It is given back when the entity is gone and its last call has ended.
+    /// The hold on the key. It is released when the entity is gone and its last call has finished.
     held: OnceLock<HeldKey>,
 }
 
@@ -112,25 +112,25 @@ struct Usage {
 struct UsingCalls {
     count: usize,
     idle_since: Instant,
-    /// Whether the keeper waits for the end of the last one.
+    /// Whether the manager is waiting for the last call to finish.
     is_end_awaited: bool,
 }
 
-/// When a life began, and when calls last used it.
+/// When an activation started, and when calls last used it.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     epoch: u64,
     usage: Weak<Usage>,
 }
 
-/// An entity that could not be saved: its last job fails.
+/// The retry state of an entity whose `stopping` hook keeps failing.
 #[derive(Clone, Copy, Debug)]
 struct Unsaved {
     since: Instant,
     pause: Duration,
 }
 
-/// A call that uses an entity, until it is dropped.
+/// Marks an entity as in use by a call until dropped.
 #[derive(Debug)]
 pub(super) struct Use(Arc<Usage>);
 
@@ -141,7 +141,7 @@ struct Broken {
 }
 
 impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
-    /// The entity of a key that still has to be claimed. Its calls have their slots in `inbox`.
+    /// Creates the entry for a key that is not claimed yet. Its calls use the slots of `inbox`.
     pub(super) fn new(key: &Arc<str>, inbox: &Inbox<C>, desk: &Arc<Desk>) -> Self {
         let calls = UsingCalls { count: 0, idle_since: Instant::now(), is_end_awaited: false };
         let (calls, held) = (Mutex::new(calls), OnceLock::new());
@@ -165,14 +165,14 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         }
     }
 
-    /// Takes the right to the key, and begins a life.
+    /// Stores the hold on the key, and activates the entity.
     pub(super) fn claimed(
         &mut self,
         held: HeldKey,
         parts: &ManagerParts<C, S>,
         events: &mpsc::Sender<Event>,
     ) {
-        // An entity that claims its key again has the right already.
+        // An entity that reclaims its key already has the hold.
         let _is_first = self.usage.held.set(held);
         self.begin_life(parts, events);
     }
@@ -193,7 +193,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         self.starts = None;
     }
 
-    /// Whether it runs calls.
+    /// Whether the entity is running calls.
     pub(super) fn is_ready(&self) -> bool {
         self.phase == Phase::Activations && self.starts.is_none()
     }
@@ -207,7 +207,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         Arc::<Usage>::clone(&self.usage)
     }
 
-    /// Marks its life if that began before this epoch. Returns whether that is news for a life.
+    /// Marks the activation as stale if it started before the given epoch. Returns whether the mark is new.
     pub(super) fn mark(&mut self, staleness: Staleness, before: u64) -> bool {
         if self.life.as_ref().is_some_and(|life| life.epoch() >= before) {
             return false;
@@ -216,30 +216,30 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         self.life.as_ref().is_some_and(|life| life.mark(staleness))
     }
 
-    /// Drops its life, which has ended. Returns whether the next one follows even without calls.
+    /// Drops the stopped activation. Returns whether to reactivate the entity even without calls.
     pub(super) fn take_life(&mut self) -> bool {
         self.life.take().is_some_and(|life| life.reloads()) && self.phase == Phase::Activations
     }
 
-    /// Why its last start has failed, if it has.
+    /// The error of the latest activation attempt, if it failed.
     pub(super) fn start_failure(&self) -> Option<String> {
         let starts = self.starts.as_ref().filter(|starts| starts.failed > 0)?;
         Some(format!("the entity `{}` could not start: {}", self.key, starts.why))
     }
 
-    /// The failure of the waiting calls, if they should not wait for another start.
+    /// The failure for the queued calls, if they should not wait for another activation attempt.
     pub(super) fn start_refusal(&self) -> Option<Failure> {
         self.starts.as_ref().filter(|starts| starts.failed > FAILED_STARTS_MAX)?;
         Some(Failure::not_executed(Reason::Unavailable, self.start_failure()?))
     }
 
-    /// Counts a failed last job on a node that stops. Returns whether further runs are of no use.
+    /// Counts a failed `stopping` hook during shutdown. Returns whether further retries are pointless.
     pub(super) fn is_last_job_futile(&mut self) -> bool {
         self.refused_runs += u32::from(self.life.as_ref().is_some_and(|life| life.is_last_job_refused()));
         self.refused_runs >= REFUSED_RUNS_MAX
     }
 
-    /// Begins the end of its life.
+    /// Starts to stop the activation.
     pub(super) fn end_life(&mut self) {
         self.phase = Phase::Ends;
         if let Some(life) = &self.life {
@@ -251,28 +251,28 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         }
     }
 
-    /// Notes that its last job has failed, and returns the pause before the next attempt.
+    /// Records that the `stopping` hook failed, and returns the backoff before the next attempt.
     pub(super) fn could_not_save(&mut self, now: Instant, is_awaited: bool) -> Duration {
         let first = Unsaved { since: now, pause: PAUSE_MIN };
         let unsaved = self.unsaved.get_or_insert(first);
-        // Last jobs that have waited for each other must not meet again.
+        // Jitter, so that hooks that deadlocked on each other do not collide again.
         let jitter = Duration::from_millis(xxh3_64(self.key.as_bytes()) % 500);
         let pause = if is_awaited { PAUSE_MIN - jitter } else { unsaved.pause };
         unsaved.pause = (unsaved.pause * 2).min(PAUSE_MAX);
         pause
     }
 
-    /// Whether its last job has failed for so long that its state need not be kept any more.
+    /// Whether the `stopping` hook has been failing for so long that the state may be discarded.
     pub(super) fn is_unsaved_for_long(&self, now: Instant) -> bool {
         self.unsaved.is_some_and(|unsaved| now.saturating_duration_since(unsaved.since) >= UNSAVED_MAX)
     }
 
-    /// Tries to save it no more until it is to end anew: calls use it again.
+    /// Cancels the save retries because calls are using the entity again. The next passivation starts over.
     pub(super) fn forget_failed_end(&mut self) {
         self.unsaved = None;
     }
 
-    /// Ends its life without its last job, which fails for this reason: its state is lost.
+    /// Stops the activation without its `stopping` hook, which keeps failing with `why`. The state is lost.
     pub(super) fn give_up(&mut self, why: &str) {
         let time = HumanDuration(
             self.unsaved.map_or(UNSAVED_MAX, |unsaved| unsaved.since.elapsed().min(UNSAVED_MAX)),
@@ -284,13 +284,13 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         }
     }
 
-    /// Why its state was lost, if it was given up.
+    /// Takes the reason for the loss of the state, if it was discarded.
     pub(super) fn take_loss(&mut self) -> Option<String> {
         self.lost.take()
     }
 
-    /// Notes that its life has failed. Returns the pause before the next one; none if it has failed too
-    /// often.
+    /// Records a failed activation. Returns the backoff before the next one, or `None` after too many
+    /// failures.
     pub(super) fn fail(
         &mut self,
         policy: Option<&RestartPolicy>,
@@ -302,7 +302,8 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             starts.limit *= 2;
         }
         let Some(policy) = policy else {
-            // Only a call begins the next life, so a panic needs no backoff, which would delay the good calls.
+            // Only a call triggers reactivation, so a panic needs no growing backoff, which would delay the
+            // good calls.
             self.phase = Phase::Rests;
             let Some(starts) = &mut self.starts else { return Some(RESTART_PAUSE) };
             (starts.failed, starts.why) = (starts.failed.saturating_add(1), why);
@@ -314,7 +315,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         pause
     }
 
-    /// Why it takes no further call, if it takes none.
+    /// Returns the failure for a new call, if the entity cannot accept it.
     pub(super) fn refusal(&self, queue: usize, is_one_way: bool, now: Instant) -> Option<Failure> {
         if let Some(Broken { until, why }) = &self.broken
             && now < *until
@@ -322,7 +323,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             let detail = format!("the entity `{}` has failed too often: {why}", self.key);
             return Some(Failure::not_executed(Reason::Unavailable, detail));
         }
-        // One-way sends have no caller that could try again.
+        // One-way sends have no caller that could retry.
         let queue = if is_one_way { queue.max(ONE_WAYS_MAX) } else { queue };
         if self.inbox.waiting() < queue {
             return None;
@@ -337,13 +338,13 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         Use(Arc::clone(&self.usage))
     }
 
-    /// Since when no call has used it. None while one does.
+    /// When the entity became idle. `None` while a call is using it.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         let calls = self.usage.calls.lock();
         (calls.count == 0).then_some(calls.idle_since)
     }
 
-    /// Whether calls use it. If they do, the keeper is told when the last one has ended.
+    /// Returns whether calls are using the entity. If so, the manager is notified when the last one finishes.
     pub(super) fn await_last_call(&self) -> bool {
         let mut calls = self.usage.calls.lock();
         calls.is_end_awaited = calls.count > 0;
@@ -354,7 +355,8 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 // === impl Activity, Usage, Use ===
 
 impl Activity {
-    /// The epoch of its last call, or else of its start. A life that only outlasts a pause supersedes no later one.
+    /// The epoch of the last call, or else of the activation. An activation that merely outlasts a process
+    /// pause does not supersede a later one.
     pub(super) fn last_epoch(&self, now: u64) -> u64 {
         let idle =
             self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.calls.lock().idle_since.elapsed());

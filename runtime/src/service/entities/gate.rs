@@ -1,7 +1,7 @@
-//! Holds entities back while their state may be stale.
+//! Blocks entities while their state may be stale.
 //!
-//! The keeper opens the gate for one state of the mesh and for a short time. So the gate is shut after a pause of the
-//! process or a new session, whichever task runs first.
+//! The entity manager opens the gate only for one version of the mesh, and only briefly. The gate is
+//! therefore closed after a process pause or a new session, regardless of which task runs first.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Which entities have lived at this instance, and until which epoch. An instance that was presumed dead learns from
-//! this which of its own entities are stale.
+//! The entities that were active on this instance, with their last epochs. An instance that was declared dead
+//! uses this history to find out which of its own entities are stale.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,9 +15,9 @@ const HISTORY_MAX: usize = 4096;
 pub(super) struct History {
     recent: BTreeMap<Arc<str>, u64>,
     older: BTreeMap<Arc<str>, u64>,
-    /// The latest end that is in neither list.
+    /// The latest final epoch that was evicted from both lists.
     forgotten: u64,
-    /// The epoch at which each instance last entered the directory, if entities had lived here by then.
+    /// The epoch at which each instance last entered the directory, if entities had been active here by then.
     pub(super) arrivals: BTreeMap<NodeId, u64>,
 }
 
@@ -30,12 +30,12 @@ impl History {
         self.recent.insert(key, last);
     }
 
-    /// No earlier life of this key had a higher epoch here.
+    /// An upper limit on the epochs of this key's earlier activations on this instance.
     pub(super) fn last_of(&self, key: &str) -> u64 {
         self.recent.get(key).or_else(|| self.older.get(key)).copied().unwrap_or(self.forgotten)
     }
 
-    /// The lives here whose keys are the asker's: the ended and the `living` ones, each with its last epoch.
+    /// Lists the stopped and `living` activations whose keys the requester owns, each with its last epoch.
     pub(super) fn takeovers(
         &self,
         asker: NodeId,
@@ -48,7 +48,7 @@ impl History {
         let mut keys = BTreeMap::new();
         keys.extend(taken.by_ref().take(HISTORY_MAX).map(|(key, until)| (key.to_string(), *until)));
         let forgotten = if taken.next().is_some() { now } else { self.forgotten };
-        // Since its arrival, the asker was asked for each key.
+        // Since the requester arrived, every key has been claimed from it.
         Takeovers { keys, forgotten: forgotten.min(self.arrivals.get(&asker).copied().unwrap_or(0)) }
     }
 }

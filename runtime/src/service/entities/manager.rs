@@ -1,4 +1,4 @@
-//! The loop that owns the entities of a service: it hands calls to them, begins their lives, and ends
+//! The entity manager: the loop that dispatches calls to a service's entities, and activates and passivates
 //! them.
 
 mod deadlines;
@@ -41,19 +41,19 @@ use crate::{
 /// Maximum queued and running calls for all entities of a service on a node. Further calls wait up to 100 ms,
 /// and are then *not executed*.
 pub(crate) const CALLS_MAX: usize = 65_536;
-/// How many events of entities may wait for the keeper.
+/// Capacity of the manager's queue of entity events.
 const EVENTS: usize = 1024;
 /// Maximum interval between sweeps for idle entities and for abandoned calls in their queues.
 const SWEEP_MAX: Duration = Duration::from_secs(10);
-/// How often they are looked for within the time after which an entity is idle.
+/// The number of sweeps per idle timeout.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
-/// When there are too many entities, one in this many is passivated in addition. Meanwhile the limit may be
-/// exceeded by the same fraction, and by at least 256. Beyond that, calls for new keys are *not executed:
-/// overloaded*.
+/// When there are too many entities, an additional `1 / ROOM_SHARE` of them is passivated. Until that
+/// completes, the limit may be exceeded by the same fraction, and by at least 256. Beyond that, calls for new
+/// keys are *not executed: overloaded*.
 const ROOM_SHARE: usize = 16;
-/// The pause between two looks for entities that can be put away, if all of them are in use.
+/// Delay between searches for entities to passivate while all of them are in use.
 const CROWDED: Duration = Duration::from_millis(100);
-/// At most one event about failed entities is reported in this time, with the number of the others.
+/// Minimum interval between events about failed entities. Each event includes the number suppressed.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
 /// Owns the entities of a service.
@@ -66,21 +66,21 @@ pub(super) struct EntityManager<C: Serve<S>, S> {
     endings: Endings,
     /// The entities whose keys belong to other instances now.
     leaving: BTreeSet<Arc<str>>,
-    /// Until when no entity can be put away, since all of them are in use.
+    /// Searches for entities to passivate are skipped until this time, because all were in use.
     crowded_until: Instant,
     reloads: Reloads,
-    /// When to look at the deadlines of the calls of which entity.
+    /// The scheduled deadline checks, by time and entity.
     checks: BTreeSet<(Instant, Arc<str>)>,
-    /// Since when last jobs need keys that other draining instances may hold.
+    /// Since when `stopping` hooks have needed keys that other draining instances may hold.
     blocked_since: Option<Instant>,
-    /// Whether the node stops. Only the last jobs of entities are served then.
+    /// Whether the node is stopping. If so, only calls from `stopping` hooks are served.
     is_stopping: bool,
-    /// Told when no entity is left, since the node stops.
+    /// Notified when the last entity has stopped during shutdown.
     stopped: Option<oneshot::Sender<()>>,
     failure_log: RateLimit,
 }
 
-/// A call that no entity takes.
+/// A call that no entity accepts.
 struct Refused<C: Contract> {
     envelope: Envelope<C>,
     failure: Failure,
@@ -95,7 +95,7 @@ struct IdleEntity<'a> {
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     pub(super) fn new(parts: Arc<ManagerParts<C, S>>, desk: Arc<Desk>) -> Self {
         let (sender, events) = mpsc::channel(EVENTS);
-        // Those of an earlier keeper, which has failed.
+        // Clear the activations of an earlier manager that failed.
         parts.lives.end_all(parts.core.host.latest_epoch());
         Self {
             parts,
@@ -115,7 +115,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Keeps the entities for as long as it is polled.
+    /// Manages the entities for as long as the future is polled.
     pub(super) async fn run(mut self) {
         let period = (self.parts.settings.idle_timeout / SWEEPS_PER_TIMEOUT).min(SWEEP_MAX);
         let period = period.max(Duration::from_millis(1));
@@ -151,7 +151,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Takes calls from the queue of the service, and hands them to their entities.
+    /// Dispatches calls from the service's queue to their entities.
     fn deliver(&mut self) {
         self.review();
         let stop = self.desk.stop.lock().take();
@@ -201,7 +201,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         Ok(())
     }
 
-    /// Checks that the entity of this key takes a call. It is made if there is none.
+    /// Checks that the key's entity accepts a call. Creates the entity if necessary.
     fn admit(&mut self, key: &Arc<str>, waiter: Option<&Waiter>, is_one_way: bool) -> Result<(), Failure> {
         let is_for_last_job =
             waiter.is_some_and(|it| it.work == EntityWork::LastJob || it.last_job.is_some());
@@ -226,7 +226,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         Ok(())
     }
 
-    /// Adds an entity. It lives as soon as its key is free here.
+    /// Adds an entity, which is activated as soon as this instance holds its key.
     fn open(&mut self, key: &Arc<str>) -> Result<(), Failure> {
         self.make_room()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.desk);
@@ -242,7 +242,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let (keys, sender, key) = (Arc::clone(self.parts.core.keys()), self.sender.clone(), Arc::clone(key));
         task::spawn_in(&self.parts.core.calls, async move {
             let claimed = keys.enter(Arc::clone(&key)).await;
-            // Fails if the service has ended.
+            // Fails if the service has stopped.
             drop(sender.send(Event::Claimed(key, claimed)).await);
         });
     }
@@ -259,10 +259,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         self.watch_deadline(key, Instant::now());
     }
 
-    /// Ends the entities that were idle for longest, if there are too many.
+    /// Passivates the least recently used entities if there are too many.
     ///
     /// # Errors
-    /// There are far too many, since others are being put away: *not executed*.
+    /// The limit is exceeded by too much while earlier passivations are still running: *not executed*.
     fn make_room(&mut self) -> Result<(), Failure> {
         let allowed = self.parts.settings.entities_max;
         let room = allowed / ROOM_SHARE;
@@ -285,7 +285,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         Ok(())
     }
 
-    /// The entities that no call uses and that do not end yet, and since when no call has used them.
+    /// The entities that are unused and not yet stopping, with the time at which each became idle.
     fn idle(&self) -> impl Iterator<Item = IdleEntity<'_>> {
         let others = self
             .entities
@@ -316,7 +316,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     fn claimed(&mut self, key: &Arc<str>, claimed: Result<HeldKey, Failure>) {
-        // The entity may have been given up meanwhile, and may even live again.
+        // The entity may have been removed during the claim, and may even be active again.
         let entity = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Claims);
         match (entity, claimed) {
             (Some(entity), Ok(held)) => entity.claimed(held, &self.parts, &self.sender),
@@ -334,7 +334,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let reloads = entity.take_life();
         let is_called = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
         match ended {
-            // Other last jobs have called it during its own. One-way sends are not repeated.
+            // Other `stopping` hooks called the entity while its own hook ran. One-way sends are not retried.
             Ok(()) if self.is_stopping && is_called && !entity.must_claim => {
                 entity.depth += 1;
                 self.begin_next_life(key);
@@ -352,7 +352,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// An entity that was to end lives on: calls use it, or its last job has failed.
+    /// Handles an entity that did not stop as requested, because calls are using it or its `stopping` hook
+    /// failed.
     fn lives_on(&mut self, key: &Arc<str>, failed: Option<String>) {
         self.endings.end(key);
         let Some(entity) = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Ends) else {
@@ -381,7 +382,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         });
     }
 
-    /// The state of an entity is lost. Its queue waits for its next life.
+    /// Handles the loss of an entity's state. Its queued calls wait for the next activation.
     fn failed(&mut self, key: &Arc<str>, why: String) {
         self.report_failure(key, &why);
         let core = &self.parts.core;
@@ -394,7 +395,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             let (sender, key) = (self.sender.clone(), Arc::clone(key));
             task::spawn_in(&core.calls, async move {
                 sleep(pause).await;
-                // Fails if the service has ended.
+                // Fails if the service has stopped.
                 drop(sender.send(Event::Rested(key)).await);
             });
         } else if let Some(failure) = entity.refusal(0, false, now) {
@@ -402,8 +403,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Ends the entities whose keys belong to other instances now. Keeps those whose keys have come
-    /// back.
+    /// Stops the entities whose keys other instances now own. Keeps any whose keys have returned.
     fn end_strays(&mut self) {
         let strays: BTreeSet<_> = self.parts.core.keys().strays().into_iter().collect();
         for key in std::mem::take(&mut self.leaving).difference(&strays) {
@@ -420,8 +420,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Ends the entities that no call has used for long enough, and refuses the calls in all queues that
-    /// nobody waits for any more: an entity that hangs must not keep the slots of the others.
+    /// Passivates idle entities, and rejects cancelled or expired calls in all queues, so that a hung entity
+    /// cannot hold the slots that other entities need.
     fn sweep(&mut self) {
         let (now, settings) = (Instant::now(), &self.parts.settings);
         let is_over = |since: &Instant| now.saturating_duration_since(*since) >= settings.idle_timeout;
@@ -444,15 +444,15 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Begins to end entities, as many as may end at a time.
+    /// Starts passivations, up to the concurrency limits.
     fn end_next(&mut self) {
         while let Some(ending) = self.endings.next(Instant::now()) {
             let Some(entity) = self.entities.get_mut(&ending.key) else { continue };
             let must_end = entity.is_leaving || self.is_stopping;
             match entity.phase {
-                // A call has come in the meantime.
+                // A call has arrived since the passivation was queued.
                 _ if !must_end && entity.idle_since().is_none() => entity.forget_failed_end(),
-                // It ends after its last call.
+                // The entity stops after its last call.
                 Phase::Activations if entity.await_last_call() => {}
                 Phase::Activations => {
                     entity.end_life();
@@ -468,7 +468,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Removes an entity without a life. Calls that wait for it do not run.
+    /// Removes an inactive entity. Its queued calls do not run.
     fn remove(&mut self, key: &Arc<str>, failure: &Failure) {
         self.refuse_waiting(key, failure);
         self.forget(key);
@@ -499,8 +499,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 }
 
-/// The keys in the order in which their entities end. Entities with similar keys tend to call each other, and a last job
-/// has to wait if it calls an entity that ends at the same time.
+/// Shuffles the order in which entities stop. Entities with similar keys tend to call each other, and a
+/// `stopping` hook has to wait if it calls an entity that is stopping at the same time.
 fn shuffled(keys: impl IntoIterator<Item = Arc<str>>) -> Vec<Arc<str>> {
     let mut keys: Vec<_> = keys.into_iter().collect();
     keys.sort_by_cached_key(|key| xxh3_64(key.as_bytes()));

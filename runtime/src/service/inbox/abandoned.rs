@@ -1,5 +1,4 @@
-//! Refuses the calls in a queue that nobody waits for any more, so that they give their slots back before
-//! their turn.
+//! Rejects cancelled and expired calls in a queue, so that they release their slots early.
 
 use tokio::time::Instant;
 
@@ -9,12 +8,13 @@ use crate::{
 };
 
 impl<C: Contract> Inbox<C> {
-    /// Refuses the waiting calls that were cancelled, and those whose deadlines have passed.
+    /// Rejects the queued calls that are cancelled or past their deadline.
     pub(crate) fn refuse_abandoned(&self, now: Instant) {
         self.refuse_where(|call, _| call.reason_to_skip(|| now));
     }
 
-    /// Refuses the waiting calls for which `refusal` has a failure. It also gets the time at which a call was queued.
+    /// Rejects the queued calls for which `refusal` returns a failure. `refusal` also gets the time at which
+    /// the call was queued.
     pub(crate) fn refuse_where(&self, mut refusal: impl FnMut(&Envelope<C>, Instant) -> Option<Failure>) {
         let (mut abandoned, now) = (Vec::new(), Instant::now());
         {

@@ -1,19 +1,19 @@
-//! What one instance of a service knows of keys: which ones it holds, which of these belong to other
-//! instances now, and which instances hold none of its own.
+//! The key table of one service instance. It tracks the keys that the instance holds, which of them other
+//! instances now own (*foreign* keys), and which instances hold none of its keys.
 //!
-//! A call for a key begins at an instance only if three things hold:
+//! A keyed call starts on an instance only if three conditions hold:
 //!
-//! 1. The instance is the owner, as its own directory has it.
-//! 2. Every other instance has let the key go. An instance says so only when its directory has the
-//!    new owner, and when its last call for the key has ended.
-//! 3. No call of an earlier owner can begin any more. That follows from 1 and 2: the instance that
-//!    let the key go is not the owner, and would have to ask in its turn.
+//! 1. The instance is the owner according to its own directory.
+//! 2. Every other instance has released the key. An instance does so only when its directory shows the new
+//!    owner and its last call for the key has finished.
+//! 3. No earlier owner can start another call. This follows from 1 and 2: the instance that released the key
+//!    is not the owner, and would have to claim the key itself.
 //!
-//! So a key is at one place at a time, whatever each node has heard of the others by then.
+//! A key is therefore on one instance at a time, no matter how far the directories differ.
 //!
-//! Usually nobody is asked: an instance that holds no foreign key at all says that too, and is not
-//! asked again. That counts only while both know the same instances, and in the same session: with
-//! other instances, each key may have another owner, which may still hold it.
+//! Usually no request is needed: an instance that holds no foreign keys reports that too, and is not queried
+//! again. The report is valid only within the same session, and while both nodes know the same instances.
+//! With different instances, any key may have another owner, which may still hold it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,7 @@ use crate::{
     wire::link::SessionId,
 };
 
-/// An instance of a service, as the directory of this node has it.
+/// An instance of a service, according to this node's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Instance {
     pub(crate) candidate: Candidate,
@@ -39,14 +39,14 @@ pub(crate) struct Instance {
     pub(crate) incarnation: u64,
 }
 
-/// The instances of a service, as the directory of this node has them.
+/// The instances of a service, according to this node's directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Instances {
     /// The node that this table belongs to.
     pub(crate) own: NodeId,
     pub(crate) owners: Owners,
-    /// Whoever may hold keys: the owners, and the instances that take no calls any more and finish
-    /// those that they have.
+    /// Every instance that may hold keys: the owners, and instances that accept no new calls but are
+    /// finishing running ones.
     pub(crate) all: Vec<Instance>,
 }
 
@@ -58,11 +58,11 @@ pub(super) struct KeyTable {
     /// How many of the held keys belong to other instances.
     strays: usize,
     view: View,
-    /// The instances that hold no foreign key, and the session in which they said so.
+    /// The instances that hold no foreign keys, and the session in which each reported that.
     clear: BTreeMap<NodeId, SessionId>,
 }
 
-/// The instances that may own keys, as a number, and how often that has changed.
+/// A fingerprint of the instances that may own keys, and how often it has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) hash: u64,
@@ -72,50 +72,50 @@ pub(super) struct View {
 /// A key that calls hold, or wait for.
 #[derive(Debug, Default)]
 struct Held {
-    /// How many hold it or wait for it.
+    /// The number of calls that hold or wait for the key.
     count: usize,
-    /// Whether all other instances have let it go.
+    /// Whether all other instances have released the key.
     is_free: bool,
-    /// The instances that have let it go, while others have not.
+    /// The instances that have released the key so far.
     yielded: BTreeSet<NodeId>,
     /// Whether it belongs to another instance now.
     is_stray: bool,
-    /// Locked by the one that asks the other instances, on behalf of all that wait.
+    /// Locked by the call that claims the key on behalf of all waiting calls.
     turn: Option<Arc<Mutex<()>>>,
-    /// Set when the last one has left, if another instance waits for that.
+    /// Set when the last call has left, if another instance is waiting for that.
     ended: Option<Arc<Cancel>>,
 }
 
-/// Whether a call for a key may begin.
+/// Whether a keyed call may start.
 #[derive(Clone, Debug)]
 pub(super) enum Entry {
-    /// It may.
+    /// The call may start.
     Held,
-    /// Other instances have to let the key go before. Whoever locks this asks them.
+    /// Other instances must release the key first. The call that takes this lock sends the requests.
     Waits(Arc<Mutex<()>>),
-    /// The key belongs to this instance, if there is any.
+    /// The key belongs to the given instance, if there is an owner.
     Elsewhere(Option<NodeId>),
 }
 
-/// Whether another instance may have a key.
+/// The response to another instance's claim for a key.
 #[derive(Clone, Debug)]
 pub(super) enum Release {
-    /// It may. This instance says whether it holds no foreign key at all.
+    /// The key is released. `is_clear` is whether this instance holds no foreign keys.
     Free { is_clear: bool },
-    /// The last call for the key has to end before, which sets this.
+    /// The last call for the key must finish first, which sets this flag.
     Held(Arc<Cancel>),
-    /// The key belongs to this instance, as far as its directory knows.
+    /// This instance owns the key according to its own directory.
     NotYet,
 }
 
-/// How far a claim has come.
+/// The progress of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// All other instances have let the key go.
+    /// All other instances have released the key.
     Held,
-    /// These have not, as of this view.
+    /// These instances have not released the key, as of this view.
     Waits(Vec<Instance>, View),
-    /// The key belongs to another instance by now.
+    /// Another instance now owns the key.
     Elsewhere(Option<NodeId>),
 }
 
@@ -135,10 +135,10 @@ impl KeyTable {
         Self { instances, held: BTreeMap::new(), strays: 0, view, clear: BTreeMap::new() }
     }
 
-    /// Takes in what the directory has now. `goes_on` tells whether the node of an instance has not
-    /// ended since.
+    /// Updates the table from the current directory. `goes_on` returns whether an instance's node is still
+    /// running.
     pub(super) fn see(&mut self, mut instances: Instances, goes_on: &dyn Fn(&Instance) -> bool) {
-        // A service that restarts is not in the directory, but calls of its last run may go on.
+        // A restarting service is not in the directory, but calls from its previous run may still be running.
         let has_vanished = |known: &&Instance| !instances.knows(known.candidate.node) && goes_on(known);
         let vanished: Vec<_> = self.instances.all.iter().filter(has_vanished).copied().collect();
         instances.all.extend(vanished);
@@ -161,21 +161,22 @@ impl KeyTable {
         self.instances.owners.of(key)
     }
 
-    /// Forgets what the other instances have said. They may take keys of this one while it takes no
-    /// calls.
+    /// Discards what the other instances have reported. They may take this instance's keys while it accepts
+    /// no calls.
     pub(super) fn forget(&mut self) {
         self.view.changes += 1;
         self.clear.clear();
     }
 
-    /// Another instance may have taken a held key without asking.
+    /// Marks a held key as unclaimed, because another instance may have taken it without a request.
     pub(super) fn reclaim(&mut self, key: &str) {
         if let Some(held) = self.held.get_mut(key) {
             (held.is_free, held.yielded) = (false, BTreeSet::new());
         }
     }
 
-    /// A call for the key arrives. Unless the key is elsewhere, it counts until [`leave`](Self::leave).
+    /// Registers a call for the key. Unless the key is elsewhere, the call counts until
+    /// [`leave`](Self::leave).
     pub(super) fn enter(&mut self, key: &Arc<str>, session: &SessionWith<'_>) -> Entry {
         if let Some(held) = self.held.get_mut(key) {
             if held.is_stray {
@@ -195,7 +196,7 @@ impl KeyTable {
         }
     }
 
-    /// How far the claim to a key has come for which calls wait.
+    /// Returns the progress of the claim for a key that calls are waiting for.
     pub(super) fn claim(&mut self, key: &Arc<str>, session: &SessionWith<'_>) -> Claim {
         let Some(held) = self.held.get_mut(key).filter(|held| !held.is_stray) else {
             return Claim::Elsewhere(self.instances.owners.of(key));
@@ -215,8 +216,8 @@ impl KeyTable {
         Claim::Held
     }
 
-    /// Another instance has let the key go. `clear_in` is the session in which it said that it holds
-    /// no foreign key at all, and `asked` the view at the time of the question.
+    /// Records that another instance released the key. `clear_in` is the session in which it reported holding
+    /// no foreign keys, and `asked` is the view at the time of the request.
     pub(super) fn yielded(&mut self, key: &Arc<str>, by: NodeId, clear_in: Option<SessionId>, asked: View) {
         if let Some(held) = self.held.get_mut(key) {
             held.yielded.insert(by);
@@ -226,7 +227,7 @@ impl KeyTable {
         }
     }
 
-    /// A call for the key has ended, or waits no more. The last one tells the instances that wait.
+    /// Unregisters a call that has finished or stopped waiting. The last call notifies the waiting instances.
     pub(super) fn leave(&mut self, key: &Arc<str>) {
         let Some(held) = self.held.get_mut(key) else { return };
         held.count -= 1;
@@ -239,7 +240,7 @@ impl KeyTable {
         }
     }
 
-    /// Whether this instance lets the key go to a node that claims it, and that has the view `view`.
+    /// Decides whether to release the key to a node that claims it with the given `view`.
     pub(super) fn release(&mut self, key: &str, to: NodeId, view: u64) -> Release {
         if !self.instances.knows(to) || self.instances.owns(key) {
             return Release::NotYet;

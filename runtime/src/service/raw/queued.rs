@@ -1,4 +1,4 @@
-//! A call of a service without a Rust contract, from its arrival to its answer.
+//! A call to a raw service, from its arrival to its response.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug)]
 pub struct QueuedRawCall {
     method: &'static Method,
-    /// The place of the method in the description.
+    /// The index of the method in the description.
     pub(super) number: usize,
     pub(super) codec: Codec,
     pub(super) arguments: Bytes,
@@ -28,7 +28,7 @@ pub struct QueuedRawCall {
     pub(super) reply: AnyReply,
 }
 
-/// Where the answer goes, for each shape of a method.
+/// The reply handle, for each kind of method.
 #[derive(Debug)]
 pub(super) enum AnyReply {
     OneWay,
@@ -41,7 +41,7 @@ impl QueuedRawCall {
     /// A call without streams.
     ///
     /// # Errors
-    /// The method has another shape. `responder` was not called.
+    /// The method is of a different kind. `responder` was not called.
     pub(in crate::service) fn call(
         methods: &'static [Method],
         number: usize,
@@ -58,7 +58,7 @@ impl QueuedRawCall {
     /// A one-way send.
     ///
     /// # Errors
-    /// The method has an answer.
+    /// The method is not one-way.
     pub(in crate::service) fn one_way(
         methods: &'static [Method],
         number: usize,
@@ -117,7 +117,7 @@ impl QueuedRawCall {
 }
 
 impl AnyReply {
-    /// Marks the handler as begun.
+    /// Marks the handler as started.
     pub(super) fn begin(self) -> Self {
         match self {
             Self::OneWay => Self::OneWay,
@@ -127,7 +127,7 @@ impl AnyReply {
         }
     }
 
-    /// Answers with what the handler returned.
+    /// Responds with the handler's result.
     pub(super) fn answer(self, cx: &Context, answer: Result<RawAnswer, RawError>) {
         let body = match answer {
             Ok(RawAnswer { body, metadata }) => {

@@ -1,7 +1,7 @@
 //! The table of methods of a service without a Rust contract.
 //!
-//! Handlers, layers and telemetry name a method by a reference that lives as long as the process. So a table
-//! is never freed. Equal descriptions share one table, and all tables together have a bound.
+//! Handlers, layers and telemetry refer to methods by `'static` references, so a table is never freed. Equal
+//! descriptions share one table, and the total size of all tables is limited.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ use crate::{
 /// `RawServer::new` fails.
 const TABLES_BYTES_MAX: usize = 4 << 20;
 
-/// The tables that this process has made, by their signatures and flags. A table never changes, so no node
-/// notices those of another.
+/// The tables that this process has created, by their signatures and flags. Tables are immutable, so sharing
+/// them does not let nodes affect each other.
 static TABLES: Mutex<BTreeMap<String, &'static [Method]>> = Mutex::new(BTreeMap::new());
 
 /// The parts of a signature.
@@ -66,7 +66,7 @@ fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
     Ok(())
 }
 
-/// A method that lives as long as the process.
+/// Builds a method whose data lives for the rest of the process.
 fn keep(method: &MethodDescription) -> Method {
     let signature = parse(method.signature.clone().leak(), method.one_way);
     let Signature { name, parameters, output } = signature.expect("the signature was checked");
@@ -82,12 +82,12 @@ fn keep(method: &MethodDescription) -> Method {
         one_way: method.one_way,
         upload: method.upload.is_some(),
         download: method.download,
-        // A handler has `&self` alone.
+        // A raw handler always takes `&self`.
         exclusive: false,
     }
 }
 
-/// Reads what `Display` writes for a [`Method`].
+/// Parses the `Display` output of a [`Method`].
 fn parse(signature: &str, is_one_way: bool) -> Option<Signature<'_>> {
     let (name, rest) = signature.split_once('(').filter(|(name, _)| !name.is_empty())?;
     let (list, output) =

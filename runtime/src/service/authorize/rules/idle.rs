@@ -1,12 +1,11 @@
-//! Finds `deny` rules that match nothing because of a typing error. Such a rule lets everybody
-//! through without a sign.
+//! Finds `deny` rules that match nothing because of a typo. Such a rule silently denies no calls.
 
 use std::fmt;
 
 use crate::service::authorize::rules::{CallPattern, Rules};
 
-/// A pattern in a `deny` rule that matches no method of this node, although its service's name is
-/// close to that of a service here.
+/// A `deny` pattern that matches no method on this node, although its service name is close to the name of a
+/// local service.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct IdleDenial<'a> {
     pattern: &'a CallPattern,
@@ -26,8 +25,8 @@ pub(crate) struct ServedMethods<'a> {
 }
 
 impl Rules {
-    /// The idle denials for a node that serves these services, each with its methods. Patterns for
-    /// services of other nodes are not reported, since one file may hold the rules of a whole mesh.
+    /// Returns the `deny` patterns that probably misspell one of the `served` services or methods. Patterns
+    /// for services on other nodes are not reported, because one file may hold the rules of a whole mesh.
     pub(crate) fn idle_denials<'a>(&'a self, served: &'a [ServedMethods<'a>]) -> Vec<IdleDenial<'a>> {
         let patterns = self.deny.iter().flat_map(|rule| &rule.calls);
         let is_idle = |pattern: &&CallPattern| {
@@ -50,7 +49,7 @@ impl Rules {
 // === impl CallPattern ===
 
 impl CallPattern {
-    /// In how many letters the pattern and a service's name differ, ignoring case.
+    /// The edit distance between the pattern and a service name, ignoring case.
     fn distance(&self, service: &str) -> usize {
         if self.service.matches(service) {
             return 0;

@@ -1,5 +1,5 @@
-//! Refuses a call shortly before its deadline while its entity cannot run calls. So the caller learns that the call was
-//! not executed, and what it waited for.
+//! Rejects a call shortly before its deadline if its entity cannot run calls. The caller then learns that the
+//! call was not executed, and what it was waiting for.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
-    /// Looks at the calls of this entity at that time, or before.
+    /// Schedules a deadline check of this entity's calls for `at` or earlier.
     pub(super) fn watch_deadline(&mut self, key: &Arc<str>, at: Instant) {
         if self.entities.get(key).is_some_and(|entity| entity.check_at.is_none_or(|planned| at < planned)) {
             self.plan_check(key, Some(at));
@@ -33,7 +33,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         {
             let mut next = None;
             if let (Some(why), Some(entity)) = (self.obstacle(&key), self.entities.get(&key)) {
-                // This reason is not retried: the outcome of an attempt without time would be unknown.
+                // This reason is not retried, because an attempt with no time left would have an unknown
+                // outcome.
                 let failure = Failure::not_executed(Reason::DeadlineExceeded, why);
                 entity.inbox.refuse_where(|call, queued_at| {
                     let at = end_of_calls(call.conditions.deadline?, queued_at);
@@ -45,7 +46,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Why the entity runs no calls, if it runs none.
+    /// The reason that the entity cannot run calls, if any.
     fn obstacle(&self, key: &Arc<str>) -> Option<String> {
         let (entity, core) = (self.entities.get(key)?, &self.parts.core);
         if entity.phase == Phase::Claims {

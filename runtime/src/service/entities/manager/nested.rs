@@ -1,4 +1,4 @@
-//! Calls that entities make to entities. Those of last jobs are served while keys move and while the node stops.
+//! Calls between entities. Calls from `stopping` hooks are served even while keys move or the node stops.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -26,7 +26,7 @@ pub(super) const DEPTH_MAX: u32 = 8;
 const OTHERS_MAX: Duration = Duration::from_secs(2);
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
-    /// The entity that makes a call, with the last job on whose behalf it runs.
+    /// The calling entity, and the `stopping` hook on whose behalf it runs.
     pub(super) fn waiter_of(&self, envelope: &Envelope<C>) -> Option<Waiter> {
         let mut waiter = envelope.conditions.head.labels.waiter()?.clone();
         if waiter.last_job.is_none() && self.is_stopping {
@@ -35,7 +35,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         Some(waiter)
     }
 
-    /// What a call holds until it ends: its use of the entity, and its place in the wait-for graph.
+    /// Returns the guards that a call holds until it finishes: its use of the entity, and its edge in the
+    /// wait-for graph.
     pub(super) fn hold(
         &self,
         entity: &Entity<C, S>,
@@ -58,8 +59,9 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         Box::new((search, core.host.entity_waits().add(address, wait), entity.begin_use()))
     }
 
-    /// Adds an entity for a last job, although the node drains. It ends after its calls. It claims no key: if this node
-    /// owns one, all instances drain, and each takes itself for the owner.
+    /// Adds an entity for a `stopping` hook even though the node is draining. The entity stops after its
+    /// calls. It does not claim its key: if this node owns a key, all instances are draining, and each
+    /// considers itself the owner.
     pub(super) fn open_while_draining(
         &mut self,
         key: &Arc<str>,

@@ -1,6 +1,6 @@
-//! Finds the entities that have lived elsewhere while this instance was presumed dead, and lets them reload.
+//! Finds and reloads the entities that were active elsewhere while this instance was declared dead.
 //!
-//! `absences.rs` decides whom to ask. The gate stays shut until the answers are there.
+//! `absences.rs` decides which instances to query. The gate stays closed until they have replied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,31 +22,32 @@ use crate::{
     wire::key_messages::{TakeoverQuestion, Takeovers, Topic},
 };
 
-/// What the keeper knows of takeovers.
+/// The entity manager's state for detecting takeovers.
 #[derive(Debug, Default)]
 pub(super) struct Reloads {
     absences: Absences,
     /// The last review.
     reviewed: Option<Opening>,
-    /// When the keeper reviews next, so that only a pause lets the opening expire.
+    /// When the manager reviews next. Regular reviews ensure that the opening expires only after a process
+    /// pause.
     next_at: Option<Instant>,
     asked: BTreeMap<NodeId, Asked>,
-    /// How many questions there were, which numbers them.
+    /// The number of queries so far, used to assign sequence numbers.
     count: u64,
 }
 
-/// A question under way.
+/// A query in flight.
 #[derive(Debug)]
 struct Asked {
     question: Question,
     number: u64,
-    /// Until when entities wait for the answer, if they do.
+    /// Until when entities wait for the reply, if they are waiting.
     awaited_until: Option<Instant>,
     _task: task::Owned,
 }
 
 impl Reloads {
-    /// An instance for whose answer all entities wait.
+    /// An instance whose reply all entities are waiting for.
     pub(super) fn awaited(&self) -> Option<NodeId> {
         self.asked.values().find(|asked| asked.awaited_until.is_some()).map(|asked| asked.question.node)
     }
@@ -57,14 +58,14 @@ impl Reloads {
 }
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
-    /// Looks whether this instance may have been presumed dead, and opens or shuts the gate.
+    /// Checks whether this instance may have been declared dead, and opens or closes the gate.
     pub(super) fn review(&mut self) {
         if !self.parts.making.has_store() {
             return;
         }
         let (core, now) = (Arc::clone(&self.parts.core), Instant::now());
         let (host, gossip) = (&*core.host, core.host.gossip());
-        // The last sign of life may have left an interval before a pause.
+        // The last heartbeat may have been sent a whole interval before a pause.
         let pause_min = gossip.silence_min.saturating_sub(gossip.interval).max(gossip.interval * 2);
         let opening = Opening { version: host.mesh_version(), until: now + pause_min };
         let before = self.reloads.reviewed.replace(opening);
@@ -79,7 +80,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         for node in self.parts.lives.take_notices() {
             if self.reloads.asked.contains_key(&node) {
-                // After the answer. Two instances that replaced their questions would notify each other without end.
+                // Defer until the reply arrives. Two instances that replaced their queries would notify each
+                // other forever.
                 self.parts.lives.add_notice(node);
             } else {
                 self.ask(Question { node, has_arrived: false, unanswered: Staleness::Possible });
@@ -113,10 +115,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         if question.has_arrived {
             self.parts.lives.history().arrivals.insert(node, core.host.next_epoch(0));
         }
-        // The answer to an earlier question may be older than the cause of this one.
+        // The reply to an earlier query may predate the cause of this query.
         let mut until = Instant::now() + core.host.gossip().silence_min;
         if let Some(earlier) = self.reloads.asked.remove(&node) {
-            // A node that keeps reconnecting must not keep the gate shut. After a pause, the earlier time has passed.
+            // A node that keeps reconnecting must not keep the gate closed. After a process pause, the
+            // earlier time has passed.
             until = earlier.awaited_until.filter(|earlier| *earlier > Instant::now()).unwrap_or(until);
             question.has_arrived |= earlier.question.has_arrived;
             question.unanswered = question.unanswered.max(earlier.question.unanswered);
@@ -128,14 +131,14 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             (Arc::clone(&core.host).ask(node, topic), self.sender.clone(), self.reloads.count);
         let task = task::spawn_at(&Executor::Ambient, async move {
             let takeovers = asking.await.answer.takeovers;
-            // Fails if the service has ended.
+            // Fails if the service has stopped.
             drop(sender.send(Event::Answered { node, number, takeovers }).await);
         });
         let awaited_until = (!self.entities.is_empty()).then_some(until);
         self.reloads.asked.insert(node, Asked { question, number, awaited_until, _task: task });
     }
 
-    /// An instance has listed its takeovers. One of an older version has no list.
+    /// Handles an instance's list of takeovers. Older versions send no list.
     pub(super) fn answered(&mut self, node: NodeId, number: u64, takeovers: Option<Takeovers>) {
         let Some(asked) = self.reloads.asked.get(&node).filter(|asked| asked.number == number) else {
             return;
@@ -163,7 +166,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Marks the lives that began before this epoch.
+    /// Marks the activations that started before the given epoch as stale.
     fn mark_all(&mut self, staleness: Staleness, before: u64) {
         if staleness != Staleness::None && before > 0 {
             for entity in self.entities.values_mut() {

@@ -1,4 +1,5 @@
-//! Three instances whose directories change at different times: a key is never at two of them.
+//! Tests that a key is never on two instances, using three instances whose directories change at different
+//! times.
 
 use proptest::{collection::vec, prelude::*};
 
@@ -16,7 +17,7 @@ struct Call {
     key: &'static str,
 }
 
-/// A question of one instance to another, and the answer once there is one.
+/// A request from one instance to another, and its reply once there is one.
 struct Question {
     by: Call,
     to: usize,
@@ -24,7 +25,7 @@ struct Question {
     is_clear: Option<bool>,
 }
 
-/// A change that a node has not heard of yet.
+/// A change that a node has not received yet.
 struct News {
     to: usize,
     about: Listed,
@@ -67,7 +68,7 @@ impl Mesh {
         Self { directories, tables, running, waiting, questions, news, calls: 0 }
     }
 
-    /// One thing that happens. `what` chooses it, and `which` what it happens to.
+    /// Runs one event. `what` selects the kind of event, and `which` selects its target.
     fn step(&mut self, what: u8, at: usize, which: usize) {
         match what % 8 {
             0 | 1 => self.call(at, KEYS[which % KEYS.len()]),
@@ -77,7 +78,7 @@ impl Mesh {
             }
             3 => self.change(at, which),
             4 if !self.news.is_empty() => {
-                // What a node says of itself arrives in order.
+                // A node's announcements arrive in order.
                 let News { to, about } = &self.news[which % self.news.len()];
                 let (to, node) = (*to, about.instance.candidate.node);
                 let is_next = |news: &News| news.to == to && news.about.instance.candidate.node == node;
@@ -108,8 +109,7 @@ impl Mesh {
         }
     }
 
-    /// A node takes calls no more or again, its service restarts or has restarted, or it has another
-    /// weight.
+    /// Changes a node: toggles whether it accepts calls or its service is restarting, or changes its weight.
     fn change(&mut self, at: usize, which: usize) {
         let mut about = self.directories[at][at];
         let weight = &mut about.instance.candidate.weight;
@@ -130,7 +130,7 @@ impl Mesh {
         self.tables[at].see(instances(at, directory), &|_| true);
     }
 
-    /// A call that waits looks whether it may begin, and asks whom it has to.
+    /// Checks whether a waiting call may start, and sends the requests that it needs.
     fn go_on(&mut self, waiting: usize) {
         let call = self.waiting[waiting];
         match self.tables[call.at].claim(&call.key.into(), &|_| Some(SESSION)) {
@@ -163,14 +163,14 @@ impl Mesh {
     fn hear(&mut self, question: usize) {
         let Question { by, to, view, is_clear: Some(is_clear) } = self.questions[question] else { return };
         self.questions.remove(question);
-        // Who has given up hears no answer.
+        // A call that stopped waiting gets no reply.
         if self.waiting.contains(&by) {
             self.tables[by.at].yielded(&by.key.into(), node(to), is_clear.then_some(SESSION), view);
         }
     }
 }
 
-/// What the instance at this node has from its directory.
+/// The instances according to this node's directory.
 fn instances(own: usize, directory: &[Listed]) -> Instances {
     let offered = || directory.iter().filter(|listed| listed.is_offered);
     let ready = offered().filter(|listed| listed.is_ready).map(|listed| listed.instance.candidate);
@@ -192,7 +192,7 @@ fn a_change_that_moves_no_key_costs_no_look_at_the_keys() {
     let owner = mesh.tables[0].owner(&key).unwrap();
     let at = (0..3).find(|number| node(*number) == owner).unwrap();
     mesh.call(at, "ada");
-    // A look would correct this.
+    // A scan of the keys would correct this.
     mesh.tables[at].held.get_mut(&key).unwrap().is_stray = true;
     let mut other = mesh.directories[at][(at + 1) % 3];
     other.instance.incarnation = 2;
