@@ -8,7 +8,7 @@
 #
 # Ports, all of this host alone:
 #
-#   3000   Grafana      http://127.0.0.1:3000    the dashboards "qmesh: mesh" and "qmesh: one service"
+#   3000   Grafana      http://127.0.0.1:3000    dashboards for the mesh, one service, and messages and gateways
 #   9090   Prometheus   http://127.0.0.1:9090
 #   16686  Jaeger       http://127.0.0.1:16686   each call as one trace over all nodes
 #

@@ -27,6 +27,8 @@ ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
 FOLDER = os.path.join(ROOT, "examples/deploy/grafana/dashboards")
 SERVICES = ["clock.Clock", "echo.Echo"]
 RULES = '[[allow]]\ncallers = ["client/*", "node/first", "node/second"]\ncalls = ["*"]\n'
+# Four nodes with services, two loads, and one node with mailboxes, topics and a gateway.
+NODES = 7
 # What Grafana would take rates over, in seconds.
 WINDOW = 10
 # How a command line ends when no service has answered: no node, not sent, not executed, unknown.
@@ -118,7 +120,7 @@ def fail(qmesh: str, data: str, asked: list[tuple[str, int]]) -> list[str]:
 def first_error(qmesh: str, data: str, base: str) -> None:
     """A single error of a service, the first that there is, has its peak in the panel of such."""
     known = f"count(qmesh_calls_started_total offset {WINDOW}s)"
-    prometheus.wait(f"mesh of {WINDOW} s ago", lambda: prometheus.number(base, known), lambda nodes: nodes == 6)
+    prometheus.wait(f"mesh of {WINDOW} s ago", lambda: prometheus.number(base, known), lambda nodes: nodes == NODES)
     (panel,) = [text for _, board in boards() for title, text in queries(board) if title == "Errors of services, by method"]
     check(not prometheus.query(base, panel), "there are errors before the first")
     while fail(qmesh, data, [ERROR]):
@@ -143,7 +145,10 @@ def start(qmesh: str, data: str, ports: list[int]) -> Iterator[subprocess.Popen[
     for name, port in (("load", ports[4]), ("stranger", ports[5])):
         command = [qmesh, "load", *SERVICES, "--name", name, "--rate", "50", "--data-dir", data, "--metrics", str(port)]
         yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    yield prometheus.scrape(data, [f"127.0.0.1:{port}" for port in ports[:6]], ports[6])
+    gateway = ["--gateway", str(free_port()), "--gateway-allow", "echo.Echo/*"]
+    command = [qmesh, "mailbox", "serve", "--name", "post", "--data-dir", data, "--metrics", str(ports[6]), *gateway]
+    yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    yield prometheus.scrape(data, [f"127.0.0.1:{port}" for port in ports[:NODES]], ports[NODES])
 
 
 def main() -> None:
@@ -155,12 +160,12 @@ def main() -> None:
     unseen = [metric for metric in documented() if not re.search(rf"\b{metric}(_total|_seconds|_bytes|_ratio|_bucket|_count)*\b", shown)]
     check(not unseen, f"no panel shows {unseen}")
     with tempfile.TemporaryDirectory() as data:
-        ports = [free_port() for _ in range(7)]
+        ports = [free_port() for _ in range(NODES + 1)]
         processes: list[subprocess.Popen[bytes]] = []
         try:
             processes.extend(start(qmesh, data, ports))
-            base = f"http://127.0.0.1:{ports[6]}"
-            prometheus.wait("scrape", lambda: len(prometheus.query(base, "up == 1")) == 6)
+            base = f"http://127.0.0.1:{ports[NODES]}"
+            prometheus.wait("scrape", lambda: len(prometheus.query(base, "up == 1")) == NODES)
             first_error(qmesh, data, base)
             end = time.monotonic() + 60
             while True:
