@@ -132,7 +132,7 @@ fn settings() -> BTreeMap<(String, String), Defaults> {
     settings
 }
 
-/// The top-level constants of the libraries: a path such as `::runtime::config::TIMEOUT_MAX`, and the expression.
+/// The libraries' top-level constants: paths such as `::runtime::config::TIMEOUT_MAX`, and expressions.
 fn constants() -> Vec<(String, String)> {
     let mut constants = Vec::new();
     let mut directories =
