@@ -317,7 +317,7 @@ async fn replies() -> Vec<Vector> {
     replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), 0);
     vectors.push(("reply_failure", taken(&replies).await));
     let labels = taking_notes();
-    labels.notepad().unwrap().write(|notes| *notes = written_notes());
+    labels.notes_buffer().unwrap().write(|notes| *notes = written_notes());
     Reply::<u8, _>::wire(Responder::call(Arc::clone(&replies), 0).noted(&labels), Codec::MessagePack)
         .answer(Err("no".to_owned()), (form(), form()));
     vectors.push(("reply_with_notes", taken(&replies).await));
@@ -478,7 +478,7 @@ fn a_golden_head_is_read() {
 fn golden_notes_and_codes_are_read() {
     let call = payload("call_that_takes_notes", kind::CALL);
     let MethodHead { head, .. } = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
-    assert!(head.labels.notepad().is_some());
+    assert!(head.labels.notes_buffer().is_some());
     let reply = payload("reply_with_notes", kind::REPLY);
     let RawReply { mut body, .. } = RawReply::read(reply[1], reply.slice(3..)).unwrap().unwrap();
     for cut in 0..body.len() - 3 {

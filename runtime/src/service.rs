@@ -72,7 +72,7 @@ pub(crate) use context::{CallScope, Conditions, ServiceCore};
 pub(crate) use described::Described;
 pub(crate) use drain::{Drain, DrainedCall, DrainedWork, ServedStream, counted};
 pub(crate) use endpoint::{Endpoint, LocalEndpoint};
-pub(crate) use entities::{Activations, LifeState, Unsaved};
+pub(crate) use entities::{ActivationStatus, Activations, Unsaved};
 pub(crate) use entity_waits::EntityWaits;
 pub(crate) use host::Host;
 pub(crate) use inbox::Inbox;

@@ -36,7 +36,7 @@ struct ClockState {
     /// When the last item moved. `None` until the call first waits for an item.
     moved: Option<Instant>,
     /// Whether the clock is paused because the caller, not the service, is holding up an item.
-    stands: bool,
+    is_paused: bool,
 }
 
 /// The side that must consume an item before the next one can be sent.
@@ -57,8 +57,8 @@ impl IdleClock {
         self.state.lock().moved = Some(Instant::now());
     }
 
-    fn stand(&self, stands: bool) {
-        self.state.lock().stands = stands;
+    fn set_paused(&self, is_paused: bool) {
+        self.state.lock().is_paused = is_paused;
     }
 
     /// Resolves with a failure when no item has moved for longer than the limit.
@@ -66,7 +66,7 @@ impl IdleClock {
         loop {
             let now = Instant::now();
             let until = match *self.state.lock() {
-                ClockState { moved: Some(moved), stands: false } => deadline_after(moved, self.limit),
+                ClockState { moved: Some(moved), is_paused: false } => deadline_after(moved, self.limit),
                 _ => deadline_after(now, self.limit),
             };
             if until <= now {
@@ -124,7 +124,7 @@ impl IdleClock {
             };
             self.moved();
             if taker == WaitingFor::Caller {
-                self.stand(true);
+                self.set_paused(true);
             }
             let sent = tokio::select! {
                 biased;
@@ -134,7 +134,7 @@ impl IdleClock {
             if taker == WaitingFor::Caller {
                 // The item is buffered. The clock is paused until the caller receives it.
                 to.emptied().await;
-                self.stand(false);
+                self.set_paused(false);
             }
             self.moved();
             if let Err(failure) = sent {

@@ -74,7 +74,7 @@ struct Current {
     spent: u32,
     traced: Traced,
     /// Whether the handler's result is reported to telemetry.
-    told: bool,
+    is_observed: bool,
     ended: HandlerEnd,
 }
 
@@ -155,7 +155,7 @@ impl Current {
     #[inline]
     const fn new(deadline: Option<Instant>, Allowance { hops, retries }: Allowance) -> Self {
         let (traced, ended) = (Traced::Undecided, HandlerEnd::Dropped);
-        Self { handler: None, deadline, hops, retries, spent: 0, traced, told: false, ended }
+        Self { handler: None, deadline, hops, retries, spent: 0, traced, is_observed: false, ended }
     }
 }
 
@@ -178,7 +178,7 @@ impl Inherited {
 
     /// Sets the tracing decision and the observer, if any.
     pub(crate) fn observe(&mut self, traced: Traced, observer: Option<Box<dyn Observer>>) {
-        (self.current.traced, self.current.told) = (traced, observer.is_some());
+        (self.current.traced, self.current.is_observed) = (traced, observer.is_some());
         self.observer = observer;
     }
 
@@ -322,7 +322,7 @@ pub(crate) fn failed(reason: Reason) {
 
 #[inline]
 fn ended(ended: HandlerEnd) {
-    if read(|current| current.told) == Some(true) {
+    if read(|current| current.is_observed) == Some(true) {
         with_current(|current| current.ended = ended);
         ANSWERED.set(Some(Instant::now()));
     }
@@ -442,7 +442,7 @@ pub(crate) fn hops(config: &Config) -> Result<u32, Failure> {
 
 fn hop(hops: u32) -> Result<u32, Failure> {
     hops.checked_sub(1).ok_or_else(|| {
-        let detail = "calls are nested too deeply; do services call each other in a circle?";
+        let detail = "calls are nested too deeply; do services call each other in a cycle?";
         Failure::not_sent(Reason::TooManyHops, detail)
     })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::call::{
     Failure, Metadata,
     key::{CallKey, KeyHold},
-    notes::Notepad,
+    notes::NotesBuffer,
     waiter::Waiter,
 };
 
@@ -20,7 +20,7 @@ struct Texts {
     /// The key that the call is for.
     key: Option<CallKey>,
     /// The buffer for response metadata, if the caller requested it.
-    notepad: Option<Arc<Notepad>>,
+    notes_buffer: Option<Arc<NotesBuffer>>,
     /// The entity that makes this call for a key.
     waiter: Option<Waiter>,
 }
@@ -31,7 +31,7 @@ impl Labels {
     #[inline]
     pub(crate) fn new(metadata: Option<Arc<Metadata>>, key: Option<CallKey>) -> Self {
         let has_texts = metadata.is_some() || key.is_some();
-        Self(has_texts.then(|| Arc::new(Texts { metadata, key, notepad: None, waiter: None })))
+        Self(has_texts.then(|| Arc::new(Texts { metadata, key, notes_buffer: None, waiter: None })))
     }
 
     #[inline]
@@ -75,7 +75,7 @@ impl Labels {
     }
 
     pub(crate) fn set_metadata(&mut self, metadata: Option<Arc<Metadata>>) {
-        match self.notepad() {
+        match self.notes_buffer() {
             Some(_) => Arc::make_mut(self.0.get_or_insert_default()).metadata = metadata,
             None => *self = Self::new(metadata, self.key().cloned()),
         }
@@ -83,13 +83,13 @@ impl Labels {
 
     /// The buffer for response metadata. `None` if the caller did not request it.
     #[inline]
-    pub(crate) fn notepad(&self) -> Option<&Arc<Notepad>> {
-        self.0.as_ref()?.notepad.as_ref()
+    pub(crate) fn notes_buffer(&self) -> Option<&Arc<NotesBuffer>> {
+        self.0.as_ref()?.notes_buffer.as_ref()
     }
 
     /// Requests the response metadata.
     pub(crate) fn take_notes(&mut self) {
-        Arc::make_mut(self.0.get_or_insert_default()).notepad = Some(Arc::default());
+        Arc::make_mut(self.0.get_or_insert_default()).notes_buffer = Some(Arc::default());
     }
 
     /// Adds a metadata entry.

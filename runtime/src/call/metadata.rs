@@ -52,7 +52,7 @@ impl Metadata {
     pub(crate) fn check(&self, limit: usize) -> Result<(), Failure> {
         if let Some(bad) = self.0.keys().find(|key| !is_key(key)) {
             let detail = format!(
-                "`{bad}` is no metadata key: it takes 1 to {KEY_BYTES_MAX} of a-z, 0-9, `-`, `_` and `.`"
+                "`{bad}` is not a valid metadata key: use 1 to {KEY_BYTES_MAX} of a-z, 0-9, `-`, `_` and `.`"
             );
             return Err(Failure::not_sent(Reason::BadArguments, detail));
         }

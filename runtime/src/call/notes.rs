@@ -31,7 +31,7 @@ pub struct AnswerMetadata {
 #[non_exhaustive]
 pub enum AnswerMetadataError {
     /// The key is not a valid [`Metadata`](crate::Metadata) key.
-    #[error("`{}` is no metadata key: it takes 1 to 64 of a-z, 0-9, `-`, `_` and `.`", .0.escape_debug())]
+    #[error("`{}` is not a valid metadata key: use 1 to 64 of a-z, 0-9, `-`, `_` and `.`", .0.escape_debug())]
     Key(String),
     /// The value for this key contains a character that HTTP does not allow.
     #[error("the value of `{0}` is not printable ASCII: use Base64 and a key that ends in `-bin`")]
@@ -61,7 +61,7 @@ pub(crate) struct Notes {
 
 /// Collects the response metadata of one call while its handler runs.
 #[derive(Debug, Default)]
-pub(crate) struct Notepad(Mutex<Option<Box<Notes>>>);
+pub(crate) struct NotesBuffer(Mutex<Option<Box<Notes>>>);
 
 impl AnswerMetadata {
     /// Adds an entry.
@@ -109,7 +109,7 @@ pub(crate) fn cut(mut text: String) -> String {
     text
 }
 
-impl Notepad {
+impl NotesBuffer {
     /// Changes the notes.
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Notes) -> T) -> T {
         change(self.0.lock().get_or_insert_default())

@@ -79,7 +79,7 @@ struct OnEnd(Option<Arc<Notify>>);
 #[derive(Debug, thiserror::Error)]
 pub enum TrySendError<T> {
     /// The buffer is full.
-    #[error("the stream has no room")]
+    #[error("the stream's buffer is full")]
     Full(T),
     /// The receiver is gone.
     #[error("{1}")]

@@ -10,7 +10,7 @@ use crate::{
     control::query::{LifeQuestion, RunState},
     events,
     node::{NodeInner, ROOT},
-    service::{Activations, LifeState},
+    service::{ActivationStatus, Activations},
 };
 
 /// What became of the run. While the run goes on, the answer waits for up to `reply_timeout`.
@@ -19,9 +19,9 @@ pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, patience
     if let Some(key) = &asked.key
         && asked.incarnation == node.incarnation()
         && let Some(endpoint) = node.service(&asked.service)
-        && let Some(lives) = endpoint.entities()
+        && let Some(activations) = endpoint.entities()
     {
-        return of_entity(lives, key, asked.run, deadline).await;
+        return of_entity(activations, key, asked.run, deadline).await;
     }
     loop {
         let mut failures = node.tree().follow_failures();
@@ -33,17 +33,17 @@ pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, patience
     }
 }
 
-async fn of_entity(lives: &Activations, key: &str, run: Option<u64>, deadline: Instant) -> RunState {
+async fn of_entity(activations: &Activations, key: &str, run: Option<u64>, deadline: Instant) -> RunState {
     loop {
-        match lives.state(key, run) {
-            LifeState::Activations { number, end } => {
+        match activations.state(key, run) {
+            ActivationStatus::Active { number, end } => {
                 if run.is_none() || timeout_at(deadline, end.cancelled()).await.is_err() {
                     return RunState::Runs { run: number };
                 }
             }
-            LifeState::Ended(Ok(())) => return RunState::PutAway,
-            LifeState::Ended(Err(why)) => return RunState::Failed { why: events::why(why) },
-            LifeState::NotThere => return RunState::NotServed,
+            ActivationStatus::Ended(Ok(())) => return RunState::PutAway,
+            ActivationStatus::Ended(Err(why)) => return RunState::Failed { why: events::why(why) },
+            ActivationStatus::NotThere => return RunState::NotServed,
         }
     }
 }

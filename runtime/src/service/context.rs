@@ -103,14 +103,14 @@ pub(crate) struct ServiceCore {
     /// The keys that this instance holds. Created by the first keyed call.
     pub(super) keys: OnceLock<Arc<Keys>>,
     /// None if the service has one state for all calls.
-    pub(super) life: Option<EntityLife>,
+    pub(super) life: Option<EntityActivation>,
     /// Notifies watchers of state changes.
     pub(super) changes: Arc<StateChanges>,
 }
 
 /// One activation of an entity.
 #[derive(Debug)]
-pub(super) struct EntityLife {
+pub(super) struct EntityActivation {
     pub(super) key: Arc<str>,
     /// Increases with each activation.
     pub(super) epoch: u64,
@@ -506,7 +506,7 @@ impl ServiceCore {
     pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
         let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
         let (key, service) = (Arc::clone(key), self.service_address());
-        let life = EntityLife { key, epoch, address, service, is_discarded, uses_epoch };
+        let life = EntityActivation { key, epoch, address, service, is_discarded, uses_epoch };
         Self {
             name: Arc::clone(&self.name),
             callback: None,

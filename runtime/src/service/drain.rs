@@ -19,7 +19,7 @@ use crate::call::{Caller, Cancel, Failure, Reason};
 
 /// If a stream opened by the node's own program transfers no item for this long, the drain stops waiting for
 /// it. The program is busy with something else, and may itself be waiting for the drain.
-const STILL_MAX: Duration = Duration::from_millis(500);
+const STREAM_IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// The drain of a node, from its announcement until the remaining streams are aborted.
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl Drain {
 
     /// Whether the drain has to wait for calls, streams or work.
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
-        let moves = |moved: Instant| now.saturating_duration_since(moved) < STILL_MAX;
+        let moves = |moved: Instant| now.saturating_duration_since(moved) < STREAM_IDLE_MAX;
         self.waits_for_work()
             || self.serves_streams()
             || (self.own.load(Relaxed) > 0 && self.own_moved.lock().is_some_and(moves))

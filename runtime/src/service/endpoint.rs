@@ -163,8 +163,8 @@ impl<C: Contract> LocalEndpoint<C> {
     }
 
     /// Attaches the entity list, which the entity manager maintains.
-    pub(crate) fn with_entities(self, lives: Arc<Activations>) -> Self {
-        Self { entities: Some(lives), ..self }
+    pub(crate) fn with_entities(self, activations: Arc<Activations>) -> Self {
+        Self { entities: Some(activations), ..self }
     }
 
     pub(crate) const fn has_layers(&self) -> bool {
@@ -426,7 +426,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     }
 
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool> {
-        if self.entities.as_ref().is_some_and(|lives| lives.note_claim(&key)) {
+        if self.entities.as_ref().is_some_and(|activations| activations.note_claim(&key)) {
             self.inbox.send_to_actor(ServiceMessage::Work);
         }
         Box::pin(async move { self.core.keys().yield_to(to, &key, view).await })
@@ -434,16 +434,17 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn takeovers(self: Arc<Self>, asker: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers> {
         Box::pin(async move {
-            let Some(lives) = self.entities.as_ref().filter(|lives| lives.has_any_begun()) else {
+            let Some(activations) = self.entities.as_ref().filter(|activations| activations.has_any_begun())
+            else {
                 return Takeovers::default();
             };
             let (keys, host) = (self.core.keys(), &self.core.host);
             let owners = keys.owners_with(asker).await;
             if was_absent {
-                lives.add_notice(asker);
+                activations.add_notice(asker);
                 self.inbox.send_to_actor(ServiceMessage::Work);
             }
-            lives.takeovers(asker, keys.strays(), host.next_epoch(0), |key| {
+            activations.takeovers(asker, keys.strays(), host.next_epoch(0), |key| {
                 owners.prefers(key, asker, host.id())
             })
         })

@@ -6,13 +6,13 @@
 //! therefore either reaches an entity before it stops, or waits for the next activation.
 //!
 //! ```text
-//!            the first call           its key is free here
-//!  (no entity) ----------> Claims ------------------------> Lives <----------------.
-//!       ^                               idle, or moves     |   | a panic           |
-//!       |      no call waits                               |   '------> Rests      | a call
-//!       '------------------------ Ends <-------------------'             | a pause |
-//!                                  |                                     v         |
-//!                                  '---------------------------------> Sleeps -----'
+//!            the first call            its key is free here
+//!  (no entity) ----------> Claiming ----------------------> Active <----------------.
+//!       ^                               idle, or moves     |   | a panic            |
+//!       |      no call waits                               |   '------> Backoff     | a call
+//!       '---------------------- Stopping <-----------------'             | a delay  |
+//!                                  |                                     v          |
+//!                                  '--------------------------------> Inactive -----'
 //!                                         calls wait
 //! ```
 //!
@@ -36,7 +36,7 @@ use qmesh_transport::NodeId;
 use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::{
-    activations::{Activations, LifeState, Unsaved},
+    activations::{ActivationStatus, Activations, Unsaved},
     manager::CALLS_MAX,
 };
 use self::{gate::Gate, manager::EntityManager};
@@ -67,7 +67,7 @@ pub(crate) struct EntitySettings {
 }
 
 /// The factory and the lifecycle jobs of an entity's state.
-pub(crate) struct Making<S> {
+pub(crate) struct Blueprint<S> {
     pub(crate) factory: Factory<S>,
     pub(crate) lifecycle: Lifecycle<S>,
 }
@@ -77,11 +77,11 @@ pub(crate) struct ManagerParts<C: Contract, S> {
     pub(crate) core: Arc<ServiceCore>,
     /// The queue of the service.
     pub(crate) inbox: Arc<Inbox<C>>,
-    pub(crate) making: Arc<Making<S>>,
+    pub(crate) blueprint: Arc<Blueprint<S>>,
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<Hook>,
     /// The shared view of the entities.
-    pub(crate) lives: Arc<Activations>,
+    pub(crate) activations: Arc<Activations>,
 }
 
 /// An entity lifecycle event.
@@ -97,15 +97,15 @@ enum Event {
     Ended(Arc<str>, Result<(), String>),
     /// The entity did not stop as requested: calls are using it, or its `stopping` hook failed with this
     /// error.
-    LivesOn(Arc<str>, Option<String>),
+    StopDeferred(Arc<str>, Option<String>),
     /// The entity's backoff after a failure has elapsed.
-    Rested(Arc<str>),
+    BackoffElapsed(Arc<str>),
 }
 
 /// Signals to the entity manager that calls are queued, an entity's last call has finished, or the node is
 /// stopping.
 #[derive(Debug, Default)]
-struct Desk {
+struct ManagerSignals {
     called: Notify,
     gate: Gate,
     /// Entities waiting to stop whose last calls have finished.
@@ -114,7 +114,7 @@ struct Desk {
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl<S> Making<S> {
+impl<S> Blueprint<S> {
     /// Whether a new activation can load saved state. If not, a reload would only lose the state in memory.
     const fn has_store(&self) -> bool {
         self.lifecycle.started.is_some() || self.lifecycle.stopping.is_some()
@@ -132,18 +132,18 @@ pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>
         }
         // Until then, other instances keep the keys that this instance will own.
         core.keys().wait_for_mesh().await;
-        let desk = Arc::<Desk>::default();
-        let recipient: Arc<dyn Recipient> = Arc::<Desk>::clone(&desk);
+        let signals = Arc::<ManagerSignals>::default();
+        let recipient: Arc<dyn Recipient> = Arc::<ManagerSignals>::clone(&signals);
         parts.inbox.attach(Mailbox::Recipient(Arc::downgrade(&recipient)));
         core.host.set_ready(&core, true)?;
-        EntityManager::new(parts, desk).run().await;
+        EntityManager::new(parts, signals).run().await;
         Ok(())
     })
 }
 
-// === impl Desk, Making ===
+// === impl ManagerSignals, Blueprint ===
 
-impl Recipient for Desk {
+impl Recipient for ManagerSignals {
     fn take(self: Arc<Self>, message: ServiceMessage) -> bool {
         if let ServiceMessage::Stop(stopped) = message {
             *self.stop.lock() = Some(stopped);
@@ -153,8 +153,8 @@ impl Recipient for Desk {
     }
 }
 
-impl<S> fmt::Debug for Making<S> {
+impl<S> fmt::Debug for Blueprint<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Making")
+        f.write_str("Blueprint")
     }
 }

@@ -1,9 +1,8 @@
 //! [`Form`]: the functions that encode and decode a type, as a value that can be passed on. Code
 //! that has a form needs no serde bounds.
 //!
-//! A contract checks once for each of its types that serde supports it. So the compiler reports an
-//! unsupported type with one error, at the place where the contract names the type, and not also in
-//! the generated code.
+//! A contract checks once per type that serde supports it. The compiler therefore reports an unsupported
+//! type with a single error, where the contract names the type, instead of also in the generated code.
 
 use std::{fmt, marker::PhantomData};
 

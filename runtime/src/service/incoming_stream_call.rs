@@ -29,7 +29,7 @@ use crate::{
 
 /// Maximum time that a streaming call without a deadline waits for a slot. After it, the call is *not
 /// executed*.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const SLOT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Serves the call at the start of `chunk` until its streams have finished.
 ///
@@ -154,7 +154,7 @@ async fn admit<C: Contract>(
         return Err(unread.call_refused());
     }
     let now = Instant::now();
-    endpoint.inbox.admit(deadline.unwrap_or(now + PATIENCE), now).await
+    endpoint.inbox.admit(deadline.unwrap_or(now + SLOT_WAIT_MAX), now).await
 }
 
 /// The first call on the channel.

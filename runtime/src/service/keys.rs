@@ -318,7 +318,7 @@ impl Keys {
             }
             Claim::Held | Claim::Elsewhere(_) => "another instance".to_owned(),
         };
-        let detail = format!("{holders} did not let go of the key `{key}` of {} in time", self.service);
+        let detail = format!("{holders} did not release the key `{key}` of {} in time", self.service);
         Failure::not_executed(Reason::Moving, detail)
     }
 }
@@ -329,7 +329,7 @@ impl<'a> ClaimPermit<'a> {
         if count.fetch_add(1, Relaxed) < CLAIMS_MAX {
             return Ok(permit);
         }
-        let detail = format!("{CLAIMS_MAX} other keys are on their way to this instance");
+        let detail = format!("{CLAIMS_MAX} other keys are moving to this instance");
         Err(Failure::not_executed(Reason::Moving, detail))
     }
 }

@@ -136,5 +136,5 @@ fn not_forwarded(reason: Reason) -> Failure {
 
 /// The failure of a one-way send that waited for a slot until its deadline.
 pub(crate) fn one_way_timed_out() -> Failure {
-    Failure::not_sent(Reason::Overloaded, "the service had no place for the one-way send in time")
+    Failure::not_sent(Reason::Overloaded, "the service had no free slot for the one-way send in time")
 }

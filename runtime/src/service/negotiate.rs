@@ -91,7 +91,7 @@ pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, 
     spoken.clone().find(|codec| codec.name() == name).ok_or_else(|| {
         let spoken = spoken.map(Codec::name).collect::<Vec<_>>().join(", ");
         let advice = match Codec::from_name(name) {
-            Some(Codec::Protobuf) => ", since its contract did not begin as a .proto file",
+            Some(Codec::Protobuf) => ", since its contract was not generated from a .proto file",
             Some(_) => "",
             None => "; `Server::codec` adds a codec to a service",
         };

@@ -52,8 +52,8 @@ impl Context {
         key: String,
         value: String,
     ) -> Result<(), AnswerMetadataError> {
-        match self.head().labels.notepad() {
-            Some(notepad) => notepad.write(|notes| notes.metadata.add(section, key, value)),
+        match self.head().labels.notes_buffer() {
+            Some(notes_buffer) => notes_buffer.write(|notes| notes.metadata.add(section, key, value)),
             // Validate anyway, so that a test with a typed client catches an invalid entry.
             None => AnswerMetadata::default().add(section, key, value),
         }
@@ -72,10 +72,10 @@ pub fn explained<T, E>(
     explain: impl FnOnce(&E) -> (Option<String>, Option<Code>),
 ) -> Result<T, E> {
     if let Err(error) = &answer
-        && let Some(notepad) = cx.head().labels.notepad()
+        && let Some(notes_buffer) = cx.head().labels.notes_buffer()
     {
         let (text, code) = explain(error);
-        notepad.write(|notes| notes.explain(text, code));
+        notes_buffer.write(|notes| notes.explain(text, code));
     }
     answer
 }

@@ -43,7 +43,7 @@ impl Readiness {
         let Some(core) = self.0.upgrade().filter(|core| core.life.is_none()) else { return };
         if let Err(why) = core.host.set_ready(&core, is_ready) {
             let service = &*core.name;
-            tracing::warn!(target: "qmesh::service", service, why, "the directory does not learn whether it is ready");
+            tracing::warn!(target: "qmesh::service", service, why, "cannot update its readiness in the directory");
         }
     }
 }

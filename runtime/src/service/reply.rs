@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Labels, Reason, inherited, notes::Notepad},
+    call::{Failure, Labels, Reason, inherited, notes::NotesBuffer},
     codec::{Codec, EncodeError},
     layer::LayeredAnswer,
     service::{Form, Replies},
@@ -70,7 +70,7 @@ enum ResponderTarget {
 #[derive(Debug)]
 struct NotedResponder {
     responder: Responder,
-    notepad: Arc<Notepad>,
+    notes_buffer: Arc<NotesBuffer>,
 }
 
 /// A response in its wire form.
@@ -244,17 +244,17 @@ impl Responder {
     /// Includes the response metadata in the response, if `labels` requests it.
     #[inline]
     pub(crate) fn noted(self, labels: &Labels) -> Self {
-        match labels.notepad() {
+        match labels.notes_buffer() {
             None => self,
-            Some(notepad) => self.with_notepad(notepad),
+            Some(notes_buffer) => self.with_notepad(notes_buffer),
         }
     }
 
     #[cold]
-    fn with_notepad(self, notepad: &Arc<Notepad>) -> Self {
+    fn with_notepad(self, notes_buffer: &Arc<NotesBuffer>) -> Self {
         Self(ResponderTarget::Noted(Box::new(NotedResponder {
             responder: self,
-            notepad: Arc::clone(notepad),
+            notes_buffer: Arc::clone(notes_buffer),
         })))
     }
 
@@ -279,7 +279,7 @@ impl Responder {
             }
             ResponderTarget::Noted(noted) => {
                 // Clear the buffer, because the next attempt on this node reuses it.
-                drop(noted.notepad.take());
+                drop(noted.notes_buffer.take());
                 noted.responder.fail(failure, retries_spent);
             }
         }
@@ -290,7 +290,7 @@ impl NotedResponder {
     #[cold]
     #[inline(never)]
     fn send(self, status: u8, body: &[u8]) {
-        match self.notepad.take() {
+        match self.notes_buffer.take() {
             Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
             None => self.responder.send(status, body),
         }

@@ -22,7 +22,7 @@ use crate::{
         actor::{ServiceActor, ServiceArguments},
         authorize::{Decision, Policies, Policy, Rules},
         context::ServiceCore,
-        entities::{self, Activations, EntitySettings, Making, ManagerParts},
+        entities::{self, Activations, Blueprint, EntitySettings, ManagerParts},
         host::Host,
         inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
@@ -36,7 +36,7 @@ use crate::{
 
 /// Minimum interval between events about calls that policies denied. Each event includes the number of
 /// denials.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
 const QUEUE: usize = 1024;
 /// Default idle time after which an entity is passivated.
@@ -597,7 +597,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             guard: Policies::new([host.policies(), &self.policies].concat()),
             described: self.described.clone(),
             host,
-            refusal_log: RateLimit::new(1, TELL_EVERY),
+            refusal_log: RateLimit::new(1, REPORT_EVERY),
             telemetry: ServiceTelemetry { service, node, sink, metrics },
             ready: AtomicBool::new(is_ready),
             blocking_call: Mutex::default(),
@@ -605,7 +605,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             tasks: Tasks::default(),
             actor: Mutex::default(),
             has_last_job: has_entities || self.lifecycle.stopping.is_some(),
-            job_log: Arc::new(RateLimit::new(JOB_EVENTS, TELL_EVERY)),
+            job_log: Arc::new(RateLimit::new(JOB_EVENTS, REPORT_EVERY)),
             keys: OnceLock::new(),
             life: None,
             changes: Arc::default(),
@@ -625,9 +625,10 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
         let EntityLimits { idle_timeout, entities_max } = self.entities;
         let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
-        let (making, lives) = (Arc::new(Making { factory, lifecycle }), Arc::<Activations>::default());
-        let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&lives)));
-        let parts = Arc::new(ManagerParts { core, inbox, making, settings, warm_up, lives });
+        let (blueprint, activations) =
+            (Arc::new(Blueprint { factory, lifecycle }), Arc::<Activations>::default());
+        let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&activations)));
+        let parts = Arc::new(ManagerParts { core, inbox, blueprint, settings, warm_up, activations });
         let spawn = looper(place, move || entities::keep(Arc::clone(&parts)));
         SpawnableService { endpoint, spawn }
     }

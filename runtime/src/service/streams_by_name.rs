@@ -11,7 +11,7 @@ use crate::{
     codec::Codec,
     service::{
         Conditions, Contract, Envelope, LocalEndpoint, Ports, SettledStream, Withdrawal,
-        incoming_stream_call::PATIENCE,
+        incoming_stream_call::SLOT_WAIT_MAX,
     },
     wire::items::Incoming,
 };
@@ -53,7 +53,7 @@ pub(super) async fn call<C: Contract>(
     let decoded = endpoint.core.decode_stream::<C>(method, codec, arguments, &mut ports);
     let call = decoded.map_err(|error| endpoint.core.unreadable::<C>(method, &error))?;
     let now = Instant::now();
-    let deadline = conditions.deadline.unwrap_or(now + PATIENCE);
+    let deadline = conditions.deadline.unwrap_or(now + SLOT_WAIT_MAX);
     endpoint.inbox.admit(deadline, now).await?;
     let incoming = ports.incoming.take();
     let envelope = Envelope::new(call, method, conditions);

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// How long a shard may keep running after its node is dropped, so that its sessions can close gracefully.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 /// How often the shard checks whether its sessions are closed.
-const LOOK: Duration = Duration::from_millis(5);
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The executor that a task runs on. Tasks that it spawns run there too.
 #[derive(Clone, Debug, Default)]
@@ -182,7 +182,7 @@ async fn until_over(leave: &CancellationToken, end: &CancellationToken) {
         let metrics = Handle::current().metrics();
         let silent = async {
             while metrics.num_alive_tasks() > 0 {
-                sleep(LOOK).await;
+                sleep(CHECK_EVERY).await;
             }
         };
         let _late = timeout(CLOSE_GRACE, silent).await;

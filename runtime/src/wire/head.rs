@@ -115,7 +115,7 @@ impl Head {
                 .metadata()
                 .map_or_else(BTreeMap::new, |all| Metadata::clone(all).into_entries()),
             key: self.labels.key().map(|key| key.text().to_string()),
-            takes_notes: self.labels.notepad().is_some(),
+            takes_notes: self.labels.notes_buffer().is_some(),
             entity: self.labels.waiter().map(|waiter| waiter.entity),
             entity_work: self.labels.waiter().map_or(0, |waiter| waiter.work as u32),
             ..CallHead::default()

@@ -177,7 +177,7 @@ async fn a_call_that_waits_for_its_key_in_vain_is_not_executed_and_names_the_hol
     for time in [secs(1), secs(10)] {
         let failure = counter.add().timeout(time).await.unwrap_err();
         assert_eq!(failure.outcome(), Outcome::NotExecuted, "{failure}");
-        assert!(failure.detail().contains(&format!("{holder} did not let go")), "{failure}");
+        assert!(failure.detail().contains(&format!("{holder} did not release")), "{failure}");
     }
     holding.await.unwrap().unwrap();
     mesh.shutdown().await;

@@ -23,7 +23,7 @@ use crate::{
 
 /// How often calls waiting for a key are checked for cancellation and expiry. A call is rejected this long
 /// before its deadline, so that its caller gets the reason.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The calls waiting for keys, with their slots. Dropping this returns them to the service's queue.
 pub(super) struct KeyedCalls<C: Contract> {
@@ -85,7 +85,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         task::spawn_in(&self.core.calls, async move {
             let mut claiming = pin!(Arc::clone(&keys).enter(Arc::clone(&key)));
             let claimed = loop {
-                if let Ok(claimed) = timeout(LOOK_EVERY, &mut claiming).await {
+                if let Ok(claimed) = timeout(CHECK_EVERY, &mut claiming).await {
                     break Some(claimed);
                 }
                 if !waiting.refuse_abandoned(&key, &keys, &inbox) {
@@ -133,7 +133,7 @@ impl<C: Contract> KeyedCalls<C> {
 impl<C: Contract> WaitingCalls<C> {
     /// Rejects the cancelled and expired calls for a key. Returns whether any calls are still waiting.
     fn refuse_abandoned(&self, key: &Arc<str>, keys: &Keys, inbox: &Inbox<C>) -> bool {
-        let soon = Instant::now() + LOOK_EVERY;
+        let soon = Instant::now() + CHECK_EVERY;
         let (mut abandoned, mut still_wait) = (Vec::new(), false);
         if let Some(calls) = self.0.lock().get_mut(key) {
             for call in std::mem::take(calls) {

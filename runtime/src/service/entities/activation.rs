@@ -23,7 +23,9 @@ use crate::{
     service::{
         Inbox, Mailbox, Recipient, Serve, ServiceCore,
         actor::{ServiceMessage, ServiceState, panicked},
-        entities::{Desk, Event, Making, ManagerParts, absences::Staleness, endings::LAST_JOB_MAX},
+        entities::{
+            Blueprint, Event, ManagerParts, ManagerSignals, absences::Staleness, endings::LAST_JOB_MAX,
+        },
     },
     task,
     time::duration::HumanDuration,
@@ -35,14 +37,14 @@ const RELOAD_PAUSE: Duration = Duration::from_secs(1);
 /// One activation of an entity, from the creation of its state to its `stopping` hook or a panic.
 pub(super) struct Activation<C: Serve<S>, S> {
     key: Arc<str>,
-    making: Arc<Making<S>>,
+    blueprint: Arc<Blueprint<S>>,
     inbox: Arc<Inbox<C>>,
     /// State shared by the calls of this activation.
     core: Arc<ServiceCore>,
     /// The service that the entity belongs to. Entity tasks are dropped when it stops.
     service: Arc<ServiceCore>,
     events: mpsc::Sender<Event>,
-    desk: Arc<Desk>,
+    signals: Arc<ManagerSignals>,
     /// Timeout of the `started` hook.
     start_limit: Duration,
     mail: Mutex<Mail<C, S>>,
@@ -50,7 +52,7 @@ pub(super) struct Activation<C: Serve<S>, S> {
 
 /// The parameters that differ between activations of an entity.
 #[derive(Clone, Copy)]
-pub(super) struct LifeTerms {
+pub(super) struct ActivationTerms {
     pub(super) epoch: u64,
     pub(super) start_limit: Duration,
 }
@@ -74,8 +76,8 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         key: &Arc<str>,
         inbox: &Arc<Inbox<C>>,
         parts: &ManagerParts<C, S>,
-        (desk, events): (&Arc<Desk>, &mpsc::Sender<Event>),
-        LifeTerms { epoch, start_limit }: LifeTerms,
+        (signals, events): (&Arc<ManagerSignals>, &mpsc::Sender<Event>),
+        ActivationTerms { epoch, start_limit }: ActivationTerms,
     ) -> Arc<Self> {
         let mail = Mail {
             messages: VecDeque::new(),
@@ -89,11 +91,11 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         };
         let life = Arc::new(Self {
             key: Arc::clone(key),
-            making: Arc::clone(&parts.making),
+            blueprint: Arc::clone(&parts.blueprint),
             inbox: Arc::clone(inbox),
             core: Arc::new(parts.core.of_entity(key, epoch)),
             service: Arc::clone(&parts.core),
-            desk: Arc::clone(desk),
+            signals: Arc::clone(signals),
             start_limit,
             events: events.clone(),
             mail: Mutex::new(mail),
@@ -189,8 +191,8 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         state: &mut Option<ServiceState<C, S>>,
         message: ServiceMessage,
     ) -> Result<bool, ActorProcessingErr> {
-        if self.making.has_store() {
-            self.desk.gate.pass(&*self.core.host).await;
+        if self.blueprint.has_store() {
+            self.signals.gate.pass(&*self.core.host).await;
         }
         if self.core.is_discarded() {
             return Ok(true);
@@ -214,7 +216,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     async fn start(self: &Arc<Self>, state: &mut ServiceState<C, S>) -> Result<(), ActorProcessingErr> {
         let starting = self.waiter(None).run(state.handle(ServiceMessage::Start, self.mailbox()));
         timeout(self.start_limit, starting).await.map_err(|_elapsed| {
-            let name = self.making.lifecycle.started.as_ref().map_or("", |job| job.name);
+            let name = self.blueprint.lifecycle.started.as_ref().map_or("", |job| job.name);
             format!("its job `{name}` at the start did not end within {}", HumanDuration(self.start_limit))
         })??;
         self.mail.lock().is_fenced =
@@ -262,12 +264,12 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
             }
         };
         // Fails if the service has stopped.
-        drop(self.events.send(Event::LivesOn(Arc::clone(&self.key), failed)).await);
+        drop(self.events.send(Event::StopDeferred(Arc::clone(&self.key), failed)).await);
         Ok(false)
     }
 
     fn make(self: &Arc<Self>) -> Result<ServiceState<C, S>, ActorProcessingErr> {
-        let Making { factory, lifecycle } = &*self.making;
+        let Blueprint { factory, lifecycle } = &*self.blueprint;
         let made = catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|_panic| panicked())??;
         let (inbox, core) = (Arc::clone(&self.inbox), Arc::clone(&self.core));
         Ok(ServiceState::new(made, inbox, core, lifecycle.clone(), self.mailbox()))

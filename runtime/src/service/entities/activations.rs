@@ -51,13 +51,13 @@ struct LifeList {
     begun: u64,
     living: BTreeMap<Arc<str>, Living>,
     /// The most recent monitored activations that failed, with their errors. All others stopped gracefully.
-    failed: VecDeque<FailedLife>,
+    failed: VecDeque<FailedActivation>,
     /// The highest sequence number evicted from `failed`.
     forgotten: u64,
 }
 
 #[derive(Debug)]
-struct FailedLife {
+struct FailedActivation {
     number: u64,
     why: String,
 }
@@ -72,9 +72,9 @@ struct Living {
 
 /// The status of an activation.
 #[derive(Clone, Debug)]
-pub(crate) enum LifeState {
+pub(crate) enum ActivationStatus {
     /// The activation is running. The flag is set when it stops.
-    Activations { number: u64, end: Arc<Cancel> },
+    Active { number: u64, end: Arc<Cancel> },
     /// The activation stopped, either gracefully after its `stopping` hook or with an error.
     Ended(Result<(), String>),
     /// The key has no active entity.
@@ -170,7 +170,7 @@ impl Activations {
             {
                 list.forgotten = list.forgotten.max(oldest.number);
             }
-            list.failed.push_back(FailedLife { number, why });
+            list.failed.push_back(FailedActivation { number, why });
         }
         end.cancel();
     }
@@ -184,22 +184,22 @@ impl Activations {
     }
 
     /// The status of the activation with this number, or of the current activation if `number` is `None`.
-    pub(crate) fn state(&self, key: &str, number: Option<u64>) -> LifeState {
+    pub(crate) fn state(&self, key: &str, number: Option<u64>) -> ActivationStatus {
         let mut list = self.list.lock();
         if let Some(life) = list.living.get_mut(key)
             && number.is_none_or(|number| number == life.number)
         {
-            return LifeState::Activations {
+            return ActivationStatus::Active {
                 number: life.number,
                 end: Arc::clone(life.end.get_or_insert_default()),
             };
         }
-        let Some(number) = number else { return LifeState::NotThere };
+        let Some(number) = number else { return ActivationStatus::NotThere };
         let failed = list.failed.iter().find(|failed| failed.number == number);
-        LifeState::Ended(match failed {
+        ActivationStatus::Ended(match failed {
             Some(failed) => Err(failed.why.clone()),
             None if number > list.forgotten => Ok(()),
-            None => Err("it ended too long ago for its node to know how".to_owned()),
+            None => Err("it stopped too long ago for its node to have the reason".to_owned()),
         })
     }
 }
@@ -210,45 +210,48 @@ mod tests {
 
     #[test]
     fn each_life_has_its_own_end() {
-        let (lives, key) = (Activations::default(), Arc::<str>::from("ada"));
-        assert!(matches!(lives.state("ada", None), LifeState::NotThere));
-        lives.begin(&key, Activity::default());
-        let LifeState::Activations { number, end } = lives.state("ada", None) else { panic!() };
-        lives.end("ada", Err("it panicked".to_owned()), 1);
+        let (activations, key) = (Activations::default(), Arc::<str>::from("ada"));
+        assert!(matches!(activations.state("ada", None), ActivationStatus::NotThere));
+        activations.begin(&key, Activity::default());
+        let ActivationStatus::Active { number, end } = activations.state("ada", None) else { panic!() };
+        activations.end("ada", Err("it panicked".to_owned()), 1);
         assert!(end.is_cancelled());
-        lives.begin(&key, Activity::default());
+        activations.begin(&key, Activity::default());
         assert!(
-            matches!(lives.state("ada", Some(number)), LifeState::Ended(Err(why)) if why == "it panicked")
+            matches!(activations.state("ada", Some(number)), ActivationStatus::Ended(Err(why)) if why == "it panicked")
         );
-        assert!(matches!(lives.state("ada", None), LifeState::Activations { .. }));
-        lives.end_all(1);
-        assert!(matches!(lives.state("ada", None), LifeState::NotThere));
+        assert!(matches!(activations.state("ada", None), ActivationStatus::Active { .. }));
+        activations.end_all(1);
+        assert!(matches!(activations.state("ada", None), ActivationStatus::NotThere));
     }
 
     /// Starts, monitors and stops an activation. Returns its number.
-    fn live(lives: &Activations, how: Result<(), String>) -> u64 {
-        lives.begin(&"ada".into(), Activity::default());
-        let LifeState::Activations { number, .. } = lives.state("ada", None) else { panic!() };
-        lives.end("ada", how, 1);
+    fn live(activations: &Activations, how: Result<(), String>) -> u64 {
+        activations.begin(&"ada".into(), Activity::default());
+        let ActivationStatus::Active { number, .. } = activations.state("ada", None) else { panic!() };
+        activations.end("ada", how, 1);
         number
     }
 
     #[test]
     fn an_orderly_end_is_never_taken_for_a_failure_because_of_others() {
-        let (lives, failure) = (Activations::default(), || Err("it panicked".to_owned()));
-        let (failed, orderly) = (live(&lives, failure()), live(&lives, Ok(())));
+        let (activations, failure) = (Activations::default(), || Err("it panicked".to_owned()));
+        let (failed, orderly) = (live(&activations, failure()), live(&activations, Ok(())));
         for _ in 0..2 * FAILURES_MAX {
-            live(&lives, Ok(()));
+            live(&activations, Ok(()));
         }
-        assert!(matches!(lives.state("ada", Some(orderly)), LifeState::Ended(Ok(()))));
+        assert!(matches!(activations.state("ada", Some(orderly)), ActivationStatus::Ended(Ok(()))));
         assert!(
-            matches!(lives.state("ada", Some(failed)), LifeState::Ended(Err(why)) if why == "it panicked")
+            matches!(activations.state("ada", Some(failed)), ActivationStatus::Ended(Err(why)) if why == "it panicked")
         );
         for _ in 0..FAILURES_MAX {
-            live(&lives, failure());
+            live(&activations, failure());
         }
-        assert!(matches!(lives.state("ada", Some(orderly)), LifeState::Ended(Ok(()))));
-        assert!(matches!(lives.state("ada", Some(failed)), LifeState::Ended(Err(_))), "it is forgotten");
-        assert_eq!(lives.list.lock().failed.len(), FAILURES_MAX);
+        assert!(matches!(activations.state("ada", Some(orderly)), ActivationStatus::Ended(Ok(()))));
+        assert!(
+            matches!(activations.state("ada", Some(failed)), ActivationStatus::Ended(Err(_))),
+            "it is forgotten"
+        );
+        assert_eq!(activations.list.lock().failed.len(), FAILURES_MAX);
     }
 }

@@ -14,9 +14,9 @@ use crate::{
     service::{
         Inbox, Serve,
         entities::{
-            Desk, Event, ManagerParts,
+            Event, ManagerParts, ManagerSignals,
             absences::Staleness,
-            activation::{Activation, LifeTerms},
+            activation::{Activation, ActivationTerms},
         },
         entity_waits::CalledEntity,
         keys::HeldKey,
@@ -87,22 +87,22 @@ struct Starts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Waiting for other instances to release the key.
-    Claims,
+    Claiming,
     /// Running calls.
-    Activations,
+    Active,
     /// Running the remaining calls and the `stopping` hook.
-    Ends,
+    Stopping,
     /// Backing off after a failure, before the next activation.
-    Rests,
+    Backoff,
     /// Not active. The next call activates it.
-    Sleeps,
+    Inactive,
 }
 
 /// Tracks the calls that are using an entity.
 #[derive(Debug)]
 struct Usage {
     key: Arc<str>,
-    desk: Arc<Desk>,
+    signals: Arc<ManagerSignals>,
     calls: Mutex<UsingCalls>,
     /// The hold on the key. It is released when the entity is gone and its last call has finished.
     held: OnceLock<HeldKey>,
@@ -142,14 +142,14 @@ struct Broken {
 
 impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     /// Creates the entry for a key that is not claimed yet. Its calls use the slots of `inbox`.
-    pub(super) fn new(key: &Arc<str>, inbox: &Inbox<C>, desk: &Arc<Desk>) -> Self {
+    pub(super) fn new(key: &Arc<str>, inbox: &Inbox<C>, signals: &Arc<ManagerSignals>) -> Self {
         let calls = UsingCalls { count: 0, idle_since: Instant::now(), is_end_awaited: false };
         let (calls, held) = (Mutex::new(calls), OnceLock::new());
-        let usage = Usage { key: Arc::clone(key), desk: Arc::clone(desk), calls, held };
+        let usage = Usage { key: Arc::clone(key), signals: Arc::clone(signals), calls, held };
         Self {
             key: Arc::clone(key),
             inbox: Arc::new(inbox.of_entity()),
-            phase: Phase::Claims,
+            phase: Phase::Claiming,
             is_leaving: false,
             must_claim: false,
             check_at: None,
@@ -178,15 +178,16 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     pub(super) fn begin_life(&mut self, parts: &ManagerParts<C, S>, events: &mpsc::Sender<Event>) {
-        (self.phase, self.unsaved) = (Phase::Activations, None);
+        (self.phase, self.unsaved) = (Phase::Active, None);
         let since = Instant::now();
         let first = || Box::new(Starts { since, limit: FIRST_START_MAX, failed: 0, why: String::new() });
         let starts = self.starts.get_or_insert_with(first);
         starts.since = since;
-        let epoch = parts.core.host.next_epoch(parts.lives.history().last_of(&self.key));
-        parts.lives.begin(&self.key, Activity { epoch, usage: Arc::downgrade(&self.usage) });
-        let terms = LifeTerms { epoch, start_limit: starts.limit };
-        self.life = Some(Activation::begin(&self.key, &self.inbox, parts, (&self.usage.desk, events), terms));
+        let epoch = parts.core.host.next_epoch(parts.activations.history().last_of(&self.key));
+        parts.activations.begin(&self.key, Activity { epoch, usage: Arc::downgrade(&self.usage) });
+        let terms = ActivationTerms { epoch, start_limit: starts.limit };
+        self.life =
+            Some(Activation::begin(&self.key, &self.inbox, parts, (&self.usage.signals, events), terms));
     }
 
     pub(super) fn started(&mut self) {
@@ -195,7 +196,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 
     /// Whether the entity is running calls.
     pub(super) fn is_ready(&self) -> bool {
-        self.phase == Phase::Activations && self.starts.is_none()
+        self.phase == Phase::Active && self.starts.is_none()
     }
 
     /// Whether a new call may have to wait.
@@ -218,7 +219,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 
     /// Drops the stopped activation. Returns whether to reactivate the entity even without calls.
     pub(super) fn take_life(&mut self) -> bool {
-        self.life.take().is_some_and(|life| life.reloads()) && self.phase == Phase::Activations
+        self.life.take().is_some_and(|life| life.reloads()) && self.phase == Phase::Active
     }
 
     /// The error of the latest activation attempt, if it failed.
@@ -241,7 +242,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 
     /// Starts to stop the activation.
     pub(super) fn end_life(&mut self) {
-        self.phase = Phase::Ends;
+        self.phase = Phase::Stopping;
         if let Some(life) = &self.life {
             life.end(Some(Arc::new(LastJob {
                 is_moving: self.is_leaving,
@@ -278,7 +279,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             self.unsaved.map_or(UNSAVED_MAX, |unsaved| unsaved.since.elapsed().min(UNSAVED_MAX)),
         );
         let loss = format!("its state is lost, since it could not be saved for {time}: {why}");
-        (self.phase, self.lost) = (Phase::Ends, Some(loss));
+        (self.phase, self.lost) = (Phase::Stopping, Some(loss));
         if let Some(life) = &self.life {
             life.discard();
         }
@@ -304,13 +305,13 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         let Some(policy) = policy else {
             // Only a call triggers reactivation, so a panic needs no growing backoff, which would delay the
             // good calls.
-            self.phase = Phase::Rests;
+            self.phase = Phase::Backoff;
             let Some(starts) = &mut self.starts else { return Some(RESTART_PAUSE) };
             (starts.failed, starts.why) = (starts.failed.saturating_add(1), why);
             return Some(RESTART_PAUSE * (1 << (starts.failed.min(FAILED_STARTS_MAX) - 1)));
         };
         let pause = policy.decide(&mut self.failures, now);
-        self.phase = if pause.is_some() { Phase::Rests } else { Phase::Sleeps };
+        self.phase = if pause.is_some() { Phase::Backoff } else { Phase::Inactive };
         self.broken = pause.is_none().then(|| Broken { until: now + policy.period, why });
         pause
     }
@@ -376,15 +377,15 @@ impl CalledEntity for Usage {
 
 impl Drop for Use {
     fn drop(&mut self) {
-        let Usage { key, desk, calls, .. } = &*self.0;
+        let Usage { key, signals, calls, .. } = &*self.0;
         let is_end_awaited = {
             let mut calls = calls.lock();
             (calls.count, calls.idle_since) = (calls.count - 1, Instant::now());
             calls.count == 0 && std::mem::take(&mut calls.is_end_awaited)
         };
         if is_end_awaited {
-            desk.unused.lock().push(Arc::clone(key));
-            desk.called.notify_one();
+            signals.unused.lock().push(Arc::clone(key));
+            signals.called.notify_one();
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::{
     service::{
         Batch, Contract, Envelope, Serve,
         entities::{
-            Desk, Event, ManagerParts,
+            Event, ManagerParts, ManagerSignals,
             endings::{ENDINGS_MAX, Endings},
             entity::{Entity, Phase},
         },
@@ -47,19 +47,19 @@ const EVENTS: usize = 1024;
 const SWEEP_MAX: Duration = Duration::from_secs(10);
 /// The number of sweeps per idle timeout.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
-/// When there are too many entities, an additional `1 / ROOM_SHARE` of them is passivated. Until that
+/// When there are too many entities, an additional `1 / HEADROOM_DIVISOR` of them is passivated. Until that
 /// completes, the limit may be exceeded by the same fraction, and by at least 256. Beyond that, calls for new
 /// keys are *not executed: overloaded*.
-const ROOM_SHARE: usize = 16;
+const HEADROOM_DIVISOR: usize = 16;
 /// Delay between searches for entities to passivate while all of them are in use.
-const CROWDED: Duration = Duration::from_millis(100);
+const PASSIVATION_RETRY: Duration = Duration::from_millis(100);
 /// Minimum interval between events about failed entities. Each event includes the number suppressed.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Owns the entities of a service.
 pub(super) struct EntityManager<C: Serve<S>, S> {
     parts: Arc<ManagerParts<C, S>>,
-    desk: Arc<Desk>,
+    signals: Arc<ManagerSignals>,
     entities: BTreeMap<Arc<str>, Entity<C, S>>,
     events: mpsc::Receiver<Event>,
     sender: mpsc::Sender<Event>,
@@ -93,13 +93,13 @@ struct IdleEntity<'a> {
 }
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
-    pub(super) fn new(parts: Arc<ManagerParts<C, S>>, desk: Arc<Desk>) -> Self {
+    pub(super) fn new(parts: Arc<ManagerParts<C, S>>, signals: Arc<ManagerSignals>) -> Self {
         let (sender, events) = mpsc::channel(EVENTS);
         // Clear the activations of an earlier manager that failed.
-        parts.lives.end_all(parts.core.host.latest_epoch());
+        parts.activations.end_all(parts.core.host.latest_epoch());
         Self {
             parts,
-            desk,
+            signals,
             entities: BTreeMap::new(),
             events,
             sender,
@@ -111,7 +111,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             blocked_since: None,
             is_stopping: false,
             stopped: None,
-            failure_log: RateLimit::new(1, TELL_EVERY),
+            failure_log: RateLimit::new(1, REPORT_EVERY),
         }
     }
 
@@ -121,7 +121,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let period = period.max(Duration::from_millis(1));
         let mut next_sweep = Instant::now() + period;
         let mut changes = self.parts.core.keys().follow_changes();
-        let desk = Arc::clone(&self.desk);
+        let signals = Arc::clone(&self.signals);
         loop {
             self.review();
             let due =
@@ -138,10 +138,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                         self.sweep();
                     }
                 }
-                () = desk.called.notified() => self.deliver(),
+                () = signals.called.notified() => self.deliver(),
             }
             self.end_next();
-            self.parts.lives.count(self.entities.len(), self.endings.unsaved());
+            self.parts.activations.count(self.entities.len(), self.endings.unsaved());
             if self.entities.is_empty()
                 && let Some(stopped) = self.stopped.take()
             {
@@ -154,17 +154,19 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Dispatches calls from the service's queue to their entities.
     fn deliver(&mut self) {
         self.review();
-        let stop = self.desk.stop.lock().take();
+        let stop = self.signals.stop.lock().take();
         if let Some(stopped) = stop {
             (self.is_stopping, self.stopped) = (true, Some(stopped));
             for key in shuffled(self.entities.keys().cloned()) {
                 self.endings.add(key);
             }
         }
-        for key in self.parts.lives.take_claims().into_iter().filter(|key| self.parts.lives.has(key)) {
+        for key in
+            self.parts.activations.take_claims().into_iter().filter(|key| self.parts.activations.has(key))
+        {
             self.endings.prefer(key);
         }
-        let unused = std::mem::take(&mut *self.desk.unused.lock());
+        let unused = std::mem::take(&mut *self.signals.unused.lock());
         for key in unused {
             self.endings.add(key);
         }
@@ -177,7 +179,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             }
         }
         if inbox.finish(std::mem::take(&mut batch.calls), Instant::now()) {
-            self.desk.called.notify_one();
+            self.signals.called.notify_one();
         }
     }
 
@@ -220,7 +222,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         if let Some(failure) = entity.refusal(self.parts.settings.queue, is_one_way, Instant::now()) {
             return Err(failure);
         }
-        if entity.phase == Phase::Sleeps {
+        if entity.phase == Phase::Inactive {
             self.begin_next_life(key);
         }
         Ok(())
@@ -229,7 +231,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Adds an entity, which is activated as soon as this instance holds its key.
     fn open(&mut self, key: &Arc<str>) -> Result<(), Failure> {
         self.make_room()?;
-        let mut entity = Entity::new(key, &self.parts.inbox, &self.desk);
+        let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         match self.parts.core.keys().enter_now(key)? {
             Some(held) => entity.claimed(held, &self.parts, &self.sender),
             None => self.claim(key),
@@ -250,7 +252,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     fn begin_next_life(&mut self, key: &Arc<str>) {
         let Some(entity) = self.entities.get_mut(key) else { return };
         if std::mem::take(&mut entity.must_claim) {
-            entity.phase = Phase::Claims;
+            entity.phase = Phase::Claiming;
             self.parts.core.keys().reclaim(key);
             self.claim(key);
         } else {
@@ -265,9 +267,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// The limit is exceeded by too much while earlier passivations are still running: *not executed*.
     fn make_room(&mut self) -> Result<(), Failure> {
         let allowed = self.parts.settings.entities_max;
-        let room = allowed / ROOM_SHARE;
+        let room = allowed / HEADROOM_DIVISOR;
         if self.entities.len() >= allowed + room.max(ENDINGS_MAX) {
-            let detail = format!("{} entities live on {}", self.entities.len(), self.parts.core.host.name());
+            let detail =
+                format!("{} entities are active on {}", self.entities.len(), self.parts.core.host.name());
             return Err(Failure::not_executed(Reason::Overloaded, detail));
         }
         let surplus = (self.entities.len() + 1).saturating_sub(allowed + self.endings.len());
@@ -275,7 +278,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             let mut idle: Vec<_> =
                 self.idle().map(|IdleEntity { since, key }| (since, Arc::clone(key))).collect();
             if idle.is_empty() {
-                self.crowded_until = Instant::now() + CROWDED;
+                self.crowded_until = Instant::now() + PASSIVATION_RETRY;
             }
             idle.sort_unstable();
             for (_, key) in idle.into_iter().take(surplus + room) {
@@ -290,7 +293,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let others = self
             .entities
             .iter()
-            .filter(|(key, entity)| entity.phase != Phase::Ends && !self.endings.has(key));
+            .filter(|(key, entity)| entity.phase != Phase::Stopping && !self.endings.has(key));
         others.filter_map(|(key, entity)| Some(IdleEntity { since: entity.idle_since()?, key }))
     }
 
@@ -303,11 +306,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             }
             Event::Answered { node, number, takeovers } => self.answered(node, number, takeovers),
             Event::Ended(key, ended) => self.ended(&key, ended),
-            Event::LivesOn(key, failed) => self.lives_on(&key, failed),
-            Event::Rested(key) => {
-                let entity = self.entities.get_mut(&key).filter(|entity| entity.phase == Phase::Rests);
+            Event::StopDeferred(key, failed) => self.stop_deferred(&key, failed),
+            Event::BackoffElapsed(key) => {
+                let entity = self.entities.get_mut(&key).filter(|entity| entity.phase == Phase::Backoff);
                 let Some(entity) = entity else { return };
-                entity.phase = Phase::Sleeps;
+                entity.phase = Phase::Inactive;
                 if entity.inbox.waiting() > 0 {
                     self.begin_next_life(&key);
                 }
@@ -317,7 +320,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
 
     fn claimed(&mut self, key: &Arc<str>, claimed: Result<HeldKey, Failure>) {
         // The entity may have been removed during the claim, and may even be active again.
-        let entity = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Claims);
+        let entity = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Claiming);
         match (entity, claimed) {
             (Some(entity), Ok(held)) => entity.claimed(held, &self.parts, &self.sender),
             (Some(_), Err(failure)) => self.remove(key, &failure),
@@ -329,7 +332,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         self.endings.end(key);
         let loss = self.entities.get_mut(key).and_then(Entity::take_loss);
         let ended = loss.map_or(ended, Err);
-        self.parts.lives.end(key, ended.clone(), self.parts.core.host.next_epoch(0));
+        self.parts.activations.end(key, ended.clone(), self.parts.core.host.next_epoch(0));
         let Some(entity) = self.entities.get_mut(key) else { return };
         let reloads = entity.take_life();
         let is_called = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
@@ -354,17 +357,17 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
 
     /// Handles an entity that did not stop as requested, because calls are using it or its `stopping` hook
     /// failed.
-    fn lives_on(&mut self, key: &Arc<str>, failed: Option<String>) {
+    fn stop_deferred(&mut self, key: &Arc<str>, failed: Option<String>) {
         self.endings.end(key);
-        let Some(entity) = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Ends) else {
+        let Some(entity) = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Stopping) else {
             return;
         };
-        entity.phase = Phase::Activations;
+        entity.phase = Phase::Active;
         let (now, must_end) = (Instant::now(), entity.is_leaving || self.is_stopping);
         let Some(why) = failed else {
             return if must_end { self.endings.add(Arc::clone(key)) } else { entity.forget_failed_end() };
         };
-        self.parts.lives.could_not_save(&why);
+        self.parts.activations.could_not_save(&why);
         let pause = entity.could_not_save(now, must_end);
         let is_futile = self.parts.core.host.drain().has_begun() && entity.is_last_job_futile();
         if is_futile || (entity.is_leaving && entity.is_unsaved_for_long(now)) {
@@ -396,7 +399,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             task::spawn_in(&core.calls, async move {
                 sleep(pause).await;
                 // Fails if the service has stopped.
-                drop(sender.send(Event::Rested(key)).await);
+                drop(sender.send(Event::BackoffElapsed(key)).await);
             });
         } else if let Some(failure) = entity.refusal(0, false, now) {
             self.refuse_waiting(key, &failure);
@@ -435,12 +438,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         let surplus = self.entities.len().saturating_sub(settings.entities_max);
         let unsaved = self.entities.values_mut().filter(|entity| {
-            entity.phase == Phase::Activations
-                && entity.idle_since().is_some()
-                && entity.is_unsaved_for_long(now)
+            entity.phase == Phase::Active && entity.idle_since().is_some() && entity.is_unsaved_for_long(now)
         });
         for entity in unsaved.take(surplus) {
-            entity.give_up(&self.parts.lives.unsaved().why);
+            entity.give_up(&self.parts.activations.unsaved().why);
         }
     }
 
@@ -453,17 +454,17 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 // A call has arrived since the passivation was queued.
                 _ if !must_end && entity.idle_since().is_none() => entity.forget_failed_end(),
                 // The entity stops after its last call.
-                Phase::Activations if entity.await_last_call() => {}
-                Phase::Activations => {
+                Phase::Active if entity.await_last_call() => {}
+                Phase::Active => {
                     entity.end_life();
                     self.endings.begin(ending);
                 }
                 // The claim fails by itself if the key belongs to another instance.
-                Phase::Claims if !self.is_stopping => {}
-                Phase::Claims | Phase::Rests | Phase::Sleeps => {
+                Phase::Claiming if !self.is_stopping => {}
+                Phase::Claiming | Phase::Backoff | Phase::Inactive => {
                     self.remove(&ending.key, &self.parts.core.keys().moved(&ending.key));
                 }
-                Phase::Ends => {}
+                Phase::Stopping => {}
             }
         }
     }

@@ -153,7 +153,7 @@ impl AnyReply {
             (Self::Items(reply), Err(error)) => reply.answer(Err(error), items),
             (Self::OneWay, _) => {}
             (reply, Ok(_)) => {
-                let detail = "the handler ran, but its answer has another shape than the method says";
+                let detail = "the handler ran, but its answer does not match the method's return type";
                 reply.fail(Failure::unknown(Reason::BadReply, detail));
             }
         }

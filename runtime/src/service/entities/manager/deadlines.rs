@@ -49,20 +49,20 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// The reason that the entity cannot run calls, if any.
     fn obstacle(&self, key: &Arc<str>) -> Option<String> {
         let (entity, core) = (self.entities.get(key)?, &self.parts.core);
-        if entity.phase == Phase::Claims {
+        if entity.phase == Phase::Claiming {
             return Some(core.keys().still_held(key).detail().to_owned());
         }
         if let Some(node) = self.reloads.awaited() {
             return Some(format!(
-                "{} has not said yet whether it took over the key `{key}`",
+                "{} has not yet reported whether it took over the key `{key}`",
                 core.host.name_of(node)
             ));
         }
         if entity.is_ready() {
             return None;
         }
-        let lifecycle = &self.parts.making.lifecycle;
-        let job = if entity.phase == Phase::Ends { &lifecycle.stopping } else { &lifecycle.started };
+        let lifecycle = &self.parts.blueprint.lifecycle;
+        let job = if entity.phase == Phase::Stopping { &lifecycle.stopping } else { &lifecycle.started };
         Some(match (entity.start_failure(), job) {
             (Some(why), _) => why,
             (None, Some(job)) => format!("the entity `{key}` waits for its job `{}`", job.name),

@@ -82,12 +82,12 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         };
         if job.depth >= DEPTH_MAX {
             let why = format!(
-                "the node stops, and the last jobs of entities activate each other without end: `{key}`"
+                "the node is stopping, and `stopping` hooks keep activating further entities: `{key}`"
             );
             return for_good(Reason::TooManyHops, why);
         }
         self.make_room()?;
-        let mut entity = Entity::new(key, &self.parts.inbox, &self.desk);
+        let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         entity.depth = job.depth + 1;
         entity.claimed(held, &self.parts, &self.sender);
         self.entities.insert(Arc::clone(key), entity);

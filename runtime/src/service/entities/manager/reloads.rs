@@ -60,7 +60,7 @@ impl Reloads {
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Checks whether this instance may have been declared dead, and opens or closes the gate.
     pub(super) fn review(&mut self) {
-        if !self.parts.making.has_store() {
+        if !self.parts.blueprint.has_store() {
             return;
         }
         let (core, now) = (Arc::clone(&self.parts.core), Instant::now());
@@ -75,14 +75,18 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         if before.is_none_or(|before| before.version != opening.version) {
             let review = self.reloads.absences.review(host, &core.name, gossip.dead_grace, now);
-            self.parts.lives.history().arrivals.retain(|node, _| self.reloads.absences.is_present(*node));
+            self.parts
+                .activations
+                .history()
+                .arrivals
+                .retain(|node, _| self.reloads.absences.is_present(*node));
             self.follow(review);
         }
-        for node in self.parts.lives.take_notices() {
+        for node in self.parts.activations.take_notices() {
             if self.reloads.asked.contains_key(&node) {
                 // Defer until the reply arrives. Two instances that replaced their queries would notify each
                 // other forever.
-                self.parts.lives.add_notice(node);
+                self.parts.activations.add_notice(node);
             } else {
                 self.ask(Question { node, has_arrived: false, unanswered: Staleness::Possible });
             }
@@ -96,7 +100,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             is_there
         });
         self.mark_all(staleness, u64::MAX);
-        self.desk.gate.set(self.reloads.awaited().is_none().then_some(opening));
+        self.signals.gate.set(self.reloads.awaited().is_none().then_some(opening));
     }
 
     fn follow(&mut self, Review { questions, staleness }: Review) {
@@ -109,11 +113,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     fn ask(&mut self, mut question: Question) {
         let (core, node) = (&self.parts.core, question.node);
         core.keys().forget();
-        if self.entities.is_empty() && !self.parts.lives.has_any_begun() {
+        if self.entities.is_empty() && !self.parts.activations.has_any_begun() {
             return;
         }
         if question.has_arrived {
-            self.parts.lives.history().arrivals.insert(node, core.host.next_epoch(0));
+            self.parts.activations.history().arrivals.insert(node, core.host.next_epoch(0));
         }
         // The reply to an earlier query may predate the cause of this query.
         let mut until = Instant::now() + core.host.gossip().silence_min;
