@@ -214,7 +214,7 @@ impl<C: Contract> LocalEndpoint<C> {
         Withdrawal::new(&self.own_scope, &self.own_rights, method, self.core.method_name::<C>(method))
     }
 
-    /// As [`own_withdrawal`](Self::own_withdrawal), for a call that this node makes for the caller of `scope`.
+    /// Like [`own_withdrawal`](Self::own_withdrawal), but on behalf of the caller of `scope`.
     pub(super) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
         let callers = ChannelCallers { caller: scope.caller.clone(), guest: None };
         let rights = Arc::new(self.rights(callers, vec![Some(method)]));
