@@ -1,20 +1,20 @@
-//! Settings of gossip: how often to send, and when a silent node counts as dead.
+//! Gossip settings: intervals, failure detection and limits.
 
 use std::{fmt, time::Duration};
 
-/// The size of one node in a digest, in bytes: an empty text of 2, a generation of 8, an address of
-/// 19, and 24 for the heartbeat and the versions.
+/// The size of one node in a digest, in bytes: 2 for the empty name, 8 for the generation, 19 for the
+/// address, and 24 for the heartbeat and the versions.
 pub(crate) const DIGEST_ENTRY_BYTES: usize = 53;
 
-/// The largest message that chitchat makes. It fills 65,507 bytes, and counts neither its header nor the end
-/// mark. Larger messages are dropped and counted.
+/// Maximum size of a chitchat message. chitchat fills 65,507 bytes, not counting its header and end marker.
+/// Larger messages are dropped and counted.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_510;
 
-/// How many records of one message may fail to verify before the rest of the message is dropped.
-/// Verifying a signature costs processor time, which a peer could use to slow us down.
+/// Maximum records per message that may fail verification before the rest of the message is dropped.
+/// Otherwise a peer could exhaust our CPU with signature checks.
 pub(crate) const FAILURES_PER_MESSAGE_MAX: usize = 16;
 
-/// How many nodes a digest can hold while the largest record still fits beside it.
+/// Maximum nodes in a digest that still leaves space in the message for the largest record.
 pub(crate) const NODES_MAX: usize = 1_100;
 
 // A record is base64 text (4/3 of its bytes). It follows the node's name and key, and may start in
@@ -24,7 +24,7 @@ const _: () = assert!(
     "a full digest leaves room for the largest record"
 );
 
-/// The protocol that nodes use unless they are told otherwise.
+/// The default protocol.
 #[cfg(feature = "chitchat")]
 const USUAL: Protocol = Protocol::Chitchat;
 #[cfg(not(feature = "chitchat"))]
@@ -33,8 +33,8 @@ const USUAL: Protocol = Protocol::Pulse;
 /// The gossip protocol. All nodes of a mesh must use the same protocol, since the two do not
 /// understand each other.
 ///
-/// The default is chitchat, and pulses in a program without the feature `chitchat`. In a mesh whose
-/// programs differ in that, each program has to set the protocol.
+/// The default is chitchat, or pulses in a program without the `chitchat` feature. If only some programs of a
+/// mesh enable that feature, set the protocol explicitly in all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Protocol {
@@ -79,31 +79,30 @@ impl fmt::Display for Protocol {
 pub struct Config {
     /// The gossip protocol. Default chitchat, or pulses without the feature `chitchat`.
     pub protocol: Protocol,
-    /// The time between two rounds of gossip. Default 200 ms. Half the interval means twice the
-    /// traffic.
+    /// The time between two rounds of gossip. Default 200 ms. Halving the interval doubles the traffic.
     pub interval: Duration,
-    /// How long a node may be silent before it counts as dead, in mean gaps between its signs of
-    /// life. Default 7. With a lower value, living nodes are sometimes reported dead; with a higher
-    /// one, deaths are noticed later.
+    /// The failure detector's threshold: how long a node may be silent before it is declared dead, in
+    /// multiples of its mean heartbeat interval. Default 7. A lower value causes false positives, and a
+    /// higher value delays detection.
     pub phi_threshold: f64,
-    /// The shortest silence that can count as death, however often the node was heard before.
-    /// Default 1.2 s, since a busy machine pauses. In a small mesh, the mean gap is so short that
-    /// nodes would otherwise report each other dead during such a pause.
+    /// The minimum silence before a node is declared dead, regardless of its heartbeat rate. Default 1.2 s,
+    /// because busy machines pause. In a small mesh, heartbeats are so frequent that nodes would otherwise
+    /// declare each other dead during such a pause.
     pub silence_min: Duration,
-    /// How many gaps are used for the mean. Default 100. Cost: 8 bytes each per node.
+    /// The number of heartbeat intervals used for the mean. Default 100. Each uses 8 bytes per node.
     pub window: usize,
-    /// Longer gaps are left out of the mean. Default 10 s.
+    /// Heartbeat intervals longer than this are excluded from the mean. Default 10 s.
     pub gap_max: Duration,
-    /// How long a dead node is remembered, and sometimes still sent gossip. During this time, it
-    /// counts towards [`nodes_max`](Self::nodes_max), and so does each former run of a node, unless
-    /// others need the room. Default 5 min.
+    /// How long a dead node is tracked and occasionally sent gossip. During this time it counts towards
+    /// [`nodes_max`](Self::nodes_max), as does each earlier generation of a node, unless it is evicted for a
+    /// new node. Default 5 min.
     pub dead_grace: Duration,
-    /// The largest number of nodes in the mesh. Dead nodes and former runs make room for a new
-    /// node. If there are none, the new node is refused and counted. Default and upper bound 1,100:
-    /// with more nodes, the digest of a message leaves no room for a record.
+    /// Maximum nodes in the mesh. At the limit, dead nodes and earlier generations are evicted for a new
+    /// node. If there are none, the new node is rejected and counted. The default and maximum is 1,100,
+    /// because a larger digest leaves no space for a record in a message.
     pub nodes_max: usize,
-    /// How many received messages may wait for the gossip loop. Further messages are dropped and
-    /// counted. Default 256. Each has at most 64 KiB as received and 1 MiB after decompression.
+    /// Maximum received messages queued for the gossip loop. Further messages are dropped and counted.
+    /// Default 256. Each has at most 64 KiB as received and 1 MiB after decompression.
     pub inbox_messages_max: usize,
 }
 
@@ -118,7 +117,7 @@ pub struct ConfigError {
 }
 
 impl Config {
-    /// For one host or one rack: a dead node is noticed in under two seconds.
+    /// The preset for one host or one rack. A dead node is detected in under two seconds.
     #[must_use]
     pub const fn local() -> Self {
         Self {
@@ -134,8 +133,8 @@ impl Config {
         }
     }
 
-    /// For one data centre: an interval of 500 ms, threshold 8, silence of at least 3 s. Dead nodes
-    /// are remembered for 15 min.
+    /// The preset for one data centre: an interval of 500 ms, threshold 8, silence of at least 3 s. Dead
+    /// nodes are tracked for 15 min.
     #[must_use]
     pub const fn lan() -> Self {
         Self {
@@ -147,8 +146,8 @@ impl Config {
         }
     }
 
-    /// For several data centres: an interval of 1 s, threshold 12, silence of at least 8 s, gaps up
-    /// to 30 s. Dead nodes are remembered for 30 min.
+    /// The preset for several data centres: an interval of 1 s, threshold 12, silence of at least 8 s, gaps
+    /// up to 30 s. Dead nodes are tracked for 30 min.
     #[must_use]
     pub const fn wan() -> Self {
         Self {
@@ -191,12 +190,12 @@ impl Config {
         check(self.inbox_messages_max > 0, "inbox_messages_max", "is 0")
     }
 
-    /// The silence after which a node counts as dead, if signs of life arrive once per interval.
+    /// The silence after which a node is declared dead, assuming one heartbeat per interval.
     pub(crate) fn silence(&self) -> Duration {
         self.interval.mul_f64(self.phi_threshold)
     }
 
-    /// How long after the end of a node others may still report signs of its life.
+    /// How long other nodes may keep reporting heartbeats of a node that has stopped.
     pub(crate) fn lateness_max(&self) -> Duration {
         self.silence().max(self.silence_min) * 4
     }

@@ -1,8 +1,7 @@
 //! The directory: the records of all known nodes.
 //!
-//! A pure [reducer](reducer::Reducer) turns the reports of gossip into immutable
-//! [snapshots](Snapshot). Readers load the newest snapshot without a lock, and [watches](Watch)
-//! return the differences.
+//! A pure [reducer](reducer::Reducer) turns gossip events into immutable [snapshots](Snapshot). Readers load
+//! the newest snapshot without a lock, and [watches](Watch) return the differences.
 
 mod departures;
 mod reducer;
@@ -34,8 +33,7 @@ pub use self::{
 };
 use crate::membership::Event;
 
-/// Which nodes are alive and what they offer, as this node sees it. Cheap to clone; all clones see
-/// the same.
+/// This node's view of the live nodes and their services. Cheap to clone; all clones share the same state.
 #[derive(Clone)]
 pub struct Directory {
     shared: Arc<Shared>,
@@ -46,8 +44,8 @@ struct Shared {
     /// The version of `newest`, for readers that only check whether anything changed.
     version: AtomicU64,
     reducer: Mutex<Reducer>,
-    /// Wakes watches in the order in which they wait. tokio's `watch` wakes them in random order,
-    /// which no seed could replay.
+    /// Wakes watches in FIFO order. tokio's `watch` uses a random order, which a seeded simulation could not
+    /// replay.
     changed: Notify,
 }
 
@@ -63,13 +61,13 @@ impl Directory {
         Self { shared: Arc::new(shared) }
     }
 
-    /// The newest snapshot. Takes no lock; a snapshot never changes.
+    /// Returns the latest immutable snapshot, without locking.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.shared.newest.load_full()
     }
 
-    /// The version of the newest snapshot: one atomic load, to check whether anything changed. A
+    /// Returns the version of the latest snapshot. This is one atomic load, for cheap change detection. A
     /// snapshot that was just published may be newer.
     #[must_use]
     #[inline]
@@ -77,15 +75,16 @@ impl Directory {
         self.shared.version.load(Acquire)
     }
 
-    /// Reports the differences from now on. It first reports [`Change::Joined`] for every node that
-    /// is alive now, so no node is missed between a snapshot and a watch.
+    /// Subscribes to changes. The watch first reports [`Change::Joined`] for every node that is alive now, so
+    /// no node is missed between a snapshot and a watch.
     #[must_use]
     pub fn watch(&self) -> Watch {
         Watch::new(self.clone())
     }
 
-    /// The last run of a node that left or fell silent, even if the node lives again by now. `None` for a node that
-    /// was never seen to end, and after 1024 other nodes have ended. Takes a lock.
+    /// Returns the node's most recent departure (it left or was declared dead), even if the node has since
+    /// returned. Returns `None` if no departure was observed, or if 1024 other nodes have departed since.
+    /// Takes a lock.
     #[must_use]
     pub fn last_departure(&self, node: NodeId) -> Option<Departure> {
         self.shared.reducer.lock().last_departure(node)

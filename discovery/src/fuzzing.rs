@@ -1,8 +1,7 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and
 //! with the feature `__fuzzing`, which is for `fuzz/` alone.
 //!
-//! Each function takes any bytes. It panics if the decoder accepts bytes that it would not write
-//! again in the same form.
+//! Each function accepts arbitrary bytes, and panics if a decoded value does not round-trip.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -50,7 +49,7 @@ mod tests {
 
     #[test]
     fn no_bytes_break_a_decoder() {
-        // Create them first, so that their memory counts for no target.
+        // Create the credentials first, so that their memory is not attributed to any target.
         credentials();
         let target = |name, run, held_max| Target { name, run, held_max };
         try_all(

@@ -1,4 +1,4 @@
-//! One node's part in the mesh: it announces its record, receives gossip and keeps the directory.
+//! A node's membership handle, which announces its record, receives gossip and maintains the directory.
 
 use std::{
     fmt,
@@ -27,9 +27,9 @@ use crate::{
 /// How many known peers a restarted gossip loop contacts first. Gossip reaches the rest.
 const GREETED_PEERS_MAX: usize = 8;
 
-/// A node's part in the mesh. Cheap to clone; all clones are the same node. When the last clone is
-/// dropped, gossip ends as if the node had been killed. [`leave`](Self::leave) informs the other
-/// nodes first.
+/// A node's handle to mesh membership. Cheap to clone; all clones refer to the same node. Dropping the last
+/// clone stops gossip as if the node had been killed. Use [`leave`](Self::leave) to notify the other nodes
+/// first.
 ///
 /// ```
 /// use std::sync::{Arc, OnceLock};
@@ -94,7 +94,7 @@ struct Node {
     suspicions: AtomicU64,
 }
 
-/// What this node announces, with the key that signs it and the numbers that order its records.
+/// This node's announcement, with its signing key, generation and version.
 struct OwnRecord {
     credentials: Credentials,
     announcement: Announcement,
@@ -102,7 +102,7 @@ struct OwnRecord {
     version: u64,
 }
 
-/// Why gossip did not start.
+/// An error starting gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -117,7 +117,7 @@ pub enum StartError {
     Left,
 }
 
-/// Why nothing was announced. The previous announcement stays valid.
+/// An error announcing a record. The previous announcement stays valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnnounceError {
@@ -136,9 +136,9 @@ impl GopherMap {
     /// Starts gossip. At first no other node is known: call [`greet`](Self::greet) for every peer
     /// that you have a session with.
     ///
-    /// `incarnation` must grow with each start of the node: use `max(stored + 1, milliseconds since
-    /// 1970)`. If it did not grow (nothing was stored, and the clock went back), the mesh reports a
-    /// newer run and [`stopped`](Self::stopped) returns that.
+    /// `incarnation` must increase with each start of the node: use `max(stored + 1, milliseconds since
+    /// 1970)`. If it did not increase (nothing was stored, and the clock went back), the mesh reports a newer
+    /// generation and [`stopped`](Self::stopped) returns that generation.
     ///
     /// # Errors
     /// [`StartError`]; nothing was started.
@@ -196,8 +196,8 @@ impl GopherMap {
         self.node.publish(&mut own, None, announcement)
     }
 
-    /// Announces a renewed certificate for this node's key. From now on, other nodes are checked
-    /// against the authorities that come with it.
+    /// Announces a renewed certificate for this node's key. From now on, other nodes are verified against the
+    /// CAs in these credentials.
     ///
     /// # Errors
     /// [`AnnounceError`]; the old certificate stays in use.
@@ -210,23 +210,23 @@ impl GopherMap {
         self.node.publish(&mut own, Some(credentials), announcement)
     }
 
-    /// Removes the nodes from the directory whose certificates were revoked since their records were
-    /// verified. Call it when the [`Revocations`](qmesh_transport::Revocations) of this node's
-    /// credentials have changed. Later records with such a certificate are ignored.
+    /// Removes nodes from the directory if their certificates have been revoked since verification. Call it
+    /// when the [`Revocations`](qmesh_transport::Revocations) of this node's credentials have changed. Later
+    /// records with such a certificate are ignored.
     pub fn recheck(&self) {
         self.node.membership.recheck();
     }
 
-    /// Handles a message that the [`Carrier`] of `from` sent. `from` must be the id that the
-    /// session proves, and must belong to a node, not to a client. Never blocks. Problems with a
-    /// message are counted in [`stats`](Self::stats).
+    /// Handles a message that the [`Carrier`] of `from` sent. `from` must be the id authenticated by the
+    /// session, and must belong to a node, not to a client. Never blocks. Invalid messages are counted in
+    /// [`stats`](Self::stats).
     pub fn received(&self, from: NodeId, message: Bytes) {
         self.node.membership.received(from, message);
     }
 
-    /// Reports that bytes of any kind have arrived from a peer, at this time or later. The peer then counts
-    /// as alive for at least [`Config::silence_min`] from that time, even if its gossip is held up. This
-    /// does not undo [`bury`](Self::bury).
+    /// Reports that any data arrived from a peer at `at` or later. The peer then counts as alive for at least
+    /// [`Config::silence_min`] from that time, even if its gossip is delayed. This does not undo
+    /// [`bury`](Self::bury).
     pub fn heard(&self, peer: NodeId, at: Instant) {
         self.node.membership.heard(peer, at);
     }
@@ -236,42 +236,41 @@ impl GopherMap {
         self.node.membership.greet(peer);
     }
 
-    /// Reports that a session with a peer was lost, by this node or by another one that told of it.
-    /// This alone does not make the peer dead, since only the network path may be broken. The peer
-    /// counts as dead here if no other node hears it either for [`Config::silence_min`], and a little
-    /// longer in a mesh of more than 64 nodes. It counts as alive again when it is heard or
-    /// [greeted](Self::greet).
+    /// Marks a peer as suspected, because this node or another one lost its session with the peer. This alone
+    /// does not declare the peer dead, since only the network path may be broken. It is declared dead here if
+    /// no node hears from it for [`Config::silence_min`] (slightly longer in a mesh of more than 64 nodes).
+    /// It becomes alive again when it is heard from or [greeted](Self::greet).
     pub fn suspect(&self, peer: NodeId) {
         self.node.suspicions.fetch_add(1, Relaxed);
         self.node.membership.suspect(peer);
     }
 
-    /// Reports that the session with a peer has ended in order, because neither node needs it. The
-    /// peer stays alive as long as any node hears it.
+    /// Reports that an idle session with a peer was closed gracefully. The peer stays alive as long as any
+    /// node hears from it.
     pub fn part(&self, peer: NodeId) {
         self.node.membership.part(peer);
     }
 
-    /// Reports that the process of a peer has ended, and that this is certain: for example, the system
-    /// says that nobody listens on the peer's socket any more. The peer counts as dead here at once. It
-    /// counts as alive again when it is [greeted](Self::greet) or speaks itself.
+    /// Declares a peer dead on this node immediately. Call it only if the peer's process has certainly
+    /// exited, for example because the OS reports that its socket has no listener. The peer becomes alive
+    /// again when it is [greeted](Self::greet) or sends a message directly.
     pub fn bury(&self, peer: NodeId) {
         self.node.membership.bury(peer);
     }
 
-    /// Resolves when gossip has ended, with the reason. Gossip by [pulses](Protocol::Pulse) runs
-    /// only while somebody awaits this future. Afterwards, call [`restart`](Self::restart): at once
-    /// after [`GossipStopped::Superseded`], with backoff after [`GossipStopped::Broken`], and never
-    /// after [`GossipStopped::InOrder`].
+    /// Waits until gossip stops, and returns the reason. Gossip by [pulses](Protocol::Pulse) runs only while
+    /// this future is polled. Afterwards, call [`restart`](Self::restart): at once after
+    /// [`GossipStopped::Superseded`], with backoff after [`GossipStopped::Broken`], and never after
+    /// [`GossipStopped::InOrder`].
     ///
     /// # Cancel safety
-    /// Cancelling loses nothing: the next call still reports an end that was missed.
+    /// This method is cancel safe: the next call still reports a stop that was missed.
     pub async fn stopped(&self) -> GossipStopped {
         self.node.membership.stopped().await
     }
 
-    /// Restarts gossip, whether the current run has ended or not. The record and the directory stay
-    /// the same. The new generation is higher than all that were seen of this node.
+    /// Restarts gossip, whether or not it has stopped. The record and the directory are preserved. The new
+    /// generation is higher than any seen for this node.
     ///
     /// # Errors
     /// [`StartError::Left`] after [`leave`](Self::leave).
@@ -299,14 +298,13 @@ impl GopherMap {
         Ok(())
     }
 
-    /// Leaves the mesh. Announces [`NodeState::Gone`], which peers with a session learn at once,
-    /// keeps gossiping for two intervals so that the others learn it too, and then ends gossip.
-    /// With chitchat and up to 64 other nodes, it ends as soon as all of them
-    /// have shown that they know. A second call does nothing.
+    /// Leaves the mesh gracefully. Announces [`NodeState::Gone`] to connected peers immediately, gossips for
+    /// two more intervals to reach the remaining nodes, and then stops gossip. With chitchat and up to 64
+    /// other nodes, it stops as soon as all of them have acknowledged the announcement. A second call does
+    /// nothing.
     ///
     /// # Cancel safety
-    /// If cancelled, the announcement stays valid and gossip may still run. Calling it again ends
-    /// gossip.
+    /// If cancelled, the announcement stays valid and gossip may still run. Calling it again stops gossip.
     pub async fn leave(&self) {
         // Announcing cannot fail here except after an earlier `leave`: a record without services is
         // never too large.
@@ -322,7 +320,7 @@ impl GopherMap {
         self.node.membership.stop().await;
     }
 
-    /// What gossip has done since the node started.
+    /// Returns the gossip counters since the node started.
     #[must_use]
     pub fn stats(&self) -> GossipStats {
         let suspicions = self.node.suspicions.load(Relaxed);

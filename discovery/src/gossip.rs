@@ -57,19 +57,19 @@ use crate::{
     tally::Tally,
 };
 
-/// How many peers get a new record directly. The others learn it from them within a few intervals.
+/// Maximum peers to which a new record is pushed directly. Gossip reaches the rest within a few intervals.
 const PUSH_PEERS_MAX: usize = 64;
 
 /// How often to check whether all peers have our newest record.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Gossip by chitchat.
+/// The chitchat-based membership protocol.
 pub(crate) struct Gossip {
     shared: Arc<Shared>,
     run: Mutex<Option<Run>>,
 }
 
-/// The state that outlives a run, and that the driver shares with the handle.
+/// State that survives gossip restarts, shared by the driver and the handle.
 struct Shared {
     config: Config,
     own: NodeId,
@@ -81,7 +81,7 @@ struct Shared {
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
     suspicions: Mutex<Suspicions>,
-    /// When bytes of each peer last arrived, for as long as that keeps the peer alive.
+    /// When data last arrived from each peer. An entry is kept only while it keeps the peer alive.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     pace: Mutex<Pace>,
     news: Mutex<News>,
@@ -97,7 +97,7 @@ struct Run {
     inbox: mpsc::Sender<Received>,
 }
 
-/// A message that has passed the filter, and waits for chitchat.
+/// A filtered message that is queued for chitchat.
 struct Received {
     from: NodeId,
     message: ChitchatMessage,
@@ -151,8 +151,7 @@ impl Membership for Gossip {
         let spawned = spawn_chitchat(chitchat_config(&self.shared, generation), Vec::new(), &socket).await;
         let handle = spawned.expect("chitchat fails to start only where its socket fails to open");
         let driver = Driver::new(Arc::clone(&self.shared), generation, messages, handle.chitchat()).await;
-        // chitchat's task can be gone already only if the whole tokio runtime is. Callers of
-        // `stopped` learn that.
+        // chitchat's task can only be gone if the tokio runtime has shut down. `stopped` reports that case.
         let _gone = attach.send(driver);
         let former = self.run.lock().replace(Run { generation, handle, inbox });
         if let Some(former) = former {
@@ -170,14 +169,14 @@ impl Membership for Gossip {
 
     async fn acknowledged(&self) {
         let peers = self.shared.reached_peers();
-        // With more peers than got the record directly, asking costs more than waiting. If this
-        // node knows others but hears none, it has probably paused itself.
+        // If the record was not pushed to all peers, polling them costs more than waiting. If this node has
+        // known peers but none appears alive, it was probably paused itself.
         if peers.len() > PUSH_PEERS_MAX || (peers.is_empty() && self.shared.knows_others()) {
             return std::future::pending().await;
         }
         let mut ask_at = Instant::now() + CHECK_INTERVAL;
         loop {
-            // Nodes that have left or died in the meantime need not know.
+            // Nodes that have since left or died do not need the record.
             let behind = self.shared.peers_without_newest(&self.shared.known_peers() & &peers);
             if behind.is_empty() {
                 return;
@@ -186,8 +185,7 @@ impl Membership for Gossip {
                 ask_at += self.shared.config.interval;
                 behind.into_iter().for_each(|peer| self.start_exchange(peer));
             }
-            // Wait before asking: a question would replace the pushed record if that still waits to
-            // be sent.
+            // Wait before polling, because a request would replace the pushed record if it is still queued.
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -226,8 +224,8 @@ impl Membership for Gossip {
             }
             Err(_) => self.shared.reject(from, Rejection::Malformed),
         }
-        // Wake the driver: the message may have revealed a newer run of this node, or a node
-        // without a place.
+        // Wake the driver: the message may have revealed a newer generation of this node, or a node that
+        // needs a slot.
         self.shared.wake_driver.notify_one();
     }
 
@@ -314,12 +312,12 @@ impl Membership for Gossip {
     }
 }
 
-/// Ends a run. It does not matter whether it had failed before.
+/// Stops a run, whether or not it has already failed.
 async fn shut_down(run: Run) {
     let _outcome = run.handle.shutdown().await;
 }
 
-/// Our record, as an answer without a question.
+/// Encodes our record as an unsolicited response.
 fn push_message(own: &Sealed) -> Vec<u8> {
     Message::Ack { delta: vec![news::delta_of(&own.record, &own.text)] }.encode()
 }
@@ -331,13 +329,13 @@ fn chitchat_config(shared: &Shared, generation: u64) -> ChitchatConfig {
         cluster_id: shared.mesh.clone(),
         gossip_interval: config.interval,
         listen_addr: address_of(shared.own),
-        // chitchat takes its seeds only at the start. Ours change, so they are greeted instead.
+        // chitchat accepts seeds only at startup. Our seeds change, so we greet them instead.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: config.phi_threshold,
             sampling_window_size: config.window,
             max_interval: config.gap_max,
-            // With chitchat's default of 5 s, the death of a young node would be noticed far too
+            // With chitchat's default of 5 s, the failure of a newly joined node would be detected far too
             // late.
             initial_interval: config.interval,
             dead_node_grace_period: config.dead_grace,
@@ -377,7 +375,7 @@ impl Shared {
         self.known_peers().into_iter().filter(|peer| self.carrier.reaches(*peer)).collect()
     }
 
-    /// Passes new records on, if that is due, in a mesh in which the peers do not reach each other.
+    /// Forwards new records when they are due, for partially connected meshes.
     fn pass_news_on(&self) {
         let now = Instant::now();
         let relay = self.news.lock().take(&self.filter.lock(), now);
@@ -393,13 +391,13 @@ impl Shared {
         }
     }
 
-    /// The shortest silence that can count as death. A large mesh hears each node more rarely, and waits
-    /// for this many of its longer `pauses` between two exchanges.
+    /// The minimum silence before a node is declared dead. Heartbeats are rarer in a large mesh, so the limit
+    /// grows with `pauses`, a number of its longer delays between exchanges.
     fn silence_min(&self, pauses: u32) -> Duration {
         self.config.silence_min + self.slowdown() * pauses
     }
 
-    /// How long after its end chitchat may take a node for alive.
+    /// How long chitchat may consider a stopped node alive.
     fn lateness_max(&self) -> Duration {
         self.config.lateness_max() + self.slowdown() * TRUSTED_PAUSES
     }
@@ -415,13 +413,13 @@ impl Shared {
         self.pace.lock().may_begin(peer, nodes, Instant::now())
     }
 
-    /// Whether this node knows of others that have not left, alive or dead.
+    /// Whether any other node is known that has not left, alive or dead.
     fn knows_others(&self) -> bool {
         let snapshot = self.directory.snapshot();
         self.filter.lock().ids().any(|id| !snapshot.has_left(id))
     }
 
-    /// The peers that have not yet shown that they have our newest record.
+    /// The peers that have not yet acknowledged our newest record.
     fn peers_without_newest(&self, peers: BTreeSet<NodeId>) -> Vec<NodeId> {
         let newest = self.announcement.lock().as_ref().map_or(0, |own| own.record.version);
         let filter = self.filter.lock();

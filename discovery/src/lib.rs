@@ -1,9 +1,9 @@
-//! Finds out which nodes of a mesh are alive and what they offer.
+//! Membership and service discovery: tracks which nodes of a mesh are alive and which services they offer.
 //!
-//! Every node announces one signed [record](NodeRecord) about itself. Gossip spreads the records,
-//! and every node holds all of them in a [`Directory`]. A [`GopherMap`] is the part of one node in
-//! this. It opens no port and no session: gossip travels over the sessions of the runtime, through
-//! a small interface, the [`Carrier`].
+//! Every node announces one signed [record](NodeRecord) about itself. Gossip spreads the records, and every
+//! node holds all of them in a [`Directory`]. A [`GopherMap`] is one node's handle to this protocol. It opens
+//! no port and no session: gossip travels over the sessions of the runtime, through a small interface, the
+//! [`Carrier`].
 //!
 //! ```text
 //!   announce, greet, received           snapshot, watch
@@ -15,25 +15,23 @@
 //!         Carrier: bytes to a node id
 //! ```
 //!
-//! This crate knows no sessions, calls or actors. It dials nobody and elects no leader. It promises
-//! what gossip can promise: the views of two nodes may differ for a moment, and agree when nothing
-//! changes.
+//! This crate has no notion of sessions, calls or actors. It never dials, and elects no leader. The directory
+//! is eventually consistent: the views of two nodes may differ briefly, and converge once changes stop.
 //!
 //! # Which information is trusted
-//! A record is trusted because its owner signed it, and the owner because the authority of the mesh
-//! certified its key. Signs of life are not signed, so any member can report them. A lying member
-//! can therefore keep a dead node in view for as long as it lies. It can neither change what a node
-//! offers, nor remove a living node, nor stop the gossip of others. Such attempts are rejected and
-//! counted ([`Rejection`]).
+//! A record is trusted because its owner signed it, and the mesh's CA certified the owner's key. Heartbeats
+//! are not signed, so any member can report them. A malicious member can therefore make a dead node appear
+//! alive for as long as it keeps lying. It cannot change a node's services, remove a live node, or stop other
+//! nodes' gossip. Such attempts are rejected and counted ([`Rejection`]).
 //!
 //! # Modules, in reading order
 //! - `record`: what a node announces, and its signed form
-//! - `directory`: snapshots, watches, and the pure reducer that makes them
+//! - `directory`: snapshots, watches, and the pure reducer that builds them
 //! - `config`, `stats`, `tally`, `now`: the limits, the counters, and both clocks
 //! - `carrier`: the interface to the sessions of the runtime
 //! - `membership`: the interface to a membership protocol
-//! - `neighbours`, `buried`: with whom a node stays in touch in a large mesh, and who has certainly
-//!   ended
+//! - `neighbours`, `suspicions`: the peers that a node stays connected to in a large mesh, and the nodes that
+//!   are suspected or known to be dead
 //! - `gossip`: chitchat behind that interface, its driver, its wire format and the filter in front
 //!   of it
 //! - `pulse`: our own protocol behind that interface, which is much cheaper for large meshes

@@ -12,13 +12,12 @@ use tokio::time::Instant;
 
 use crate::{GossipStats, NodeRecord, record::Sealed};
 
-/// What a protocol reports to the [directory](crate::Directory).
+/// An event that a protocol reports to the [directory](crate::Directory).
 #[derive(Debug)]
 pub(crate) enum Event {
     /// Records that were received and verified. They may be old or repeated.
     Records(Vec<Arc<NodeRecord>>),
-    /// The complete set of nodes that show signs of life. It does not matter whether it contains
-    /// this node.
+    /// The complete set of live nodes. It may or may not contain this node.
     Alive(BTreeSet<NodeId>),
     /// Nodes that the protocol has forgotten.
     Forgotten(Vec<NodeId>),
@@ -26,7 +25,7 @@ pub(crate) enum Event {
     Revoked(Vec<NodeId>),
 }
 
-/// Why gossip stopped.
+/// The reason that gossip stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GossipStopped {
@@ -37,52 +36,52 @@ pub enum GossipStopped {
     /// is safe.
     #[error("the gossip loop failed")]
     Broken,
-    /// The mesh knows a run of this node with a higher number, because the clock went back. A
-    /// restart takes a number above that one, and needs no delay.
+    /// Another node reported a higher generation of this node, because the clock went back. A restart picks a
+    /// generation above it, and needs no backoff.
     #[error("the mesh knows a newer run of this node ({generation})")]
     Superseded {
-        /// The number of the newer run.
+        /// The reported generation.
         generation: u64,
     },
 }
 
-/// A membership protocol: it finds out which nodes are alive, and spreads their records.
+/// A membership protocol, which detects which nodes are alive and spreads their records.
 ///
 /// It lives as long as its node. Its gossip may stop and start again, each time with a higher
 /// generation.
 #[async_trait]
 pub(crate) trait Membership: Send + Sync + 'static {
-    /// Starts gossip with our own record, and ends the previous run.
+    /// Starts gossip with our own record, and stops the previous run.
     async fn start(&self, own: Sealed);
 
     /// Replaces our own record, and sends it to the living peers.
     fn announce(&self, own: Sealed);
 
-    /// Resolves once all living peers have shown that they have our newest record. This may never
-    /// happen, so callers use a timeout.
+    /// Resolves once all live peers have acknowledged our newest record. This may never happen, so callers
+    /// use a timeout.
     async fn acknowledged(&self);
 
-    /// Handles a message from a peer, whose id its session proves. Never blocks: messages are
-    /// dropped when the queue is full.
+    /// Handles a message from an authenticated peer. Never blocks: messages are dropped when the queue is
+    /// full.
     fn received(&self, from: NodeId, message: Bytes);
 
-    /// Takes a sign of life other than gossip: bytes of the peer have arrived at this time or later.
+    /// Records evidence of liveness other than gossip: data arrived from the peer at `at` or later.
     fn heard(&self, peer: NodeId, at: Instant);
 
     /// Starts gossip with a peer at once, because a session with it is open.
     fn greet(&self, peer: NodeId);
 
-    /// Reports that a session with a peer was lost, here or at another node. The peer counts as dead
-    /// unless others hear it.
+    /// Reports that this node or another one lost its session with a peer. The peer is declared dead unless
+    /// other nodes hear from it.
     fn suspect(&self, peer: NodeId);
 
-    /// Reports that the session with a peer has ended because neither node needs it.
+    /// Reports that an idle session with a peer was closed.
     fn part(&self, peer: NodeId);
 
-    /// Reports that a peer has certainly ended. It counts as dead until it speaks itself again.
+    /// Reports that a peer's process has exited. The peer counts as dead until it sends a message directly.
     fn bury(&self, peer: NodeId);
 
-    /// Replaces this node's credentials, by which peers are checked.
+    /// Replaces this node's credentials, which are used to verify peers.
     fn renew(&self, credentials: Credentials);
 
     /// Checks the known records again, after certificates were revoked.
@@ -91,10 +90,10 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// The newest generation of this node that the mesh remembers from earlier runs; 0 if none.
     fn newest_generation(&self) -> u64;
 
-    /// Resolves when the current run of gossip has ended.
+    /// Resolves when the current run of gossip has stopped.
     async fn stopped(&self) -> GossipStopped;
 
-    /// Ends gossip.
+    /// Stops gossip.
     async fn stop(&self);
 
     /// The counters.

@@ -1,16 +1,16 @@
-//! With whom a node stays in touch where the mesh is too large for a session with each node.
+//! Selects the peers that a node stays connected to when the mesh is too large to connect every pair.
 
 use qmesh_transport::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The seed of the hash that determines a node's place on the second ring.
+/// The seed of the hash that determines a node's position on the second ring.
 const RING_SEED: u64 = 2;
 
-/// The neighbours of `own` among `nodes`: the next node on either side, on two rings. The first ring
-/// is ordered by ids, the second one by hashes of the ids. So a node has up to four neighbours, all
-/// nodes are connected through them, and a message reaches the farthest node over a few others.
+/// Returns the neighbours of `own` among `nodes`: the next node on either side, on two rings. The first ring
+/// is ordered by ids, the second one by hashes of the ids. So a node has up to four neighbours, all nodes are
+/// connected through them, and a message reaches the farthest node in a few hops.
 ///
-/// Nodes that know the same nodes agree on who is a neighbour of whom.
+/// The relation is symmetric between nodes that have the same membership view.
 pub fn neighbours(own: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let hashed = |id: NodeId| (xxh3_64_with_seed(id.as_bytes(), RING_SEED), id);
     let (mut by_id, mut by_hash) = (Ring::around(own), Ring::around(hashed(own)));
@@ -28,7 +28,7 @@ pub fn neighbours(own: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Vec<N
     neighbours
 }
 
-/// What a node has to know of a ring to find who is beside it.
+/// The state needed to find a node's two neighbours on one ring.
 struct Ring<P> {
     own: P,
     next: Option<P>,
@@ -53,7 +53,7 @@ impl<P: Ord + Copy> Ring<P> {
         }
     }
 
-    /// The next place and the one before, around the end of the ring where necessary.
+    /// The next and the previous position, wrapping around the ring.
     fn beside(&self) -> [Option<P>; 2] {
         [self.next.or(self.first), self.previous.or(self.last)]
     }

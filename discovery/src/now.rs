@@ -3,8 +3,7 @@
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
-/// The time at which something is checked: certificates by the wall clock, silence by the monotonic
-/// clock.
+/// A reading of the wall clock, for certificates, and of the monotonic clock, for failure detection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub(crate) wall: UnixTime,

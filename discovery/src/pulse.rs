@@ -1,5 +1,5 @@
-//! Our own membership protocol behind the [`Membership`] interface. Each node learns through a few
-//! neighbours when every other node was last heard.
+//! qmesh's own [`Membership`] protocol. Each node learns from a few neighbours when every other node was last
+//! heard from.
 //!
 //! ```text
 //!   pulse     how long ago each living node was heard      three per interval, each to one peer
@@ -7,27 +7,25 @@
 //!   records   those you lack, and the ids of those I lack  answers a detail; new records go out at once
 //! ```
 //!
-//! **Signs of life.** A node that receives a message knows that its sender is alive. It passes on
-//! how long ago it heard each node, and the receivers take over every later sign of life. A node
-//! therefore stays alive as long as anyone hears it. A silent node dies in all directories at about
-//! the same time, because all of them count from its last message and not from when they learnt of
-//! it.
+//! **Liveness.** Any message proves that its sender is alive. Each node gossips the *age* of every node,
+//! which is the time since it was last heard from, and receivers keep the most recent value. A node therefore
+//! stays alive as long as any node hears from it. All directories declare a silent node dead at about the
+//! same time, because they measure from its last message rather than from when the report arrived.
 //!
-//! Ages are sorted by node id, but the ids themselves are not sent. They have a meaning only between two nodes
-//! that know the same nodes. Nodes are therefore grouped into buckets by their ids, and each bucket
-//! carries a hash of its members. A node that hears another one after a long silence informs its
-//! neighbours at once, since others may be about to report that node dead.
+//! Ages are sorted by node id, but the ids are not sent, so ages are only meaningful between nodes with the
+//! same membership view. Nodes are therefore grouped into buckets by id, and each bucket carries a hash of
+//! its members. When a node hears from a long-silent node, it notifies its neighbours immediately, since
+//! other nodes may be about to declare that node dead.
 //!
-//! **Records** are passed from neighbour to neighbour as soon as they are new. The hashes in the
-//! pulses reveal a record that was missed, so a pulse costs the same however much the records
-//! contain.
+//! **Records** are forwarded from neighbour to neighbour as soon as they arrive. The hashes in a pulse reveal
+//! missed records, so the size of a pulse is independent of the size of the records.
 //!
-//! **Trust.** Records are signed, ages are not: a lying member can keep a dead node in view while
-//! it lies. It cannot make a living node look dead, since the latest sign of life counts. Every
-//! node has up to four neighbours, so it stays heard when one of them passes nothing on.
+//! **Trust.** Records are signed, but ages are not, so a malicious member can make a dead node appear alive
+//! while it keeps lying. It cannot make a live node appear dead, since the most recent report wins. Every
+//! node has up to four neighbours, so it is still heard if one of them forwards nothing.
 //!
-//! The protocol has no task of its own and draws no random numbers. [`stopped`](Membership::stopped)
-//! runs the rounds and returns when the protocol has ended; the supervisor of the node awaits it.
+//! The protocol has no task of its own and draws no random numbers. [`stopped`](Membership::stopped) runs the
+//! rounds and returns when the protocol has stopped; the node's supervisor awaits it.
 
 mod answer_limit;
 #[cfg(any(test, feature = "__fuzzing"))]
@@ -53,7 +51,7 @@ use crate::{
     record::Sealed, tally::Tally,
 };
 
-/// Gossip by pulses.
+/// The pulse-based membership protocol.
 pub(crate) struct Pulses {
     carrier: Arc<dyn Carrier>,
     directory: Directory,
@@ -74,7 +72,7 @@ impl Pulses {
         Self { carrier, directory, machine, wake_loop: Notify::new(), tally: Tally::default() }
     }
 
-    /// Runs an action on the machine and carries out the result. Returns what was rejected.
+    /// Runs an action on the machine and applies the result. Returns the rejections.
     fn act(&self, act: impl FnOnce(&mut Machine) -> Outcome) -> Vec<Rejection> {
         let mut machine = self.machine.lock();
         let Outcome { messages, events, rejected } = act(&mut machine);
@@ -113,8 +111,8 @@ impl Membership for Pulses {
         self.act_by_itself(|machine| machine.announce(own, Instant::now()));
     }
 
-    /// Pulses contain only hashes over many records, so no peer shows which version of our record
-    /// it has.
+    /// Pulses contain only hashes over many records, so we cannot tell which version of our record a peer
+    /// has.
     async fn acknowledged(&self) {
         std::future::pending().await
     }

@@ -11,11 +11,11 @@ use qmesh_transport::{Address, NodeId};
 pub use self::sealed::RecordTooLarge;
 pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open};
 
-/// The largest sealed record, in bytes, including the signature and the certificate chain.
+/// Maximum size of a signed record in bytes, including the signature and the certificate chain.
 ///
 /// chitchat silently stops all updates of a node if one value does not fit into a message. Records are
-/// therefore checked when they are made. The limit leaves room for 40 to 60 services. `announce` fails for a
-/// larger record.
+/// therefore checked when they are created. The limit leaves room for 40 to 60 services. `announce` fails for
+/// a larger record.
 pub const RECORD_BYTES_MAX: usize = 4096;
 
 /// The state that a node reports about itself.
@@ -25,7 +25,7 @@ pub enum NodeState {
     Starting,
     /// The node serves calls.
     Ready,
-    /// The node completes its running work and accepts no new work.
+    /// The node is finishing work in flight and accepts no new work.
     Draining,
     /// The node has left the mesh. Only a newer incarnation can follow.
     Gone,
@@ -36,16 +36,16 @@ pub enum NodeState {
 pub struct ServiceRecord {
     /// The name of the contract, such as `chat.Chat`.
     pub name: String,
-    /// The version, for people.
+    /// The human-readable version.
     pub version: String,
-    /// The weight of this endpoint among the endpoints of the same service. An endpoint of weight 0
-    /// gets no share.
+    /// The weight of this endpoint among the endpoints of the same service. An endpoint of weight 0 gets no
+    /// share of the calls.
     pub weight: u32,
     /// A fingerprint of the methods of the contract.
     pub fingerprint: u64,
 }
 
-/// What a node announces: the part of its record that it can choose.
+/// The part of a node's record that the node chooses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The state of the node.
@@ -58,8 +58,8 @@ pub struct Announcement {
     pub services: Vec<ServiceRecord>,
 }
 
-/// The decoded and verified record of a node. The key that the node's id derives from has signed
-/// it, and its certificate belongs to this mesh.
+/// A node's decoded and verified record. It was signed by the key from which the node's id derives, and its
+/// certificate belongs to this mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
     /// The mesh, from the certificate.
@@ -68,17 +68,17 @@ pub struct NodeRecord {
     pub id: NodeId,
     /// The name of the node, from the certificate.
     pub name: String,
-    /// Grows each time the process of the node starts. Sessions with an older incarnation end.
+    /// Increases each time the node's process starts. Sessions with an older incarnation are closed.
     pub incarnation: u64,
-    /// Grows each time the gossip of the node starts, so at least as often as `incarnation`.
-    /// Records are ordered by this first.
+    /// Increases each time the node's gossip starts, so at least as often as `incarnation`. Records are
+    /// ordered by generation first.
     pub generation: u64,
-    /// Grows with each announcement. Orders the records of one generation.
+    /// Increases with each announcement. Orders the records of one generation.
     pub version: u64,
     /// The state of the node.
     pub state: NodeState,
-    /// The addresses at which to dial the node from here, best first. A Unix socket of another host is
-    /// not among them.
+    /// The addresses at which to dial the node from here, best first. Unix sockets on other hosts are
+    /// excluded.
     pub addresses: Vec<Address>,
     /// The placement label of the node.
     pub zone: Option<String>,

@@ -1,7 +1,7 @@
 //! Sources of seeds: the addresses of nodes to dial before gossip knows any.
 //!
-//! A source gives addresses, not ids; a handshake reveals the id. Sources are asked again for as
-//! long as the node runs, so that a mesh that was split can reunite.
+//! A source returns addresses, not ids; the handshake reveals the id. Sources are polled for as long as the
+//! node runs, so that a partitioned mesh can heal.
 
 #[cfg(feature = "dns")]
 mod dns;
@@ -30,25 +30,25 @@ pub enum SeedSource {
     Addresses(Vec<Address>),
     /// All A and AAAA records of a host name. The name is looked up again each time.
     ///
-    /// Without the feature `dns`, the system's resolver looks the name up: `server` must be `None`, and
-    /// a name without addresses is an error.
+    /// Without the feature `dns`, the system's resolver is used: `server` must be `None`, and a name without
+    /// addresses is an error.
     Dns {
         /// The host name. Search domains are not applied to a name that ends in a dot.
         host: String,
         /// The port of all nodes behind the name.
         port: u16,
-        /// The DNS server to ask, over UDP. Without one, the configuration of the system is used.
+        /// The DNS server to query, over UDP. Defaults to the system's configuration.
         server: Option<SocketAddr>,
     },
     /// The nodes that announce themselves in the local network. Needs the feature `mdns`.
     #[cfg(feature = "mdns")]
     Mdns(Mdns),
-    /// The nodes of this host: `<data directory>/nodes/<name>/address`, one URL per line. And the
-    /// nodes that the host asked when it joined the mesh: `<data directory>/seeds`.
+    /// The nodes on this host (`<data directory>/nodes/<name>/address`, one URL per line), and the nodes that
+    /// the host contacted when it joined the mesh (`<data directory>/seeds`).
     Files(PathBuf),
 }
 
-/// Why a source gave no addresses. Asking again later is safe.
+/// An error resolving a seed source. It is safe to retry later.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SeedError {
@@ -74,14 +74,14 @@ pub enum SeedError {
 }
 
 impl SeedSource {
-    /// Returns the addresses that the source knows now, sorted and without duplicates. This node's
-    /// own address may be among them.
+    /// Returns the source's current addresses, sorted and without duplicates. This node's own address may be
+    /// among them.
     ///
     /// # Errors
-    /// [`SeedError`]. A source that works but knows no node returns an empty list.
+    /// [`SeedError`]. A source that works but has no nodes returns an empty list.
     ///
     /// # Cancel safety
-    /// Cancelling loses nothing.
+    /// This method is cancel safe.
     pub async fn resolve(&self) -> Result<Vec<Address>, SeedError> {
         let mut addresses = match self {
             Self::Addresses(addresses) => addresses.clone(),
@@ -95,12 +95,11 @@ impl SeedSource {
         Ok(addresses)
     }
 
-    /// Whether the source exists. This is false only for a host name that DNS reports as unknown,
-    /// not for a name without addresses. All other sources exist, and without the feature `dns` every
-    /// name does.
+    /// Returns whether the source exists. This is false only for a host name that DNS reports as unknown, not
+    /// for a name without addresses. All other sources exist, and without the feature `dns` every name does.
     ///
     /// # Cancel safety
-    /// Cancelling loses nothing.
+    /// This method is cancel safe.
     pub async fn is_known(&self) -> bool {
         match self {
             Self::Dns { host, server, .. } => dns::exists(host, *server).await,

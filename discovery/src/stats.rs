@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-/// What gossip has done since the node started. Counters only grow; the fields about the digest do
-/// not count.
+/// Gossip statistics since the node started. All counters are monotonic; the digest fields and `heard_ago`
+/// are gauges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GossipStats {
@@ -15,20 +15,20 @@ pub struct GossipStats {
     pub messages_in: u64,
     /// Bytes received.
     pub bytes_in: u64,
-    /// How long ago the last message was received; none if there was none.
+    /// The time since the last message was received; `None` if there was none.
     pub heard_ago: Option<Duration>,
     /// Messages dropped because the gossip loop was busy.
     pub inbox_full: u64,
-    /// What was rejected, by reason. Reasons that never occurred are absent.
+    /// Rejections by reason. Reasons that never occurred are absent.
     pub rejected: BTreeMap<Rejection, u64>,
     /// Nodes that others reported before any proof of their existence. This is common for a moment
     /// when a node joins.
     pub unproven: u64,
     /// How often our own heartbeat had to be raised above a higher one that others reported for us.
     pub heartbeats_overtaken: u64,
-    /// How often a lost session, of this node or of another one that told of it, made a node suspect.
+    /// How often a node became suspected because this node or another one lost a session with it.
     pub suspicions: u64,
-    /// How many nodes gossip remembers, former runs included. Limited by
+    /// The number of nodes that gossip tracks, including earlier generations. Limited by
     /// [`Config::nodes_max`](crate::Config::nodes_max).
     pub digest_nodes: usize,
     /// The size of our digest, which every message except the last one of an exchange contains.
@@ -36,14 +36,14 @@ pub struct GossipStats {
 }
 
 impl GossipStats {
-    /// How often something was rejected for `reason`.
+    /// Returns the number of rejections for `reason`.
     #[must_use]
     pub fn rejections(&self, reason: Rejection) -> u64 {
         self.rejected.get(&reason).copied().unwrap_or(0)
     }
 }
 
-/// Why a message, or a part of it, was rejected.
+/// The reason that a message, or a part of it, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Rejection {
@@ -57,7 +57,7 @@ pub enum Rejection {
     OtherMesh,
     /// The name of a node does not have the form that this mesh uses.
     Identity,
-    /// Another node reports news about this node that this node has not signed.
+    /// Another node sent an update about this node that this node did not sign.
     AboutUs,
     /// An entry is marked as deleted. Nodes of this mesh never delete entries.
     Tombstone,
@@ -73,7 +73,7 @@ pub enum Rejection {
     Unverified,
     /// The heartbeat is higher than a node of that age can have reached.
     Heartbeat,
-    /// The mesh has reached its limit of nodes, or one node has too many former runs.
+    /// The mesh has reached its limit of nodes, or one node has too many earlier generations.
     Full,
 }
 
@@ -99,7 +99,7 @@ impl Rejection {
 
 // === impl Rejection ===
 
-/// The texts are also the labels of a metric and the reasons in an event, so they must not change.
+/// These strings are also the labels of a metric and the reasons in an event, so they must not change.
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -1,8 +1,8 @@
-//! What sessions have shown of the ends of nodes, before gossip knows.
+//! Evidence of node failures that comes from sessions, before gossip detects them.
 //!
-//! A node with which a session was lost is *suspected*: a shorter silence counts as its death. A node
-//! whose process has certainly ended is *buried*: late signs of its life, which other nodes may still
-//! report, do not count. Both states end by themselves, in case they were a mistake.
+//! A node whose session was lost is *suspected*, and is declared dead after a shorter silence. A node whose
+//! process has certainly exited is *buried*: late heartbeats that other nodes still report for it are
+//! ignored. Both states expire, in case they were wrong.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,30 +18,31 @@ pub(crate) struct Suspicions {
 
 #[derive(Debug)]
 struct Grave {
-    /// The run that has ended. A later one is a new start.
+    /// The generation that exited. A later generation is unaffected.
     generation: u64,
     until: Instant,
 }
 
 impl Suspicions {
-    /// Suspects a node. `lasts` has to be long enough for gossip to find a dead node dead.
+    /// Marks a node as suspected. `lasts` must be long enough for gossip to detect a failure.
     pub(crate) fn suspect(&mut self, node: NodeId, now: Instant, lasts: Duration) {
         self.suspects.retain(|_, until| *until > now);
         self.suspects.insert(node, now + lasts);
     }
 
-    /// Buries a run of a node. `lasts` has to be long enough for gossip to find the node dead.
+    /// Marks one generation of a node as exited. `lasts` must be long enough for gossip to detect the
+    /// failure.
     pub(crate) fn bury(&mut self, node: NodeId, generation: u64, now: Instant, lasts: Duration) {
         self.graves.retain(|_, grave| grave.until > now);
         self.graves.insert(node, Grave { generation, until: now + lasts });
     }
 
-    /// Notes that a node has spoken itself, so that its burial was a mistake.
+    /// Records a message directly from the node, which proves that it has not exited.
     pub(crate) fn heard(&mut self, node: NodeId) {
         self.graves.remove(&node);
     }
 
-    /// Ends all doubts of a node, since a session with the node works.
+    /// Clears both states, because the node has a working session.
     pub(crate) fn clear(&mut self, node: NodeId) {
         self.suspects.remove(&node);
         self.heard(node);
@@ -51,7 +52,7 @@ impl Suspicions {
         self.suspects.get(&node).is_some_and(|until| *until > now)
     }
 
-    /// Whether this run of the node has ended.
+    /// Whether this generation of the node has exited.
     pub(crate) fn is_buried(&self, node: NodeId, generation: u64, now: Instant) -> bool {
         self.graves.get(&node).is_some_and(|grave| generation <= grave.generation && now < grave.until)
     }

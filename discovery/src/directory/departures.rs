@@ -1,4 +1,4 @@
-//! The runs of nodes that the directory has seen end. They are remembered for longer than their records.
+//! Departures of nodes, which are retained for longer than their records.
 
 use std::collections::VecDeque;
 
@@ -10,17 +10,18 @@ use crate::{NodeRecord, NodeState};
 /// then waits until its deadline.
 const DEPARTURES_MAX: usize = 1024;
 
-/// The end of a node's run: see [`Directory::last_departure`](crate::Directory::last_departure).
+/// A node leaving the mesh or being declared dead. See
+/// [`Directory::last_departure`](crate::Directory::last_departure).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Departure {
-    /// The incarnation of the run.
+    /// The incarnation that departed.
     pub incarnation: u64,
-    /// Whether the node left in order, or was revoked. Otherwise it fell silent, and may return.
+    /// Whether the node left gracefully or was revoked. Otherwise it was declared dead, and may return.
     pub has_left: bool,
 }
 
-/// The last departure of each node, the earliest first.
+/// The last departure of each node, oldest first.
 #[derive(Debug)]
 pub(super) struct Departures(VecDeque<(NodeId, Departure)>);
 
@@ -29,7 +30,7 @@ impl Departures {
         Self(VecDeque::new())
     }
 
-    /// Notes that the run of this record has ended.
+    /// Records the departure of this record's incarnation.
     pub(super) fn add(&mut self, record: &NodeRecord) {
         self.0.retain(|(id, _)| *id != record.id);
         if self.0.len() >= DEPARTURES_MAX {

@@ -10,11 +10,11 @@ use qmesh_transport::NodeId;
 use super::{Departure, Snapshot, departures::Departures};
 use crate::{NodeRecord, NodeState, membership::Event};
 
-/// The newest record of each node, and which nodes show signs of life.
+/// The newest record of each node, and the set of live nodes.
 ///
-/// The records of a node are ordered by generation, then version, so the directory never shows two
-/// runs of one node. A node is visible if any of its runs shows signs of life: the first record of
-/// a new run makes that run visible before its heartbeats do.
+/// A node's records are ordered by generation, then version, so the directory never shows two generations of
+/// one node. A node is visible if any of its generations is alive, so a new generation becomes visible with
+/// its first record, before its heartbeats arrive.
 pub(super) struct Reducer {
     own: NodeId,
     records: BTreeMap<NodeId, Arc<NodeRecord>>,
@@ -39,7 +39,7 @@ impl Reducer {
         }
     }
 
-    /// Makes the current snapshot.
+    /// Builds the current snapshot.
     pub(super) fn snapshot(&self, version: u64) -> Snapshot {
         let living = self.records.values().filter(|record| self.is_visible(record)).cloned();
         let gone = self.records.values().filter(|record| record.state == NodeState::Gone);
@@ -73,16 +73,16 @@ impl Reducer {
     }
 
     fn forget(&mut self, id: NodeId) -> bool {
-        // A node that shows signs of life is not forgotten, even if gossip has dropped it.
+        // Keep a live node even if gossip has dropped it.
         if id == self.own || self.alive.contains(&id) {
             return false;
         }
-        // The node was not visible any more. Only whether it left or died is forgotten with it.
+        // The node was already invisible. Removing it only loses whether it left or died.
         self.records.remove(&id);
         false
     }
 
-    /// Treats a node as one that has left, until it announces itself with a valid certificate.
+    /// Treats a node as having left, until it announces itself with a valid certificate.
     fn revoke(&mut self, id: NodeId) -> bool {
         let record = self.records.get(&id).filter(|_| id != self.own);
         let Some(record) = record else { return false };

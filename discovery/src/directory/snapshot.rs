@@ -9,7 +9,7 @@ use qmesh_transport::NodeId;
 
 use crate::{NodeRecord, NodeState};
 
-/// The nodes that were alive at one moment, and their services. Everything in it is sorted.
+/// The live nodes and their services at one point in time. All lists are sorted.
 #[derive(Debug, Default)]
 pub struct Snapshot {
     version: u64,
@@ -39,13 +39,15 @@ impl Snapshot {
         Self { version, nodes, services, gone }
     }
 
-    /// Grows with every change of the directory; 0 for the empty snapshot at the start.
+    /// Returns the version, which increases with every change of the directory. The initial, empty snapshot
+    /// has version 0.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// The living nodes by id, including this one. Nodes that left or fell silent are not included.
+    /// Returns the live nodes, including this one, sorted by id. Nodes that left or were declared dead are
+    /// excluded.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Arc<NodeRecord>> {
         self.nodes.values()
     }
@@ -56,8 +58,8 @@ impl Snapshot {
         self.nodes.get(&id)
     }
 
-    /// The nodes that are [ready](NodeState::Ready) and offer a service, by id; empty if there are
-    /// none.
+    /// Returns the nodes that are [ready](NodeState::Ready) and offer a service, sorted by id. The list may
+    /// be empty.
     #[must_use]
     pub fn endpoints(&self, service: &str) -> &[Arc<NodeRecord>] {
         self.services.get(service).map_or(&[], Vec::as_slice)

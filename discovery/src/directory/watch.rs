@@ -8,7 +8,7 @@ use crate::NodeRecord;
 /// One difference between two views of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node is alive that was not alive before.
+    /// A node joined the mesh, or returned to it.
     Joined(Arc<NodeRecord>),
     /// A node announced a change. A higher incarnation means that the node restarted in between.
     Updated {
@@ -17,15 +17,15 @@ pub enum Change {
         /// The new record.
         after: Arc<NodeRecord>,
     },
-    /// A node left the mesh. The record is the last one before it announced that.
+    /// A node left the mesh gracefully. Contains its last record before it announced leaving.
     Left(Arc<NodeRecord>),
-    /// A node fell silent. The record is its last one. The node may return, which is reported as
+    /// A node was declared dead. Contains its last record. If the node returns, that is reported as
     /// [`Joined`](Self::Joined).
     Died(Arc<NodeRecord>),
 }
 
 impl Change {
-    /// The record of the node: the new one, or the last one before the node was gone.
+    /// Returns the node's new record, or its last record if it left or died.
     #[must_use]
     pub const fn record(&self) -> &Arc<NodeRecord> {
         match self {
@@ -37,8 +37,8 @@ impl Change {
     }
 }
 
-/// Follows a [`Directory`]. A slow reader may miss intermediate states, but never the latest one. A
-/// watch holds one snapshot, however much has changed.
+/// A subscription to the changes of a [`Directory`]. A slow reader may miss intermediate states, but never
+/// the latest one. A watch holds one snapshot, regardless of how much has changed.
 pub struct Watch {
     directory: Directory,
     seen: Arc<Snapshot>,
@@ -53,7 +53,7 @@ impl Watch {
     /// differences: at most one change per node, sorted by id, and at least one change.
     ///
     /// # Cancel safety
-    /// Cancelling loses no change.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Vec<Change> {
         loop {
             let newest = self.directory.newer_than(self.seen.version()).await;

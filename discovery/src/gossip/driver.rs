@@ -30,17 +30,17 @@ use super::{
 };
 use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
 
-/// How many intervals pass between two checks of what chitchat has forgotten.
+/// The number of intervals between checks for nodes that chitchat has dropped.
 const CLEANING_INTERVALS: u32 = 5;
 
-/// In this many pauses between two exchanges, a node hears of almost every living one. That is enough for a
-/// node with which a session was lost.
+/// The silence allowed for a suspected node, in delays between exchanges. Almost every live node is heard
+/// from within this time.
 const SUSPECT_PAUSES: u32 = 5;
-/// For other nodes, a mistake has to be rare among all pairs of a large mesh, although signs of life come
-/// over several neighbours.
+/// The silence allowed for other nodes, in delays between exchanges. False positives must be rare across all
+/// pairs of a large mesh, even though heartbeats travel several hops.
 pub(super) const TRUSTED_PAUSES: u32 = 30;
 
-/// The work between two steps of chitchat.
+/// Performs our work between chitchat's steps.
 pub(super) struct Driver {
     shared: Arc<Shared>,
     generation: u64,
@@ -51,15 +51,15 @@ pub(super) struct Driver {
     given_version: u64,
     /// The living nodes that were last reported to the directory.
     alive: BTreeSet<NodeId>,
-    /// Until this time, the run has not listened for long enough to report a silent node as dead.
+    /// The end of the startup grace period, during which no silent node is declared dead.
     young_until: Instant,
-    /// When the driver ran last. chitchat lets it run in each interval.
+    /// When the driver last ran. chitchat polls it in every interval.
     ran_at: Instant,
     /// The latest time for the next check of which nodes are alive.
     check_at: Instant,
-    /// When the filter next forgets what chitchat has forgotten.
+    /// When the filter next drops the nodes that chitchat has dropped.
     clean_at: Instant,
-    /// The earliest time to make room for new nodes again.
+    /// The earliest time for the next eviction.
     room_at: Instant,
 }
 
@@ -89,8 +89,7 @@ impl Driver {
         }
     }
 
-    /// Waits for the next message for chitchat. Meanwhile, it does everything else that belongs
-    /// into chitchat's task.
+    /// Waits for the next message for chitchat, while doing all other work that must run in chitchat's task.
     ///
     /// # Cancel safety
     /// chitchat cancels this at each of its ticks. The next call continues the work.
@@ -117,9 +116,9 @@ impl Driver {
         }
     }
 
-    /// A node that stood still has heard nobody, which says nothing of the others. So it listens for as
-    /// long as it was late before it reports a death, at most as long as after its start. In a large mesh
-    /// it also gossips faster, and waits for a few more exchanges.
+    /// Compensates for a pause of this node, during which the silence of other nodes means nothing. No node
+    /// is declared dead for as long as the pause lasted, capped at the startup grace period. In a large mesh,
+    /// the node also gossips faster and waits for a few more exchanges.
     fn allow_for_own_delay(&mut self) {
         let (now, config) = (Instant::now(), &self.shared.config);
         let late = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
@@ -156,17 +155,17 @@ impl Driver {
         }
     }
 
-    /// Removes dead nodes to make room for others. chitchat cannot forget a node early, so it is
-    /// replaced by a new instance that gets only the nodes that the filter has kept. The filter
-    /// knows when each node was last heard, so the set of living nodes does not change meanwhile.
+    /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so it is replaced by a new
+    /// instance with only the nodes that the filter has kept. The filter tracks when each node was last heard
+    /// from, so the set of live nodes is unaffected.
     async fn make_room(&mut self) {
         let now = Instant::now();
         let config = &self.shared.config;
         self.room_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
         let limits = SilenceLimits { silence, memory: config.dead_grace / 2 };
-        // Take this lock first. This future may be dropped while it waits, and whatever the filter
-        // forgets, chitchat has to forget too.
+        // Take this lock first: this future may be dropped while it waits, and the filter and chitchat must
+        // drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;
         let Some(RemovedNodes { left, gone }) = self.shared.filter.lock().make_room(limits, now) else {
             return;
@@ -183,7 +182,7 @@ impl Driver {
         next.self_node_state().try_set_heartbeat(chitchat.self_node_state().heartbeat());
         for (member, state) in chitchat.node_states() {
             let is_kept = run_of(member).is_some_and(|run| left.contains(&run));
-            // A node without a record has nothing to take over.
+            // A node without a record has no state to copy.
             if is_kept && state.max_version() > 0 {
                 let entries = state.key_values_including_deleted();
                 let entries = entries.map(|(key, value)| (key.to_owned(), value.clone()));
@@ -230,8 +229,8 @@ impl Driver {
         let silence_min = self.shared.silence_min(SUSPECT_PAUSES);
         let trusted_silence = self.shared.silence_min(TRUSTED_PAUSES);
         let spoke = self.shared.filter.lock().spoke_at();
-        // chitchat wants several heartbeats from a node, some intervals apart. A node that has just
-        // sent us a message is alive already.
+        // chitchat requires several heartbeats from a node, some intervals apart. A node that has just sent
+        // us a message is known to be alive without them.
         for (id, at) in self.shared.filter.lock().spoke_itself_at() {
             let dies_at = at + silence_min;
             if dies_at > now && alive.insert(id) {
@@ -243,8 +242,8 @@ impl Driver {
         let silence =
             |id: &NodeId| if suspicions.is_suspected(*id, now) { silence_min } else { trusted_silence };
         let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(young_until));
-        // chitchat reacts slowly to the silence of a node whose first signs of life had long gaps
-        // between them. If the session with the node has died too, a short silence is enough.
+        // chitchat is slow to detect the failure of a node whose first heartbeats were far apart. If the
+        // node's session was also lost, a short silence is enough.
         alive.retain(|id| {
             let Some(dies_at) = dies_at(id).filter(|_| suspicions.is_suspected(*id, now)) else {
                 return true;
@@ -253,8 +252,8 @@ impl Driver {
             self.check_at = self.check_at.min(next_check);
             dies_at > now
         });
-        // chitchat reacts too fast in a small mesh, where nodes are heard very often: a short pause
-        // of a busy machine is not death.
+        // chitchat is too quick in a small mesh, where heartbeats are very frequent. A short pause of a busy
+        // machine is not a failure.
         for id in &self.alive {
             let dies_at = dies_at(id).unwrap_or(young_until);
             if !alive.contains(id) && dies_at > now {
@@ -262,7 +261,7 @@ impl Driver {
                 self.check_at = self.check_at.min(dies_at);
             }
         }
-        // A peer whose bytes arrive is alive, whatever has become of its heartbeats.
+        // A peer that sends us data is alive, regardless of its heartbeats.
         self.shared.heard.lock().retain(|id, at| {
             let dies_at = *at + silence_min;
             if dies_at > now && alive.insert(*id) {
@@ -274,7 +273,7 @@ impl Driver {
         let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
         alive
             .retain(|id| generation(id).is_none_or(|generation| !suspicions.is_buried(*id, generation, now)));
-        // At the pace of rest, a living suspect is often unheard for as long as counts as its death.
+        // At the idle gossip rate, a live suspect would often go unheard for long enough to be declared dead.
         let has_suspect = alive.iter().any(|id| suspicions.is_suspected(*id, now));
         drop((suspicions, filter));
         if has_suspect || self.alive != alive {
@@ -348,7 +347,7 @@ impl Socket for LateSocket {
     }
 }
 
-/// Makes a heartbeat by decoding it, since chitchat has no public constructor for one.
+/// Creates a heartbeat by decoding it, since chitchat has no public constructor for one.
 fn heartbeat(count: u64) -> Heartbeat {
     Heartbeat::deserialize(&mut &count.to_le_bytes()[..]).expect("eight bytes are a heartbeat")
 }

@@ -1,21 +1,20 @@
 //! Decides which parts of a message chitchat may see.
 //!
-//! chitchat believes everything that a member says about any node. A single lying member could
-//! remove a healthy node's services, make it look dead in every view, or crash every gossip loop.
-//! The filter therefore checks each message first, and removes everything that its subject did not
-//! sign or that no honest node would send:
+//! chitchat trusts everything that a member says about any node. A single malicious member could remove a
+//! healthy node's services, make it look dead in every view, or crash every gossip loop. The filter therefore
+//! checks each message first, and removes everything that its subject did not sign or that no honest node
+//! would send:
 //!
 //! | part of a message | passes if |
 //! |---|---|
 //! | a record | its owner signed exactly this, in this generation and version; a record is the only key of a node and is never deleted |
 //! | a node in a digest | a record of that generation has been verified, or the node itself sent the message on its own session |
 //! | a heartbeat | a node of that age can have reached it |
-//! | news about this node | never; but a record of ours with a newer generation makes us continue above that generation |
+//! | an update about this node | never; but a record of ours with a newer generation makes us continue above that generation |
 //!
-//! **Heartbeats are not signed.** A lying member can make a dead node look alive for as long as it
-//! lies. It cannot make a living node look dead: the owner sees a heartbeat that is too high in the
-//! next digests, and exceeds it. Only members can lie like this, and each has a certificate from
-//! the authority.
+//! **Heartbeats are not signed.** A malicious member can make a dead node look alive for as long as it lies.
+//! It cannot make a living node look dead: the owner sees a heartbeat that is too high in the next digests,
+//! and exceeds it. Only members can lie like this, and each has a certificate from the CA.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,11 +40,10 @@ use crate::{
 /// The only key of every node. Its value is the node's record.
 pub(super) const KEY: &str = "r";
 
-/// How many runs of one node are remembered at most. With one more, former runs [make
-/// room](Filter::make_room).
+/// Maximum runs (generations) to track per node. Beyond it, earlier runs are [evicted](Filter::make_room).
 const RUNS_PER_NODE_MAX: usize = 64;
 
-/// After dead nodes have made room, one in this many places is free.
+/// Evicting dead nodes frees one in this many slots.
 const PLACES_PER_FREE: usize = 10;
 
 /// Maximum heartbeats per millisecond of a node's age. Higher values are dropped and counted. This is far
@@ -67,12 +65,11 @@ pub(super) struct FilterResult {
     pub(super) rejected: Vec<Rejection>,
     /// How many nodes in the digest are not proven to exist.
     pub(super) unproven: u64,
-    /// The highest heartbeat that the message reports for this run of ours.
+    /// The highest heartbeat that the message reports for our current run.
     pub(super) own_heartbeat: Option<u64>,
 }
 
-/// Checks messages against earlier, verified ones. It remembers exactly the nodes that chitchat may
-/// know.
+/// Checks messages against earlier, verified ones. It tracks exactly the nodes that chitchat may know.
 pub(super) struct Filter {
     credentials: Credentials,
     own_generation: u64,
@@ -81,42 +78,42 @@ pub(super) struct Filter {
     nodes: BTreeMap<NodeId, KnownNode>,
     /// The number of runs of all `nodes`.
     runs: usize,
-    /// Whether a run was refused for lack of room since room was last made.
+    /// Whether a run was rejected for lack of capacity since the last eviction.
     is_short: bool,
-    /// Dead nodes that were removed to make room. Others still report them. Such reports are
-    /// ignored until they contain a new sign of life.
+    /// Evicted dead nodes. Other nodes still report them, and those reports are ignored until they contain a
+    /// new heartbeat.
     removed: BTreeMap<NodeId, RemovedNode>,
 }
 
-/// A dead node that was removed to make room.
+/// An evicted dead node.
 struct RemovedNode {
     generation: u64,
     heartbeat: u64,
     at: Instant,
 }
 
-/// What is left after room was made.
+/// The result of an eviction.
 pub(super) struct RemovedNodes {
     /// The runs that chitchat may still know.
     pub(super) left: BTreeSet<RunId>,
-    /// The nodes of which no run is left.
+    /// The nodes that have no runs left.
     pub(super) gone: Vec<NodeId>,
 }
 
-/// How long a silent node keeps its place when others need it.
+/// How long a node must be silent before it can be evicted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SilenceLimits {
     /// After this time, the node is certainly dead.
     pub(super) silence: Duration,
-    /// After this time, the node may be forgotten even without need.
+    /// After this time, the node may be dropped even if there is spare capacity.
     pub(super) memory: Duration,
 }
 
-/// What is known about one node.
+/// The filter's state for one node.
 #[derive(Default)]
 struct KnownNode {
     newest: Option<Proven>,
-    /// The version of our record that this node has shown to have.
+    /// The version of our record that this node has acknowledged.
     own_version: u64,
     runs: BTreeMap<u64, Run>,
 }
@@ -132,9 +129,9 @@ struct Run {
     known_since: Instant,
     /// The highest heartbeat that was reported for the run.
     heartbeat: u64,
-    /// When its heartbeat last grew.
+    /// When its heartbeat last increased.
     spoke_at: Option<Instant>,
-    /// When the node itself last reported a growing heartbeat.
+    /// When the node itself last reported a higher heartbeat.
     spoke_itself_at: Option<Instant>,
     /// Whether a record of the run was verified.
     is_proven: bool,
@@ -161,7 +158,7 @@ impl Filter {
         self.own_generation = generation;
     }
 
-    /// Uses other credentials for later checks. Earlier results stay valid.
+    /// Replaces the credentials for later checks. Earlier results stay valid.
     pub(super) fn renew(&mut self, credentials: Credentials) {
         self.credentials = credentials;
     }
@@ -198,17 +195,17 @@ impl Filter {
         self.nodes.get(&id)?.newest.as_ref()
     }
 
-    /// The version of our record that a peer has shown to have; 0 if none.
+    /// The version of our record that a peer has acknowledged; 0 if none.
     pub(super) fn own_version_at(&self, peer: NodeId) -> u64 {
         self.nodes.get(&peer).map_or(0, |known| known.own_version)
     }
 
-    /// When the heartbeat of each node last grew.
+    /// When the heartbeat of each node last increased.
     pub(super) fn spoke_at(&self) -> BTreeMap<NodeId, Instant> {
         self.latest(|run| run.spoke_at)
     }
 
-    /// When each node last reported a growing heartbeat itself, on its own session.
+    /// When each node last reported a higher heartbeat itself, on its own session.
     pub(super) fn spoke_itself_at(&self) -> BTreeMap<NodeId, Instant> {
         self.latest(|run| run.spoke_itself_at)
     }
@@ -248,8 +245,8 @@ impl Filter {
     /// one before. Returns the nodes of which no run is left.
     pub(super) fn forget_all_but(&mut self, kept: &BTreeSet<RunId>) -> Vec<NodeId> {
         for (id, known) in &mut self.nodes {
-            // The message that introduced a run may still wait for chitchat, so a missing run gets
-            // a second chance.
+            // The message that introduced a run may still be queued for chitchat, so a missing run gets a
+            // second chance.
             known.runs.retain(|generation, run| {
                 let was_missing = run.is_missing;
                 run.is_missing = !kept.contains(&RunId { node: *id, generation: *generation });
@@ -262,14 +259,13 @@ impl Filter {
         forgotten
     }
 
-    /// Whether a node was refused for lack of room since room was last made.
+    /// Whether a node was rejected for lack of capacity since the last eviction.
     pub(super) const fn is_short(&self) -> bool {
         self.is_short
     }
 
-    /// Forgets runs that a newer one has replaced, and nodes that died long ago. If room is still
-    /// short, it also forgets the nodes that have been dead for longest. Returns `None` if nothing
-    /// was forgotten.
+    /// Evicts superseded runs and long-dead nodes. If capacity is still short, also evicts the nodes that
+    /// have been dead longest. Returns `None` if nothing was evicted.
     pub(super) fn make_room(&mut self, limits: SilenceLimits, now: Instant) -> Option<RemovedNodes> {
         self.is_short = false;
         let before = self.runs;
@@ -298,7 +294,7 @@ impl Filter {
         (self.runs < before).then(|| RemovedNodes { left: left.collect(), gone })
     }
 
-    /// Whether a run has to wait for room that former runs still occupy. Marks that room is needed.
+    /// Whether a run must wait until earlier runs are evicted. If so, requests an eviction.
     fn must_wait(&mut self, id: NodeId, generation: u64) -> bool {
         let known = self.nodes.get(&id);
         if known.is_some_and(|known| known.runs.contains_key(&generation)) {
@@ -373,8 +369,8 @@ impl Filter {
         if is_ours && generation != self.own_generation {
             return Ok(DigestVerdict::Former);
         }
-        // Other nodes check our heartbeat by their clocks. We must be able to exceed every value that
-        // they accept.
+        // Other nodes check our heartbeat against their own clocks. We must be able to exceed every value
+        // that they accept.
         let clock_error = if is_ours { CLOCK_ERROR_MAX * 2 } else { CLOCK_ERROR_MAX };
         if entry.heartbeat > heartbeat_max(generation, clock_error, now.wall) {
             return Err(Rejection::Heartbeat);
@@ -443,7 +439,7 @@ impl Filter {
         }
         let record = match record::open(&entry.value, &self.credentials, now.wall) {
             Ok(record) => record,
-            // Honest nodes pass it on until they know of the revocation.
+            // Honest nodes keep forwarding the record until they learn of the revocation.
             Err(RecordError::Revoked) => return Ok(None),
             Err(_refused) => return Err(Rejection::Unverified),
         };
@@ -467,13 +463,13 @@ impl Filter {
         let (text, record) = (entry.value.clone(), Arc::new(record));
         let proven = Proven { text, record: Arc::clone(&record) };
         self.nodes.get_mut(&id).expect("it was admitted").newest = Some(proven);
-        // The single entry holds everything, so the delta can be applied whatever chitchat knew
-        // before.
+        // The single entry holds everything, so the delta can be applied regardless of chitchat's earlier
+        // state.
         Ok(Some(PassedDelta { node: NodeDelta { from: 0, ..node }, new_record: Some(record) }))
     }
 
-    /// Whether a delta about this run of ours holds only what we have signed. Honest peers send that: they
-    /// pass news on to all their peers, and they answer digests that our newest record has overtaken.
+    /// Whether a delta about our current run contains only data that we signed. Honest peers send such deltas
+    /// when they forward updates to all their peers, or respond to a digest that predates our newest record.
     fn is_echo(&self, node: &NodeDelta, now: Now) -> bool {
         let is_ours = |entry: &Entry| match record::open(&entry.value, &self.credentials, now.wall) {
             Ok(record) => {
@@ -571,7 +567,7 @@ impl Run {
         }
     }
 
-    /// Records a reported heartbeat. The first heartbeat that others report says nothing, since the
+    /// Records a reported heartbeat. The first heartbeat reported by other nodes proves nothing, since the
     /// node may have died long ago. The first heartbeat that the node reports itself always counts.
     fn record_heartbeat(&mut self, heartbeat: u64, is_said_by_itself: bool, now: Instant) {
         let has_grown = heartbeat > self.heartbeat;
@@ -601,7 +597,7 @@ impl KnownNode {
         self.runs.len() >= RUNS_PER_NODE_MAX && self.runs.values().filter(|run| run.is_proven).count() > 1
     }
 
-    /// When the node last showed a sign of life, as far as that is known.
+    /// When the node was last known to be alive.
     fn last_sign(&self) -> Instant {
         let signs = self.runs.values().map(|run| run.spoke_at.unwrap_or(run.known_since));
         signs.max().expect("a node without runs is removed")

@@ -21,7 +21,7 @@ use crate::{
     record::{Order, Sealed},
 };
 
-/// How many nodes the filter lets chitchat know at most.
+/// Maximum nodes that the filter admits.
 const NODES_MAX: usize = 3;
 
 /// A message as it is received.

@@ -1,9 +1,8 @@
-//! How chitchat names a run of a node.
+//! chitchat's identifier for one run (generation) of a node.
 //!
-//! chitchat identifies nodes by a text, a generation and a socket address. The address is made from
-//! the 16 bytes of the node id, so each can be converted to the other, and gossip never reaches a
-//! real address. The text is empty: it would carry no information, but would be in every message
-//! for every node.
+//! chitchat identifies nodes by a name, a generation and a socket address. The address is derived from the 16
+//! bytes of the node id, so each can be converted to the other, and gossip never reaches a real address. The
+//! name is empty: it would carry no information, but would be in every message for every node.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -22,7 +21,7 @@ pub(super) struct RunId {
 /// The port of every synthetic address. It has no meaning.
 const PORT: u16 = 1;
 
-/// The text of every node.
+/// The chitchat name of every node.
 pub(super) const NAME: &str = "";
 
 /// Converts a node id to its synthetic address.

@@ -1,5 +1,5 @@
-//! New records that this node passes on to its peers at once. Otherwise, a record would wait for the
-//! next exchange at each node on its way, where not all nodes have sessions with each other.
+//! Immediate forwarding of new records. Without it, a record in a partially connected mesh would wait for the
+//! next exchange at every hop.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,17 +16,17 @@ use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
 /// node that just joined, so other peers already have them.
 const NEWS_MAX: usize = 8;
 
-/// The pause between two messages to the same peers. What is new meanwhile travels together.
+/// The minimum delay between two messages to the same peers. Records that arrive in between are batched.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Once a message has this many bytes, further records wait for the next one.
 const BYTES_ENOUGH: usize = MESSAGE_BYTES_MAX / 2;
 
-/// The records to pass on.
+/// The records to forward.
 #[derive(Default)]
 pub(super) struct News {
     waiting: BTreeSet<NodeId>,
-    /// The peer that has sent all that waits, if one has.
+    /// The peer that sent all pending records, if they have a single source.
     from: Option<NodeId>,
     next_at: Option<Instant>,
 }
@@ -38,7 +38,7 @@ pub(super) struct Relay {
 }
 
 impl News {
-    /// Notes new records that a peer has sent.
+    /// Queues new records that a peer has sent.
     pub(super) fn heard(&mut self, from: NodeId, records: impl ExactSizeIterator<Item = NodeId>) {
         if records.len() == 0 || records.len() > NEWS_MAX {
             return;
@@ -48,7 +48,7 @@ impl News {
         self.waiting.extend(records);
     }
 
-    /// When the next message is due; none while there is no news.
+    /// When the next message is due; `None` if no records are pending.
     pub(super) fn due(&self, now: Instant) -> Option<Instant> {
         (!self.waiting.is_empty()).then(|| self.next_at.unwrap_or(now))
     }
@@ -61,7 +61,7 @@ impl News {
         while bytes < BYTES_ENOUGH
             && let Some(id) = self.waiting.pop_first()
         {
-            // The node may be forgotten by now.
+            // The node may have been dropped since.
             let Some(Proven { record, text }) = filter.newest(id) else { continue };
             bytes += text.len();
             delta.push(delta_of(record, text));
@@ -71,7 +71,7 @@ impl News {
     }
 }
 
-/// A record as an answer carries it. chitchat accepts an answer without a question.
+/// Encodes a record as the delta of a response. chitchat accepts unsolicited responses.
 pub(super) fn delta_of(record: &NodeRecord, text: &str) -> NodeDelta {
     let entry =
         Entry { key: KEY.to_owned(), value: text.to_owned(), version: record.version, status: Status::Set };

@@ -1,36 +1,35 @@
-//! How often a node begins an exchange. Each exchange lists all nodes twice, so exchanges become rarer
-//! in a large mesh, and rarer still while nothing changes. Most deaths are known sooner, since a session
-//! has ended.
+//! Limits the rate at which a node starts exchanges. Each exchange lists all nodes twice, so the rate drops
+//! as the mesh grows, and drops further while the mesh is idle. Most failures are detected sooner anyway,
+//! through a lost session.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-/// Up to this many nodes, all exchanges that chitchat wants may begin.
+/// Up to this many nodes, exchanges are not limited.
 const SMALL_MESH: f64 = 64.0;
 
-/// The longest pause between two exchanges, so that signs of life also travel in the largest mesh.
+/// Maximum delay between two exchanges, so that heartbeats still spread in the largest mesh.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// At rest, what a large mesh adds to the pause is this many times as long.
+/// While the mesh is idle, the extra delay of a large mesh is multiplied by this factor.
 const RESTING_FACTOR: u32 = 6;
 
-/// A mesh is at rest this long after its last change.
+/// A mesh is idle this long after its last change.
 const REST_AFTER: Duration = Duration::from_secs(15);
 
-/// How many exchanges chitchat begins in each interval.
+/// How many exchanges chitchat starts in each interval.
 const AT_ONCE: f64 = 3.0;
 
-/// Which exchanges may begin.
+/// The rate limiter for exchanges.
 pub(super) struct Pace {
     /// The mean time between two exchanges in a small mesh.
     pause: Duration,
     credit: f64,
     since: Instant,
     rests_from: Instant,
-    /// Peers with which an exchange begins whatever it costs, because a session with them is new or
-    /// because news is due.
+    /// Peers whose next exchange bypasses the limit, because their session is new or an update is due.
     asked: BTreeSet<NodeId>,
 }
 
@@ -40,12 +39,12 @@ impl Pace {
         Self { pause, credit: AT_ONCE, since: now, rests_from, asked: BTreeSet::new() }
     }
 
-    /// Notes a change of the mesh: a new record, a node that may have ended or has come back, or a delay.
+    /// Records a change in the mesh: a new record, a node that may have failed or has returned, or a delay.
     pub(super) fn note_change(&mut self, now: Instant) {
         self.rests_from = now + REST_AFTER;
     }
 
-    /// Allows one exchange with this peer at any pace.
+    /// Allows one exchange with this peer regardless of the limit.
     pub(super) fn ask(&mut self, peer: NodeId) {
         self.asked.insert(peer);
     }
@@ -66,13 +65,13 @@ impl Pace {
         may_begin
     }
 
-    /// How much longer the mean time between two exchanges is at rest than in a small mesh.
+    /// How much the mean time between exchanges in an idle mesh exceeds the time in a small mesh.
     pub(super) fn slowdown(&self, nodes: usize) -> Duration {
         self.pause_among(nodes, RESTING_FACTOR).saturating_sub(self.pause)
     }
 
-    /// The mean time between two exchanges in a mesh of this many nodes. A node sends fewer bytes, the
-    /// larger the mesh is, until the longest pause is reached.
+    /// The mean time between two exchanges in a mesh of this many nodes. Traffic per node falls as the mesh
+    /// grows, until the maximum delay is reached.
     fn pause_among(&self, nodes: usize, factor: u32) -> Duration {
         let size = (nodes as f64 / SMALL_MESH).max(1.0);
         (self.pause + self.pause.mul_f64(size.mul_add(size, -1.0)) * factor).min(PAUSE_MAX.max(self.pause))

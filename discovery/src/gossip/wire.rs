@@ -26,17 +26,17 @@ use crate::{Rejection, config::MESSAGE_BYTES_MAX};
 const MAGIC: u16 = 45_139;
 const PROTOCOL_VERSION: u8 = 0;
 
-/// The largest size of one message's delta after decompression. An honest record contains at least 500 bytes
-/// of certificate and signature that cannot be compressed, so no honest message comes near this limit. Larger
+/// Maximum size of one message's delta after decompression. An honest record contains at least 500 bytes of
+/// certificate and signature that cannot be compressed, so no honest message comes near this limit. Larger
 /// messages are dropped and counted.
 pub(super) const INFLATED_BYTES_MAX: usize = 1 << 20;
 
-/// The largest number of operations in one message. An honest message has at most two for each node.
-/// Operations without content compress so well that a short message could otherwise fill megabytes. Messages
-/// with more are dropped and counted.
+/// Maximum number of operations in one message. An honest message has at most two for each node. Operations
+/// without content compress so well that a short message could otherwise fill megabytes. Messages with more
+/// are dropped and counted.
 const OPERATIONS_MAX: usize = 4096;
 
-/// The largest size of one block after decompression. Further data goes into the next block.
+/// Maximum size of one block after decompression. Further data goes into the next block.
 const BLOCK_BYTES_MAX: usize = u16::MAX as usize;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
-//! Limits how often a peer gets an answer, because questions are small and answers are large.
+//! Rate-limits responses per peer, because small requests cause large responses.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-/// The kinds of answers that a peer can cause.
+/// The kinds of responses that a peer can trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AnswerKind {
     Pulse,
@@ -13,7 +13,7 @@ pub(super) enum AnswerKind {
     Records,
 }
 
-/// Allows one answer of each kind per peer and `gap`.
+/// Allows one response of each kind per peer and `gap`.
 pub(super) struct AnswerLimit {
     gap: Duration,
     answered: BTreeMap<(NodeId, AnswerKind), Instant>,
@@ -24,7 +24,7 @@ impl AnswerLimit {
         Self { gap, answered: BTreeMap::new() }
     }
 
-    /// Whether the peer gets the answer now. If not, the peer asks again later.
+    /// Whether the response may be sent now. If not, the peer repeats its request later.
     pub(super) fn allows(&mut self, peer: NodeId, answer: AnswerKind, now: Instant) -> bool {
         let last = self.answered.get(&(peer, answer));
         let is_due = last.is_none_or(|last| now.saturating_duration_since(*last) >= self.gap);
@@ -34,7 +34,7 @@ impl AnswerLimit {
         is_due
     }
 
-    /// Forgets answers that are too old to matter.
+    /// Drops entries that no longer limit anything.
     pub(super) fn clean(&mut self, now: Instant) {
         self.answered.retain(|_, last| now.saturating_duration_since(*last) < self.gap);
     }

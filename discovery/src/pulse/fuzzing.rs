@@ -20,7 +20,7 @@ use crate::{
     record::{Order, Sealed},
 };
 
-/// How many nodes the machine remembers at most.
+/// Maximum nodes that the machine tracks.
 const NODES_MAX: usize = 3;
 
 /// A message as it is received.
@@ -29,9 +29,9 @@ pub fn discovery_pulse_message(bytes: &[u8]) {
     assert_eq!(message.encode(), bytes, "one message has one form");
 }
 
-/// The same message twice, to a node that knows a living peer. In the input, an id of zeros stands
-/// for the peer, an id of `0x01` bytes for this node, and the text `R` for a record of the peer,
-/// since a fuzzer cannot forge a signature.
+/// Delivers the same message twice to a node that knows a living peer. In the input, an id of zeros stands
+/// for the peer, an id of `0x01` bytes for this node, and the text `R` for a record of the peer, since a
+/// fuzzer cannot forge a signature.
 pub fn discovery_pulse_machine(bytes: &[u8]) {
     let Ok(mut message) = Message::decode(Bytes::copy_from_slice(bytes)) else { return };
     match &mut message {

@@ -21,19 +21,18 @@ use crate::{
     record::{self, RecordError, Sealed},
 };
 
-/// How many pulses a node sends per interval, each to another peer.
+/// How many pulses a node sends per interval, each to a different peer.
 const PULSES_PER_INTERVAL: u32 = 3;
 
-/// How many intervals an urgent sign of life may take to reach the farthest node. This time is
+/// The number of intervals that an urgent liveness report may take to reach the farthest node. This time is
 /// added to the allowed silence.
 const TRAVEL_INTERVALS: u32 = 1;
 
-/// For how many intervals a node that has paused, or has just started, reports no silent node as
-/// dead.
+/// The grace period after a start or a pause, in intervals. During it, no silent node is declared dead.
 const GRACE_INTERVALS: u32 = 5;
 
-/// One in this many pulses outside the neighbourhood goes to a dead node. It may be alive again, or
-/// behind a network cut that has healed.
+/// One in this many pulses outside the neighbourhood goes to a dead node. It may be alive again, or behind a
+/// partition that has healed.
 const TURNS_PER_DEAD: usize = 4;
 
 /// One node's side of the protocol.
@@ -50,11 +49,12 @@ pub(super) struct Machine {
     links: BTreeSet<NodeId>,
     rotation: PeerRotation,
     answer_limit: AnswerLimit,
-    /// Nodes whose records wait for the next pulse, because they were passed on just before.
+    /// Nodes whose records are deferred to the next pulse, because they were forwarded very recently.
     relay_pending: BTreeSet<NodeId>,
     /// When a pulse was last sent to all neighbours at once.
     spread_at: Option<Instant>,
-    /// Whether the next pulse goes to all neighbours, because one did just before.
+    /// Whether a pulse to all neighbours was deferred to the next regular pulse, because one was sent very
+    /// recently.
     spread_pending: bool,
     run: Option<Run>,
     newest_own_generation: u64,
@@ -76,7 +76,7 @@ struct GracePeriod {
     until: Instant,
 }
 
-/// Remembers which peer gets the next pulse.
+/// Tracks which peer gets the next pulse.
 struct PeerRotation {
     pulses: usize,
     /// Rounds over all neighbours. Each round includes one other peer.
@@ -85,7 +85,7 @@ struct PeerRotation {
     dead: NodeId,
 }
 
-/// What a step produces.
+/// The messages, events and rejections that a step produces.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) messages: Vec<(NodeId, Message)>,
@@ -132,10 +132,10 @@ impl Machine {
         }
     }
 
-    /// Starts a run, and ends the previous one.
+    /// Starts a run, and stops the previous one.
     pub(super) fn start(&mut self, own: Sealed, now: Instant) -> Outcome {
         let grace = GracePeriod { since: now, until: now + self.interval * GRACE_INTERVALS };
-        // Spread the first pulses of nodes that start together.
+        // Stagger the first pulses of nodes that start together.
         let phase = self.pulse_gap() * u32::from(self.own.as_bytes()[15]) / 256;
         self.run = Some(Run {
             generation: own.record.generation,
@@ -167,7 +167,7 @@ impl Machine {
         self.members.withdraw();
     }
 
-    /// Why the run has ended; none while it is running.
+    /// Why the run stopped; `None` while it is running.
     pub(super) fn ended(&self) -> Option<GossipStopped> {
         match &self.run {
             None => Some(GossipStopped::InOrder),
@@ -230,7 +230,7 @@ impl Machine {
         self.pulse(false, now).encode().len()
     }
 
-    /// Handles a sign of life that is no message.
+    /// Handles evidence of liveness other than a gossip message.
     pub(super) fn heard(&mut self, peer: NodeId, at: Instant, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
         if self.hear(peer, now.saturating_duration_since(at), now) {
@@ -251,7 +251,7 @@ impl Machine {
         outcome
     }
 
-    /// Handles the end of the session with a peer.
+    /// Handles the loss of a session with a peer.
     pub(super) fn suspect(&mut self, peer: NodeId, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
         self.links.remove(&peer);
@@ -260,12 +260,12 @@ impl Machine {
         outcome
     }
 
-    /// Handles the end of a session that neither node needs.
+    /// Handles the closing of an idle session.
     pub(super) fn part(&mut self, peer: NodeId) {
         self.links.remove(&peer);
     }
 
-    /// Handles the certain end of a peer.
+    /// Handles the confirmed exit of a peer.
     pub(super) fn bury(&mut self, peer: NodeId, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
         self.links.remove(&peer);
@@ -274,7 +274,7 @@ impl Machine {
         outcome
     }
 
-    /// Does what is due.
+    /// Performs the work that is due.
     pub(super) fn tick(&mut self, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
         self.check_alive(now, &mut outcome);
@@ -288,7 +288,7 @@ impl Machine {
         outcome
     }
 
-    /// Handles a message from a peer, whose id its session proves.
+    /// Handles a message from an authenticated peer.
     pub(super) fn received(&mut self, from: NodeId, message: Bytes, now: Now) -> Outcome {
         let mut outcome = Outcome::default();
         if self.run.is_none() || from == self.own {
@@ -318,8 +318,8 @@ impl Machine {
         outcome
     }
 
-    /// Takes over the signs of life in buckets where both sides know the same nodes. Answers with
-    /// details about the other buckets.
+    /// Merges the ages in buckets where both sides have the same members. Responds with details about the
+    /// other buckets.
     fn read_pulse(&mut self, from: NodeId, pulse: &Pulse, now: Instant, outcome: &mut Outcome) {
         let split = u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most");
         let ours = self.members.buckets(split, self.unit, now);
@@ -408,7 +408,7 @@ impl Machine {
         }
     }
 
-    /// Takes over a record if it is new.
+    /// Stores a record if it is new.
     fn take_record(
         &mut self,
         SentRecord { entry, text }: SentRecord,
@@ -430,7 +430,7 @@ impl Machine {
         }
         let opened = match record::open(&text, &self.credentials, now.wall) {
             Ok(opened) => opened,
-            // Honest nodes pass it on until they know of the revocation.
+            // Honest nodes keep forwarding the record until they learn of the revocation.
             Err(RecordError::Revoked) => return Ok(None),
             Err(_refused) => return Err(Rejection::Unverified),
         };
@@ -462,13 +462,13 @@ impl Machine {
         Ok(Some(record))
     }
 
-    /// Records a sign of life. Returns whether it may change which nodes are alive.
+    /// Records a liveness report. Returns whether it may change the set of live nodes.
     fn hear(&mut self, id: NodeId, age: Duration, now: Instant) -> bool {
         self.members.hear(id, age, now);
         !self.members.is_alive(id)
     }
 
-    /// Sends a pulse, or waiting records, to the next peer.
+    /// Sends a pulse, or pending records, to the next peer.
     fn send_pulse(&mut self, now: Instant, outcome: &mut Outcome) {
         let relay_pending = std::mem::take(&mut self.relay_pending);
         self.relay(relay_pending, None, now, outcome);
@@ -561,8 +561,7 @@ impl Machine {
     fn check_alive(&mut self, now: Instant, outcome: &mut Outcome) {
         let Some(run) = &mut self.run else { return };
         if now.saturating_duration_since(run.next_pulse) > self.interval {
-            // This machine has paused. Other nodes may have sent signs of life that nobody here
-            // received.
+            // This machine was paused, and may have missed liveness reports from other nodes.
             run.grace = GracePeriod { since: run.next_pulse, until: now + self.interval * GRACE_INTERVALS };
             // This node has sent nothing either.
             self.spread_pending = true;

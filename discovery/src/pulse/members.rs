@@ -1,4 +1,4 @@
-//! What a node knows about all nodes: their newest records, and when each was last heard. Pure.
+//! The membership table: each node's newest record, and when it was last heard from. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,30 +23,29 @@ pub(super) struct Members {
     own: NodeId,
     limits: Limits,
     known: BTreeMap<NodeId, Member>,
-    /// How many of them are alive.
+    /// The number of live members.
     living: usize,
     suspicions: Suspicions,
-    /// Whether a node was heard after a long silence, so that others may be about to report it
-    /// dead.
+    /// Whether a node was heard from after a long silence. Other nodes may be about to declare it dead.
     is_urgent: bool,
 }
 
-/// How long a node may be silent.
+/// The failure detector's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// After this time, the node is dead.
     pub(super) silence: Duration,
-    /// After this time, the node is dead if the session with it has died too.
+    /// After this time, the node is dead if its session was also lost.
     pub(super) silence_of_suspect: Duration,
-    /// After this time, the next sign of life is urgent.
+    /// After this time, the next liveness report is urgent.
     pub(super) urgent: Duration,
     /// After this time, the node is forgotten.
     pub(super) memory: Duration,
-    /// How long after its end others may report signs of its life.
+    /// How long other nodes may keep reporting a stopped node as alive.
     pub(super) lateness: Duration,
 }
 
-/// What is known about a node.
+/// The state of one member.
 pub(super) struct Member {
     pub(super) record: Arc<NodeRecord>,
     pub(super) text: Arc<str>,
@@ -55,7 +54,7 @@ pub(super) struct Member {
     first_seen: Instant,
     /// Whether the node was alive at the last check.
     is_alive: bool,
-    /// When its record was last passed on.
+    /// When its record was last forwarded.
     pub(super) relayed_at: Option<Instant>,
     presence: u64,
     state: u64,
@@ -66,7 +65,7 @@ pub(super) struct AliveCheck {
     /// All living nodes, if the set has changed.
     pub(super) alive: Option<BTreeSet<NodeId>>,
     pub(super) forgotten: Vec<NodeId>,
-    /// When the next of them dies, unless it is heard before.
+    /// When the next live node will be declared dead, unless it is heard from first.
     pub(super) next_death: Option<Instant>,
 }
 
@@ -98,8 +97,7 @@ impl Members {
         self.known.get(&id).is_some_and(|member| member.is_alive)
     }
 
-    /// Stores a verified record. The signs of life of a known node are kept, since it is the same
-    /// node.
+    /// Stores a verified record. A known node keeps its liveness state.
     pub(super) fn keep(&mut self, sealed: Sealed, now: Instant) {
         let Sealed { record, text } = sealed;
         let run = [&record.id.as_bytes()[..], &record.generation.to_be_bytes()].concat();
@@ -119,8 +117,7 @@ impl Members {
         self.known.insert(member.record.id, member);
     }
 
-    /// Forgets the node that has been dead for longest, to make room for another one. Returns
-    /// `None` if no node is dead.
+    /// Evicts the node that has been dead longest. Returns `None` if no node is dead.
     pub(super) fn make_room(&mut self, now: Instant) -> Option<NodeId> {
         let last_sign = |member: &Member| member.spoke_at.unwrap_or(member.first_seen);
         let is_dead = |id: &NodeId, member: &Member| {
@@ -151,14 +148,14 @@ impl Members {
         }
     }
 
-    /// Records a sign of life from `age` ago. A later one that is already known stays.
+    /// Records that a node was heard from `age` ago, unless a more recent report is known.
     pub(super) fn hear(&mut self, id: NodeId, age: Duration, now: Instant) {
         if let Some(member) = self.known.get_mut(&id) {
             self.is_urgent |= member.hear(age, now, self.limits.urgent);
         }
     }
 
-    /// Whether an urgent sign of life was recorded since the last call.
+    /// Whether an urgent liveness report was recorded since the last call.
     pub(super) fn take_urgent(&mut self) -> bool {
         std::mem::take(&mut self.is_urgent)
     }
@@ -180,8 +177,8 @@ impl Members {
         self.suspicions.clear(id);
     }
 
-    /// Records signs of life for all living nodes. `age` gets the bucket of a node and its position
-    /// there, in the order of ids.
+    /// Merges the ages of all live nodes. The callback `age` receives a node's bucket and its position in
+    /// that bucket, in id order.
     pub(super) fn hear_living(
         &mut self,
         split: u8,
@@ -198,8 +195,7 @@ impl Members {
         }
     }
 
-    /// Determines which nodes are alive at `judged`, and forgets those that have been dead for long
-    /// at `now`.
+    /// Determines which nodes are alive at `judged`, and drops nodes that are long dead at `now`.
     pub(super) fn check_alive(&mut self, now: Instant, judged: Instant) -> AliveCheck {
         let (own, limits, suspicions) = (self.own, self.limits, &self.suspicions);
         let (mut has_changed, mut next_death) = (false, None);
@@ -234,7 +230,7 @@ impl Members {
 
     /// The nodes to which this one sends most of its pulses.
     pub(super) fn neighbours(&self) -> Vec<NodeId> {
-        // A node that has left keeps its place, so that it can still announce this.
+        // A node that has left keeps its position, so that it can still announce its departure.
         if !self.known.contains_key(&self.own) {
             return Vec::new();
         }
@@ -304,7 +300,7 @@ impl Members {
 // === impl Member ===
 
 impl Member {
-    /// Records a sign of life. Returns whether it ends a silence of at least `long`.
+    /// Records a liveness report. Returns whether it ends a silence of at least `long`.
     fn hear(&mut self, age: Duration, now: Instant, long: Duration) -> bool {
         let (former, heard) = (self.spoke_at, now.checked_sub(age));
         self.spoke_at = former.max(heard);

@@ -8,11 +8,11 @@ use qmesh_transport::NodeId;
 
 use crate::{Rejection, config::MESSAGE_BYTES_MAX};
 
-/// The largest number of buckets. The first byte of an id determines its bucket. A pulse with more is dropped
-/// and counted.
+/// Maximum number of buckets. The first byte of an id determines its bucket. A pulse with more is dropped and
+/// counted.
 pub(super) const BUCKETS_MAX: usize = 256;
 
-/// The largest number of leading bits that determine a bucket. A pulse with more is dropped and counted.
+/// Maximum number of leading bits that determine a bucket. A pulse with more is dropped and counted.
 const SPLIT_MAX: u8 = 8;
 
 /// The size of an entry: id, generation, version, age.
@@ -27,7 +27,7 @@ pub(super) enum Message {
     /// Which nodes are alive, and when each was last heard, for a receiver that knows the same
     /// nodes.
     Pulse(Pulse),
-    /// What is known about the nodes in some buckets, for a receiver whose pulse differs there.
+    /// Per-node details of the buckets in which the receiver's pulse differed.
     Detail(Detail),
     /// Records, and the ids of nodes whose records are wanted.
     Records(Records),
@@ -38,8 +38,7 @@ pub(super) enum Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pulse {
     pub(super) unit: Unit,
-    /// Whether the receiver should answer with its own pulse, because it would not send one soon by
-    /// itself.
+    /// Whether the receiver should respond with its own pulse, because it would not otherwise send one soon.
     pub(super) is_question: bool,
     pub(super) buckets: Vec<Bucket>,
 }
@@ -48,9 +47,9 @@ pub(super) struct Pulse {
 /// needs no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
-    /// A hash over ids and generations: which nodes are meant.
+    /// A hash of the ids and generations, which identifies the bucket's members.
     pub(super) presence: u32,
-    /// A hash that also covers the versions: which records are known.
+    /// A hash that also covers the versions, which identifies their records.
     pub(super) state: u32,
     pub(super) ages: Vec<Age>,
 }
@@ -93,7 +92,7 @@ pub(super) enum Purpose {
     Answer,
     /// Like `Answer`, but some records did not fit.
     AnswerCut,
-    /// The records are new. A receiver that did not know them passes them on to its neighbours.
+    /// The records are new. A receiver that lacked them forwards them to its neighbours.
     News,
 }
 
@@ -110,8 +109,8 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unit(u32);
 
-/// How long ago a node was heard, in units. Each hop adds the time that the message may have taken,
-/// so that a dead node does not stay alive in the reports of others.
+/// How long ago a node was heard, in units. Each hop adds the time that the message may have taken, so that
+/// circulating reports cannot keep a dead node alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Age(pub(super) u8);
 
@@ -296,9 +295,8 @@ impl Unit {
         Self(u32::try_from(unit).unwrap_or(u32::MAX))
     }
 
-    /// Encodes an age. It is rounded up, and one unit is added for the way of the message. An age
-    /// therefore never falls behind while it is passed on, as long as a message takes at most one
-    /// unit. With slower messages, deaths are noticed later.
+    /// Encodes an age, rounded up, plus one unit for the message's transit time. A forwarded age is therefore
+    /// never too low, as long as a message takes at most one unit. Slower messages delay failure detection.
     pub(super) fn encode_age(self, age: Duration) -> Age {
         let units = age.as_millis() / u128::from(self.0.max(1)) + 2;
         u8::try_from(units).map_or(Age::NEVER, Age)
@@ -315,7 +313,7 @@ impl Unit {
 impl Age {
     /// The age of the sender itself.
     pub(super) const NOW: Self = Self(0);
-    /// The age of a node that shows no sign of life.
+    /// The age of a node that is not known to be alive.
     pub(super) const NEVER: Self = Self(u8::MAX);
 }
 

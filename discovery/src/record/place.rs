@@ -1,5 +1,5 @@
-//! Where a Unix socket is: a number that tells the sockets of all hosts apart, so that no node dials
-//! the path of another host, or of a container with other files.
+//! Identifies a Unix socket across hosts, so that a node never dials a path that belongs to another host, or
+//! to a container with a different file system.
 
 use std::{
     fs,
@@ -8,11 +8,11 @@ use std::{
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A number that Linux chooses at each start of the host. Other systems have none, and the rest of
-/// what is hashed has to do.
+/// A random id that Linux generates at each boot. Other systems have none, and rely on the other hashed
+/// values.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The number of the socket at this path, as this process sees it. None if there is none.
+/// Returns the id of the socket at this path, as this process sees it, or `None` if there is no socket.
 pub(super) fn place_of(path: &str) -> Option<u64> {
     let file = fs::symlink_metadata(path).ok().filter(|file| file.file_type().is_socket())?;
     let mut identity = fs::read(BOOT_ID).unwrap_or_default();

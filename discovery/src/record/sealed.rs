@@ -1,5 +1,4 @@
-//! The form in which a record travels: signed by its node, and encoded as text, because gossip
-//! carries text.
+//! The wire form of a record: signed by its node, and encoded as a string, because gossip carries strings.
 //!
 //! ```text
 //! text      = base64(envelope), without padding
@@ -49,7 +48,7 @@ pub struct RecordTooLarge {
     pub limit: usize,
 }
 
-/// Why a text is not a valid record.
+/// An error decoding or verifying a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error(transparent)]
@@ -74,7 +73,7 @@ impl Sealed {
         let mut record = wire_record(order, announcement);
         let mut envelope = envelope(credentials, &record);
         if envelope.encoded_len() > RECORD_BYTES_MAX && !record.sockets.is_empty() {
-            // Peers of this host find the node without its Unix sockets, too.
+            // Peers on this host can find the node without its Unix sockets.
             record.sockets.clear();
             envelope = self::envelope(credentials, &record);
         }
@@ -108,7 +107,7 @@ fn envelope(credentials: &Credentials, record: &wire::Record) -> wire::Envelope 
     }
 }
 
-/// Decodes and verifies a received record. `credentials` define the mesh and its authorities.
+/// Decodes and verifies a received record. `credentials` define the mesh and its CAs.
 pub(crate) fn open(text: &str, credentials: &Credentials, now: UnixTime) -> Result<NodeRecord, RecordError> {
     let envelope = decode(text)?;
     let peer = verify(&envelope, credentials, now)?;
@@ -137,7 +136,7 @@ fn decode(text: &str) -> Result<wire::Envelope, RecordError> {
     wire::Envelope::decode(&bytes[..]).map_err(|_no_protobuf| RecordError::Malformed)
 }
 
-/// The node whose certificate comes with the record.
+/// Verifies the record's certificate, and returns the node that it identifies.
 fn verify(
     envelope: &wire::Envelope,
     credentials: &Credentials,
@@ -162,7 +161,7 @@ pub(super) fn node_record(peer: &PeerIdentity, record: wire::Record) -> Result<N
         wire::State::Draining => NodeState::Draining,
         wire::State::Gone => NodeState::Gone,
     };
-    // A Unix socket of another host, or one that this process does not see, is of no use here.
+    // Skip Unix sockets that are on another host or invisible to this process.
     let is_here = |socket: &wire::Socket| place_of(&socket.path) == Some(socket.place);
     let sockets = record.sockets.into_iter().take(SOCKETS_MAX).filter(is_here);
     // A newer node may announce addresses with schemes that we do not know. Its other addresses
@@ -192,7 +191,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
     let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
     for address in &announcement.addresses {
         match address {
-            // Its path says nothing without its place, and nodes of older versions skip this field.
+            // A path is meaningless without the socket's id. Older nodes skip this field.
             Address::Unix(path) => {
                 sockets.extend(place_of(path).map(|place| wire::Socket { path: path.clone(), place }))
             }

@@ -60,7 +60,7 @@ async fn lookup(host: &str, port: u16, server: Option<SocketAddr>) -> Result<Vec
     }
 }
 
-/// Makes a new resolver for each lookup, so that nothing is cached and changes of the system's
+/// Creates a new resolver for each lookup, so that nothing is cached and changes of the system's
 /// configuration apply.
 fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
     let mut builder = match server {

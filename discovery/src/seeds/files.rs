@@ -12,10 +12,10 @@ use qmesh_transport::Address;
 
 use super::SeedError;
 
-/// How many bytes of one file are read at most. A few addresses need far less.
+/// Maximum bytes to read from one file. A few addresses need far less.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
-/// Reads `<data>/nodes/*/address` and `<data>/seeds` on a thread for blocking work.
+/// Reads `<data>/nodes/*/address` and `<data>/seeds` on a blocking thread.
 pub(super) async fn read(data: PathBuf) -> Result<Vec<Address>, SeedError> {
     let path = data.join("nodes");
     let read = tokio::task::spawn_blocking(move || read_all(&data)).await;
@@ -37,9 +37,9 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
     Ok(addresses)
 }
 
-/// The addresses of a node that are worth a dial: its Unix socket, if it has one here that the `owner` of
-/// the data directory can open. Else all, but for TCP on the port of another address, which is dialled
-/// with that one.
+/// Selects the addresses to dial for a node. Prefers its local Unix socket, if the `owner` of the data
+/// directory can open it. Otherwise returns all addresses except TCP addresses that share a port with another
+/// address, since dialling that address also tries TCP.
 fn best(addresses: Vec<Address>, owner: u32) -> Vec<Address> {
     let is_open = |path: &str| fs::metadata(path).is_ok_and(|socket| socket.uid() == owner);
     let is_here = |address: &&Address| matches!(address, Address::Unix(path) if is_open(path));

@@ -1,8 +1,8 @@
 //! Finds nodes in the local network by multicast DNS, without configuration.
 //!
-//! A node announces `<node id>._qmesh._udp.local.` with its addresses and its port. Its TXT records
-//! are `id`, the node id, and `mesh`, a hash of the mesh's name and authority (several hashes while
-//! one authority replaces another). The network learns nothing else about the mesh.
+//! A node announces `<node id>._qmesh._udp.local.` with its addresses and its port. Its TXT records are `id`,
+//! the node id, and `mesh`, a hash of the mesh's name and CA (several hashes during a CA rotation). The
+//! network learns nothing else about the mesh.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, net::SocketAddr, sync::Arc};
 
@@ -38,7 +38,7 @@ struct Found {
 }
 
 impl Mdns {
-    /// Starts to listen for nodes that trust the same authority. This may block for a moment.
+    /// Starts listening for nodes that trust the same CA. This may block for a moment.
     ///
     /// # Errors
     /// [`SeedError::Mdns`]: a thread or socket could not be created.
@@ -68,7 +68,7 @@ impl Mdns {
     /// [`SeedError::Mdns`]: the daemon is busy or has stopped. The previous announcement stays
     /// valid.
     pub fn announce(&self, addresses: &[Address]) -> Result<(), SeedError> {
-        // Whoever finds the node tries the same port by TCP, too.
+        // A peer that finds the node also tries the same port over TCP.
         let quic = addresses.iter().filter(|address| matches!(address, Address::Quic { .. }));
         let sockets: Vec<_> = quic.filter_map(Address::socket).collect();
         let Some(port) = sockets.first().map(SocketAddr::port) else { return Ok(()) };

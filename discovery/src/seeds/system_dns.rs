@@ -21,8 +21,8 @@ pub(super) async fn resolve(
     }
 }
 
-/// The system does not say whether an unknown name exists without addresses, so every name counts as
-/// existing.
+/// The system resolver does not report whether an unknown name exists without addresses, so every name counts
+/// as existing.
 #[expect(clippy::unused_async, reason = "the resolver of the feature `dns` has to ask")]
 pub(super) async fn exists(_host: &str, _server: Option<SocketAddr>) -> bool {
     true

@@ -1,11 +1,12 @@
-//! Marks code in comments as plain text. rustdoc would take the code for Rust, and `cargo test` would fail on it.
+//! Marks code in comments as plain text. rustdoc would treat the code as Rust, and `cargo test` would fail on
+//! it.
 
 use prost_types::FileDescriptorProto;
 
-/// Markdown takes a line with this many spaces in front for code.
+/// Markdown treats a line with this indentation as code.
 const CODE_INDENT: &str = "    ";
 
-/// What kind of lines a comment has at some place.
+/// The kind of Markdown block at the current line of a comment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Block<'a> {
     /// A paragraph, which an indented line continues.

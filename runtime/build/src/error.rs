@@ -1,24 +1,24 @@
-//! Why `.proto` files do not become contracts.
+//! Errors in generating contracts from `.proto` files.
 
 use std::{fmt, io, path::PathBuf};
 
-/// Why `.proto` files do not become contracts. `Debug` shows the same text as `Display`, since that is what
-/// `main` of a build script prints.
+/// An error generating contracts from `.proto` files. `Debug` prints the same message as `Display`, because a
+/// build script's `main` reports errors with `Debug`.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
-    /// The build script names no file.
+    /// The build script specified no file.
     #[error("no .proto file is named: call `file` before `write`")]
     NoFiles,
-    /// A file that the build script names is in none of its folders.
+    /// A file was not found in any of the search directories.
     #[error("{} is not in {folders:?}: name a file by its path below one of these folders", .file.display())]
     NotFound {
         /// The file, as the build script names it.
         file: PathBuf,
-        /// The folders that were searched.
+        /// The directories that were searched.
         folders: Vec<PathBuf>,
     },
-    /// A file is no valid Protobuf, or cannot be read. The text begins with file, line and column.
+    /// A file is not valid Protobuf, or cannot be read. The message starts with the file, line and column.
     #[error("{0}")]
     Invalid(String),
     /// A service is valid Protobuf, but cannot be a contract.
@@ -29,7 +29,7 @@ pub enum BuildError {
         /// What is wrong, and what to do.
         problem: String,
     },
-    /// `shared` or `exclusive` names something that the files do not have.
+    /// `shared` or `exclusive` was given an unknown service or method.
     #[error("the files have no service or method `{name}`: name one of these services, or a method of it as \
              `SERVICE.Method`: {}", .services.join(", "))]
     UnknownName {
@@ -38,7 +38,7 @@ pub enum BuildError {
         /// The full names of the services.
         services: Vec<String>,
     },
-    /// The program is no build script.
+    /// `write` was not called from a build script.
     #[error("OUT_DIR is not set: call `write` from a build script")]
     NoBuildScript,
     /// The code cannot be generated or written.
@@ -46,7 +46,7 @@ pub enum BuildError {
     Write {
         /// The file.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         cause: io::Error,
     },
 }

@@ -1,4 +1,4 @@
-//! Which files a contract needs: for its code, and for its description.
+//! Selects the files needed for a contract's code and for its description.
 
 use prost::encoding::bytes;
 use protox::prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
@@ -6,8 +6,8 @@ use protox::prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
 /// The number of the field `file` in a `FileDescriptorSet`.
 const FILE_FIELD: u32 = 1;
 
-/// The named files, and the imports whose types they use. Files that are imported for their options alone need
-/// no code: `descriptor.proto` would be most of it.
+/// The named files, and the imports whose types they use. Files that are imported only for their options are
+/// skipped, or `descriptor.proto` would make up most of the generated code.
 pub(crate) fn with_used_imports(named: &[FileDescriptor]) -> Vec<FileDescriptor> {
     closure(named, |file| {
         let services = file.services().filter(|_| named.contains(file));
@@ -30,7 +30,7 @@ pub(crate) fn descriptor_set(file: &FileDescriptor) -> Vec<u8> {
     set
 }
 
-/// These files, and all to which `next` leads from them.
+/// The transitive closure of these files under `next`.
 fn closure(
     first: &[FileDescriptor],
     next: impl Fn(&FileDescriptor) -> Vec<FileDescriptor>,

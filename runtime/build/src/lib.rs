@@ -1,4 +1,4 @@
-//! Turns `.proto` files into contracts of qmesh, in a build script. It needs no `protoc`.
+//! Generates qmesh contracts from `.proto` files in a build script, without `protoc`.
 //!
 //! ```no_run
 //! // build.rs
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `qmesh::include_protos!("library");` then declares a module for each package. The module has the messages,
-//! and for each service the trait, the server and the client that `#[qmesh::service]` makes.
+//! and for each service the trait, the server and the client that `#[qmesh::service]` generates.
 
 mod comments;
 mod error;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_build::Module;
 use protox::prost_reflect::FileDescriptor;
 
-/// Users cannot mend what a lint finds in generated code.
+/// Users cannot fix lint warnings in generated code.
 const ALLOW: &str = "#[allow(\
     missing_docs, dead_code, deprecated, unreachable_pub, unused_imports, unused_qualifications, \
     clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, rustdoc::all, \
@@ -24,7 +24,7 @@ struct Tree {
     children: BTreeMap<String, Self>,
 }
 
-/// The code of all packages, which prost has written for these files.
+/// Nests the code that prost generated for these files into one module tree.
 pub(crate) fn nest(packages: BTreeMap<Module, String>, files: &[FileDescriptor]) -> String {
     let mut root = Tree::default();
     for (module, code) in packages {
@@ -37,7 +37,7 @@ pub(crate) fn nest(packages: BTreeMap<Module, String>, files: &[FileDescriptor])
     }
     let mut code = String::new();
     if !root.code.is_empty() {
-        // An included file can have no attribute for all of its items.
+        // An included file cannot have inner attributes.
         code = format!("{ALLOW}mod without_package {{\nuse super::*;\n{}}}\n", root.code);
         code.push_str(&format!("{ALLOW}pub use without_package::*;\n"));
     }

@@ -1,4 +1,4 @@
-//! What a build script asks for, and the steps from its files to Rust.
+//! The build script's options, and the steps from `.proto` files to Rust.
 
 use std::{
     env, fs,
@@ -14,7 +14,7 @@ use crate::{
     services::{self, Traits},
 };
 
-/// The `.proto` files from which a build script makes contracts.
+/// A builder that generates contracts from `.proto` files.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens before `write`"]
 pub struct Protos {
@@ -24,20 +24,20 @@ pub struct Protos {
 }
 
 impl Protos {
-    /// Looks for files, and for what they import, in this folder. The well-known types of `google/protobuf`
-    /// are built in.
+    /// Creates a builder that searches this directory for files and their imports. The well-known types of
+    /// `google/protobuf` are built in.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self { folders: vec![folder.into()], files: Vec::new(), receivers: Receivers::default() }
     }
 
-    /// Looks in this folder, too, after the earlier ones.
+    /// Adds a directory to the end of the search path.
     pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.folders.push(folder.into());
         self
     }
 
-    /// Makes contracts of the services in this file, which is named as in an `import`. Imported files give
-    /// their messages, but not their services.
+    /// Generates contracts for the services in this file. The path is written as in an `import`. Imported
+    /// files contribute their messages, but not their services.
     pub fn file(mut self, file: impl Into<PathBuf>) -> Self {
         self.files.push(file.into());
         self
@@ -45,15 +45,15 @@ impl Protos {
 
     /// Gives `&self` to a method (`shop.v1.Cart.Total`) or to all methods of a service (`shop.v1.Cart`), so
     /// that their calls run concurrently. By default only methods with `idempotency_level = NO_SIDE_EFFECTS`
-    /// take `&self`. What is said of a method counts before what is said of its service.
+    /// take `&self`. A setting for a method overrides the setting for its service.
     ///
-    /// Live queries take such methods for reads: a method that changes something calls `cx.changed()`.
+    /// Live queries treat such methods as reads, so one that modifies state must call `cx.changed()`.
     pub fn shared(mut self, name: impl Into<String>) -> Self {
         self.receivers.choose(name.into(), Receiver::Shared);
         self
     }
 
-    /// As [`shared`](Self::shared), but gives `&mut self`, so that each call runs alone.
+    /// Like [`shared`](Self::shared), but gives `&mut self`, so that each call runs alone.
     pub fn exclusive(mut self, name: impl Into<String>) -> Self {
         self.receivers.choose(name.into(), Receiver::Exclusive);
         self
@@ -63,7 +63,7 @@ impl Protos {
     /// script again when a file changes. A build script may write several names.
     ///
     /// # Errors
-    /// A file is missing or wrong, or the code cannot be written.
+    /// A file is missing or invalid, or the code cannot be written.
     pub fn write(self, name: &str) -> Result<(), BuildError> {
         let compiler = self.compile()?;
         let pool = compiler.descriptor_pool();
@@ -90,7 +90,7 @@ impl Protos {
         if self.files.is_empty() {
             return Err(BuildError::NoFiles);
         }
-        // Only its `Debug` has the line.
+        // Only the error's `Debug` output includes the line number.
         let invalid = |error: protox::Error| BuildError::Invalid(format!("{error:?}"));
         let mut compiler = Compiler::new(&self.folders).map_err(invalid)?;
         compiler.include_source_info(true).include_imports(true);
@@ -108,7 +108,7 @@ impl Protos {
         let requests = used.iter().map(|file| {
             let mut proto = file.file_descriptor_proto().clone();
             comments::mark_code_as_text(&mut proto);
-            // A contract has one method at least.
+            // A contract needs at least one method.
             proto.service.retain(|service| named.contains(file) && !service.method.is_empty());
             (Module::from_protobuf_package_name(file.package_name()), proto)
         });

@@ -7,14 +7,14 @@ use protox::prost_reflect::ServiceDescriptor;
 
 use crate::BuildError;
 
-/// How a method takes its service.
+/// The receiver of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Receiver {
     Shared,
     Exclusive,
 }
 
-/// What the build script has chosen, by the full names of services and methods.
+/// The receivers chosen by the build script, keyed by the full name of a service or method.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Receivers(BTreeMap<String, Receiver>);
 
@@ -32,7 +32,7 @@ impl Receivers {
         self.0.insert(name, receiver);
     }
 
-    /// Checks that each name is that of a service or a method.
+    /// Checks that each name refers to a service or a method.
     pub(crate) fn check(&self, services: &[ServiceDescriptor]) -> Result<(), BuildError> {
         let has = |service: &ServiceDescriptor, name: &str| {
             service.full_name() == name || service.methods().any(|method| method.full_name() == name)

@@ -1,4 +1,4 @@
-//! The trait of a service, from which `#[qmesh::service]` makes the server and the client.
+//! Generates the trait of a service, from which `#[qmesh::service]` generates the server and the client.
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 use prost_build::{Method, Service, ServiceGenerator};
@@ -7,9 +7,9 @@ use protox::prost_reflect::{FileDescriptor, ServiceDescriptor};
 
 use crate::{BuildError, receivers::Receivers};
 
-/// Names of methods that a client has itself, and words of Rust that not even `r#` turns into names.
+/// Method names that the client reserves, and Rust keywords that cannot be raw identifiers.
 const RESERVED: [&str; 6] = ["local", "pinned", "crate", "extern", "self", "super"];
-/// What `#[qmesh::service]` appends to the name of a trait for its types.
+/// The suffixes that `#[qmesh::service]` appends to a trait's name for its generated types.
 const SUFFIXES: [&str; 4] = ["Client", "Server", "Contract", "Call"];
 
 /// Writes the traits.
@@ -24,7 +24,7 @@ pub(crate) fn descriptors_file(output: &str, service: &str) -> String {
     format!("{output}.{service}.binpb")
 }
 
-/// Finds the names that would not compile. The compiler would report them in the generated code.
+/// Rejects names that would not compile. The compiler would otherwise report them in the generated code.
 pub(crate) fn check(service: &ServiceDescriptor) -> Result<(), BuildError> {
     let file = service.parent_file();
     let mut names = Vec::new();
@@ -97,7 +97,7 @@ impl Traits {
         if method.options.deprecated() {
             code.push_str("    #[deprecated]\n");
         }
-        // A call with streams is never repeated.
+        // A call with streams is never retried.
         if level != IdempotencyLevel::IdempotencyUnknown && !client_streaming && !server_streaming {
             code.push_str("    #[idempotent]\n");
         }

@@ -1,8 +1,7 @@
 //! The model of a contract: the user's trait after it was read and checked.
 //!
-//! Reading is pure and does not stop at the first problem. Each problem is reported, and every
-//! valid part is kept, so that a mistake in one method does not hide the whole service from the
-//! rest of the program.
+//! Parsing is pure and does not stop at the first problem. Each problem is reported, and every valid part is
+//! kept, so that a mistake in one method does not hide the whole service from the rest of the program.
 
 mod attributes;
 mod method;
@@ -32,27 +31,27 @@ pub(crate) struct Contract {
     pub(crate) name: LitStr,
     /// The path of the crate `qmesh`.
     pub(crate) runtime: Path,
-    /// The `.proto` files that the trait was made from.
+    /// The `.proto` files that the trait was generated from.
     pub(crate) protobuf: Option<Protobuf>,
     /// The user's trait without its items.
     pub(crate) declaration: ItemTrait,
     /// The methods, in the order of their numbers.
     pub(crate) methods: Vec<Method>,
-    /// Items that were refused. They stay in the trait as the user wrote them, so that
-    /// implementations still match.
+    /// Items that were rejected. They stay in the trait as the user wrote them, so that implementations still
+    /// match.
     pub(crate) refused: Vec<TraitItem>,
 }
 
-/// The result of reading the item that the attribute stands on.
+/// The result of parsing the annotated item.
 #[derive(Debug)]
 pub(crate) enum Target {
-    /// A contract, possibly without the methods that were refused.
+    /// A contract, possibly without the methods that were rejected.
     Contract(Box<Contract>),
     /// Not a contract. Contains the user's tokens without the helper attributes.
     Other(TokenStream),
 }
 
-/// The items of a trait: its methods, and what a contract cannot have.
+/// The items of a trait, split into methods and rejected items.
 struct TraitItems {
     methods: Vec<Method>,
     refused: Vec<TraitItem>,
@@ -61,7 +60,7 @@ struct TraitItems {
 // === impl Target ===
 
 impl Target {
-    /// Reads the item that the attribute stands on.
+    /// Parses the annotated item.
     pub(crate) fn parse(attribute: TokenStream, item: TokenStream, problems: &mut Problems) -> Self {
         match syn::parse2::<Item>(item.clone()) {
             Ok(Item::Trait(declaration)) => Self::parse_trait(attribute, declaration, problems),
@@ -115,7 +114,7 @@ fn declaration_of(item: &Item) -> TokenStream {
     }
 }
 
-/// Reports everything in a trait's header that a contract cannot have.
+/// Reports everything in a trait's header that is not allowed in a contract.
 fn check_header(declaration: &ItemTrait, problems: &mut Problems) {
     if let Some(unsafety) = &declaration.unsafety {
         problems
@@ -136,7 +135,7 @@ fn check_header(declaration: &ItemTrait, problems: &mut Problems) {
     }
 }
 
-/// Splits the items of a trait into methods and refused items.
+/// Splits the items of a trait into methods and rejected items.
 fn read_items(items: Vec<TraitItem>, service: &Ident, problems: &mut Problems) -> TraitItems {
     let mut methods = Vec::new();
     let mut refused = Vec::new();
@@ -187,7 +186,7 @@ fn refuse_item(item: &TraitItem, problems: &mut Problems) {
     }
 }
 
-/// A refused method in a form that can stay in the trait. Returns `None` if the compiler would
+/// Converts a rejected method to a form that can stay in the trait. Returns `None` if the compiler would
 /// report it a second time.
 fn keep_refused(mut function: TraitItemFn) -> Option<TraitItemFn> {
     attributes::strip_marks(&mut function.attrs);
@@ -197,7 +196,7 @@ fn keep_refused(mut function: TraitItemFn) -> Option<TraitItemFn> {
 // === impl Contract ===
 
 impl Contract {
-    /// Whether calls may use the state of the service at the same time: a method takes `&self`.
+    /// Whether any method takes `&self`, so that calls can access the service's state concurrently.
     pub(crate) fn shares_state(&self) -> bool {
         self.methods.iter().any(|method| !method.exclusive)
     }

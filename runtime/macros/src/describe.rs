@@ -1,10 +1,10 @@
 //! The derive `Describe`, which lets the derive of schemars work through the crate `qmesh`.
 //!
-//! A derive cannot call another one. So `Describe` writes the type a second time under
-//! `#[derive(JsonSchema)]`, followed by an attribute that discards this copy. The implementation that
-//! schemars has written remains, and names the user's type.
+//! A derive cannot invoke another derive. `Describe` therefore emits a copy of the type under
+//! `#[derive(JsonSchema)]`, followed by an attribute that discards the copy. The implementation that schemars
+//! generated remains, and refers to the user's type.
 //!
-//! The copy adds the type's origin to the schema, from which the runtime makes a lasting name. With that
+//! The copy adds the type's origin to the schema, from which the runtime derives a stable name. With that
 //! keyword, schemars also gives a `transparent` type a definition of its own. Without one, schemars would
 //! overflow the stack on a transparent type that contains itself.
 
@@ -12,7 +12,7 @@ use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens as _, quote};
 use syn::{Attribute, Data, DeriveInput, Field, Path, Type};
 
-/// The whole derive.
+/// Expands the derive.
 pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
     let mut item: DeriveInput = syn::parse2(item)?;
     let mut runtime: Path = syn::parse_quote!(::qmesh);
@@ -43,8 +43,8 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
     })
 }
 
-/// The types of the fields that certainly need a description. They are checked apart, since the compiler's
-/// message for the trait of schemars does not say what to do.
+/// The field types that certainly need a description. They are checked separately, because the compiler's
+/// error for the schemars trait does not suggest a fix.
 fn described_types(item: &DeriveInput) -> Vec<&Type> {
     let fields: Vec<&Field> = match &item.data {
         _ if !item.generics.params.is_empty() || is_overridden(&item.attrs) => Vec::new(),

@@ -1,11 +1,11 @@
 //! The items that are generated from a contract: one file each, in the order of generation.
 //!
-//! Two rules hold for all of them. Generated tokens carry the macro's hygiene ([`own`],
-//! `generate!`), so they clash with no name of the user's, and the lints of the user's crate do not
-//! report them. All paths are absolute, so they mean the same in every module. Type parameters have
-//! no hygiene: if the user's types appear in their scope, their names begin with `__`.
+//! Two rules hold for all of them. Generated tokens carry the macro's hygiene ([`own`], `generate!`), so they
+//! never clash with the user's names, and the lints of the user's crate do not report them. All paths are
+//! absolute, so they mean the same in every module. Type parameters have no hygiene: if the user's types
+//! appear in their scope, their names begin with `__`.
 
-/// Makes tokens with the macro's hygiene. Tokens of `quote!` would count as the user's.
+/// Creates tokens with the macro's hygiene. Tokens from `quote!` would have the user's.
 macro_rules! generate {
     ($($token:tt)*) => { quote::quote_spanned!(proc_macro2::Span::mixed_site()=> $($token)*) };
 }
@@ -30,7 +30,7 @@ use self::proof::TypeLocations;
 use crate::contract::{Contract, Method, Output, Target};
 use crate::problems::Problems;
 
-/// The whole macro: returns the errors first, then the items for all valid parts.
+/// Expands the attribute: the errors first, then the items for all valid parts.
 pub(crate) fn service(attribute: TokenStream, item: TokenStream) -> TokenStream {
     let mut problems = Problems::default();
     let target = Target::parse(attribute, item, &mut problems);
@@ -65,8 +65,7 @@ struct Expansion<'a> {
     locations: TypeLocations,
 }
 
-/// `Fallible<Vec<Line>, ChatError>`: the form of a method's answer. It gets the location of the
-/// return type.
+/// `Fallible<Vec<Line>, ChatError>`: the shape of a method's reply. It gets the span of the return type.
 fn shape(output: &Output, private: &TokenStream) -> TokenStream {
     let Output { value, item, error } = output;
     let place = own_span(value.span());
@@ -101,8 +100,8 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// The trait, and the proof that its types can be sent. All other items need a node: `with_node`
-    /// drops them from a program without the feature `node`, which gets the name of the client alone.
+    /// The trait, and the proof that its types can be sent. All other items need a node: `with_node` drops
+    /// them from a program without the feature `node`, leaving only the client's name.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
         let mut items = self.declare_trait();
@@ -126,7 +125,7 @@ impl<'a> Expansion<'a> {
         items
     }
 
-    /// `Reply<Vec<Line>, ChatError>`: the value through which a method answers.
+    /// `Reply<Vec<Line>, ChatError>`: the value through which a method replies.
     fn reply(&self, method: &Method) -> TokenStream {
         let Self { private, .. } = self;
         if method.is_streaming() {

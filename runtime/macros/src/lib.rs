@@ -10,7 +10,7 @@
 //! - `signature`: the canonical spelling of a type, which both sides of a call compare
 //! - `expand`: the items that are generated from a contract
 //! - `describe`: the derive for the types of a contract
-//! - `protobuf`: serde's traits for the messages of `.proto` files
+//! - `protobuf`: serde implementations for Protobuf messages
 //! - `problems`: errors, collected so that all are reported at once
 
 mod contract;
@@ -37,14 +37,14 @@ pub fn describe(item: TokenStream) -> TokenStream {
     describe::derive(item.into()).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Removes the item that it stands on. Only the derive `Describe` uses it.
+/// Removes the annotated item. Only the `Describe` derive uses it.
 #[doc(hidden)]
 #[proc_macro_attribute]
 pub fn discard(_attribute: TokenStream, _item: TokenStream) -> TokenStream {
     TokenStream::new()
 }
 
-/// For the code that `qmesh-build` writes. Not for use by hand: it changes without notice.
+/// Used by code that `qmesh-build` generates. Do not use it directly: it may change without notice.
 #[doc(hidden)]
 #[proc_macro_attribute]
 pub fn protobuf_type(_: TokenStream, item: TokenStream) -> TokenStream {

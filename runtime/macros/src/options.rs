@@ -8,8 +8,8 @@ use syn::{Expr, ExprTuple, Ident, LitStr, Path, Token};
 
 use crate::problems::Problems;
 
-/// The longest name of a service. Every record in the directory contains the names of its services. A longer
-/// name does not compile.
+/// Maximum length of a service name. Every record in the directory contains the names of its services. A
+/// longer name does not compile.
 const NAME_CHARACTERS_MAX: usize = 100;
 
 /// The options of the attribute.
@@ -108,7 +108,7 @@ fn read_name(entry: &Entry, example: &str, problems: &mut Problems) -> Option<Li
     Some(name)
 }
 
-/// Says what is wrong with a name; `None` if the name is valid.
+/// Returns the problem with a name, or `None` if it is valid.
 fn wrong_name(name: &str) -> Option<String> {
     const GRAMMAR: &str =
         "a name is made of letters, digits and `_` in segments joined by `.`, as in `chat.Chat`";

@@ -40,7 +40,7 @@ impl Problems {
         self.count
     }
 
-    /// Makes one `compile_error!` for each error.
+    /// Generates one `compile_error!` for each error.
     pub(crate) fn into_compile_errors(self) -> TokenStream {
         self.error.map_or_else(TokenStream::new, |error| error.into_compile_error())
     }

@@ -1,4 +1,4 @@
-//! Gives serde's traits to the types that prost writes for a `.proto` file.
+//! Implements serde's traits for the types that prost generates from a `.proto` file.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::quote;
@@ -18,7 +18,7 @@ pub(crate) fn with_serde(mut item: DeriveInput) -> TokenStream {
         field.attrs.push(parse_quote!(#[serde(deserialize_with = "::qmesh::__private::read_oneof")]));
     }
     let ident = &item.ident;
-    // With `remote`, the derives write functions of the type itself instead of the traits.
+    // With `remote`, the derives generate inherent functions instead of trait implementations.
     quote! {
         #derives
         #[serde(remote = "Self", default)]

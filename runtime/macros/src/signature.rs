@@ -26,7 +26,7 @@ pub(crate) fn of(ty: &Type) -> String {
             let mutability = if reference.mutability.is_some() { "mut " } else { "" };
             format!("&{mutability}{}", of(&reference.elem))
         }
-        // All other types are refused. This spelling is used in the error message.
+        // All other types are rejected. This spelling is used in the error message.
         other => other.to_token_stream().to_string(),
     }
 }

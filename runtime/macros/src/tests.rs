@@ -17,7 +17,7 @@ fn complaints(attribute: &str, item: &str) -> Vec<String> {
     problems.messages()
 }
 
-/// The expansion in a program with a node, formatted like code that a person wrote.
+/// The pretty-printed expansion, with the `node` feature enabled.
 fn expand(attribute: &str, item: &str) -> String {
     let expansion = crate::expand::service(tokens(attribute), tokens(item));
     let mut file: File = syn::parse2(expansion).expect("the expansion is a list of items");
@@ -25,7 +25,7 @@ fn expand(attribute: &str, item: &str) -> String {
     prettyplease::unparse(&file)
 }
 
-/// What the macros `with_node` and `without_node` make of an item.
+/// Applies the macros `with_node` and `without_node` to an item.
 fn with_node(item: Item) -> Vec<Item> {
     match item {
         Item::Macro(ItemMacro { mac, .. })

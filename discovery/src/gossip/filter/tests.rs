@@ -1,4 +1,4 @@
-//! False reports that need a genuine signature, and what the filter remembers.
+//! Tests of false reports that need a valid signature, and of the filter's state.
 
 use qmesh_transport::{Authority, Identity};
 
@@ -59,7 +59,7 @@ impl Fixture {
         self.identity.credentials(name).unwrap()
     }
 
-    /// Returns what passes of a message from an unknown node.
+    /// Filters a message from an unknown node.
     fn pass(&mut self, message: Message) -> FilterResult {
         let from = self.credentials("messenger").id();
         self.filter.pass(from, message, now())

@@ -22,7 +22,7 @@ struct World {
     nodes: BTreeMap<NodeId, Node>,
     ids: Vec<NodeId>,
     queue: VecDeque<(Instant, NodeId, NodeId, Bytes)>,
-    /// The nodes on one side of a network cut.
+    /// The nodes on one side of a partition.
     cut_off: BTreeSet<NodeId>,
     /// A pair of nodes: the first exchanges messages only with the second.
     remote: Option<(NodeId, NodeId)>,
@@ -32,7 +32,7 @@ struct World {
     mute: BTreeSet<NodeId>,
     /// How long a message takes.
     delay: Duration,
-    /// How many of a hundred messages are lost.
+    /// The percentage of messages that are lost.
     loss: u64,
     /// How many messages were sent so far.
     sent: u64,

@@ -1,4 +1,4 @@
-//! Neighbours, buckets and signs of life.
+//! Tests of neighbours, buckets and liveness.
 
 use std::collections::VecDeque;
 
@@ -48,8 +48,8 @@ fn sealed(id: NodeId, generation: u64, version: u64) -> Sealed {
     Sealed { text: "".into(), record: Arc::new(record) }
 }
 
-/// How many of `all` receive news from `from` if `silent` passes nothing on, and after how many
-/// hops at most.
+/// How many of `all` receive an update from `from` if `silent` forwards nothing, and the maximum number of
+/// hops.
 fn reached(all: &[Members], from: NodeId, silent: NodeId) -> (usize, usize) {
     let neighbours: BTreeMap<_, _> = all.iter().map(|members| (members.own, members.neighbours())).collect();
     let mut far = BTreeMap::from([(from, 0)]);

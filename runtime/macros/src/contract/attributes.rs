@@ -1,15 +1,15 @@
-//! The marks on a method: `#[idempotent]` and `#[oneway]`.
+//! The helper attributes on a method: `#[idempotent]` and `#[oneway]`.
 
 use syn::{Attribute, Meta};
 
 use crate::problems::Problems;
 
-/// The marks on a method, and its other attributes.
+/// A method's helper attributes (marks), and its other attributes.
 #[derive(Debug)]
 pub(crate) struct Marks {
     /// `#[idempotent]`: running the method twice has the same effect as running it once.
     pub(crate) idempotent: Option<Attribute>,
-    /// `#[oneway]`: the caller does not wait for an answer.
+    /// `#[oneway]`: the caller does not wait for a reply.
     pub(crate) one_way: Option<Attribute>,
     /// Documentation and all other attributes, which the macro does not change.
     pub(crate) rest: Vec<Attribute>,
@@ -68,7 +68,7 @@ fn is_conditional(attribute: &Attribute) -> bool {
     attribute.path().is_ident("cfg") || attribute.path().is_ident("cfg_attr")
 }
 
-/// Removes the marks, which the compiler does not know.
+/// Removes the helper attributes, which the compiler would reject.
 pub(crate) fn strip_marks(attributes: &mut Vec<Attribute>) {
     attributes.retain(|each| !each.path().is_ident("idempotent") && !each.path().is_ident("oneway"));
 }

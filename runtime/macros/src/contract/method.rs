@@ -33,13 +33,13 @@ pub(crate) struct Method {
     pub(crate) parameters: Vec<Parameter>,
     /// Whether the handler takes the context of the call.
     pub(crate) context: bool,
-    /// The answer that is sent back.
+    /// The return type.
     pub(crate) output: Output,
     /// Whether the handler runs alone (`&mut self`).
     pub(crate) exclusive: bool,
     /// Whether a call with an unknown outcome may be retried.
     pub(crate) idempotent: bool,
-    /// Whether the caller does not wait for an answer.
+    /// Whether the method is a one-way send.
     pub(crate) one_way: bool,
 }
 
@@ -110,7 +110,7 @@ impl Method {
     }
 }
 
-/// Reports marks that do not fit streams: a call with streams cannot be one-way and is never
+/// Reports helper attributes that conflict with streams: a streaming call cannot be one-way and is never
 /// retried.
 fn check_marks(marks: &Marks, upload: Option<&Parameter>, output: Option<&Output>, problems: &mut Problems) {
     if let (Some(mark), Some(_)) = (&marks.one_way, upload) {

@@ -6,12 +6,12 @@ use super::sendable::{self, Position};
 use crate::problems::Problems;
 use crate::signature;
 
-/// The answer of a method.
+/// The parsed return type of a method.
 #[derive(Debug)]
 pub(crate) struct Output {
     /// The type that is returned on success.
     pub(crate) value: Type,
-    /// The type of the items, if the answer is a stream.
+    /// The type of the items, if the method returns a stream.
     pub(crate) item: Option<Type>,
     /// The service's own error type, if the method returns a `Result`.
     pub(crate) error: Option<Type>,

@@ -47,7 +47,8 @@ impl Parameters {
             if position == 0 && is_context_reference(&typed.ty) {
                 parameters.context = true;
                 check_pattern(typed, problems);
-            // Beside the context, a `Context` by value is a type of the user's: a message of a .proto file, say.
+            // If the method already has a context, a `Context` by value is a user type, such as a Protobuf
+            // message.
             } else if mentions_context(&typed.ty) && !(parameters.context && is_context(&typed.ty)) {
                 refuse_context(typed, position, problems);
             } else if let Some(parameter) = Parameter::parse(typed, problems) {

@@ -146,8 +146,7 @@ pub(crate) fn stream_item(ty: &Type) -> Option<&Type> {
     }
 }
 
-/// Whether a path is one end of a stream, `Receiver<T>` or `Sender<T>`. Without `<T>`, it is a type
-/// of the user's.
+/// Whether a path is one end of a stream, `Receiver<T>` or `Sender<T>`. Without `<T>`, it is a user type.
 fn is_stream(path: &Path) -> bool {
     path.segments.last().is_some_and(|segment| {
         (segment.ident == "Receiver" || segment.ident == "Sender")

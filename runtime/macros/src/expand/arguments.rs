@@ -31,7 +31,7 @@ impl Expansion<'_> {
             }
         });
         generate! {
-            // Aligned, so that the processor moves arguments of any type in whole words.
+            // Aligned, so that the CPU moves arguments of any type in whole words.
             #[doc(hidden)]
             #[repr(align(8))]
             #derived
@@ -43,7 +43,7 @@ impl Expansion<'_> {
 
             #deserialise
 
-            // Values stay out: arguments are a payload and may hold a secret.
+            // Omit the values, which may contain secrets.
             #[automatically_derived]
             impl ::core::fmt::Debug for #ident {
                 fn fmt(&self, formatter: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {

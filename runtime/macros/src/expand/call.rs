@@ -25,8 +25,7 @@ impl Expansion<'_> {
             let reply = self.reply(method);
             (!method.one_way).then(|| generate!(, #reply))
         });
-        // Without variants, which happens when all methods were refused, only `*self` can be
-        // matched.
+        // Without variants, which happens when all methods were rejected, only `*self` can be matched.
         let place = if variants.is_empty() { generate!(*self) } else { generate!(self) };
         generate! {
             #[doc(hidden)]

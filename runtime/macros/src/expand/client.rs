@@ -145,7 +145,7 @@ impl Expansion<'_> {
         quote_spanned!(place=> #private::Call<#contract_type, #arguments, #shape>)
     }
 
-    /// The documentation that follows the user's.
+    /// The generated documentation that is appended to the user's.
     fn note(&self, method: &Method) -> Vec<String> {
         let link = format!("[`{}::{}`]", self.service, method.name);
         let wire = format!("`{}/{}`", self.contract.name.value(), method.name);

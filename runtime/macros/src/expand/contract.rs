@@ -1,5 +1,4 @@
-//! The contract as a type: its name, the table of its methods, and functions that decode or refuse
-//! a call.
+//! The contract as a type: its name, the table of its methods, and functions that decode or reject a call.
 
 use std::collections::BTreeSet;
 
@@ -111,7 +110,7 @@ impl Expansion<'_> {
                 }
             }
 
-            // As a call of its own, it would return the arguments in pieces, which are slow to move on.
+            // Without inlining, the arguments would be returned in pieces, which are slow to move.
             #[inline(always)]
             #[allow(clippy::inline_always, reason = "measured")]
             fn decode_one_way(
@@ -163,7 +162,7 @@ impl Expansion<'_> {
         }
     }
 
-    /// `fn refuse(call: ChatCall, failure: Failure)`: answers a call that will not run.
+    /// `fn refuse(call: ChatCall, failure: Failure)`: rejects a call that will not run.
     fn refuse(&self) -> TokenStream {
         let Self { private, call, .. } = self;
         let arms = self.contract.methods.iter().map(|method| {

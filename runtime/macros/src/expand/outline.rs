@@ -11,7 +11,7 @@ use crate::signature;
 // === impl Expansion ===
 
 impl Expansion<'_> {
-    /// `fn outline() -> Outline`, and `const PROTOBUF` if the contract began as a `.proto` file.
+    /// `fn outline() -> Outline`, and `const PROTOBUF` if the contract was generated from a `.proto` file.
     pub(super) fn outline(&self) -> TokenStream {
         let Self { private, .. } = self;
         let docs = docs(&self.contract.declaration.attrs);

@@ -19,7 +19,7 @@ use crate::signature;
 #[derive(Debug)]
 pub(super) struct TypeLocations(BTreeMap<String, Span>);
 
-/// The code that proves and encodes a method's answer.
+/// The code that proves and encodes a method's reply.
 pub(super) struct AnswerForms {
     pub(super) proofs: TokenStream,
     pub(super) forms: TokenStream,
@@ -59,7 +59,7 @@ impl Expansion<'_> {
         located(&generate!(#private::#form::<#ty>()), self.place(ty))
     }
 
-    /// The proofs that a method's answer can be sent, and the form in which it is sent.
+    /// The proofs that a method's reply can be sent, and the form in which it is sent.
     pub(super) fn answer_forms(&self, method: &Method) -> AnswerForms {
         let Self { private, .. } = self;
         let Output { value, item, error } = &method.output;

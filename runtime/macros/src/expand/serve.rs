@@ -45,10 +45,9 @@ impl Expansion<'_> {
     /// `ChatCall::History(arguments, reply) => { let reply = reply.begin(); reply.answer(….await);
     /// }`, or `ChatCall::Nudge(arguments) => ….await,`
     ///
-    /// Arguments are read as fields and never bound to a name, so that a parameter may have any
-    /// name. They move from the call directly into the handler's future. The reply begins before
-    /// the handler is called, so that everything the handler does counts as started, even before
-    /// its first await.
+    /// Arguments are read as fields and never bound to a name, so that a parameter may have any name. They
+    /// move from the call directly into the handler's future. The reply is marked as started before the
+    /// handler is called, so that everything the handler does counts as started, even before its first await.
     fn run(&self, method: &Method) -> TokenStream {
         let Self { call, service, implementation, .. } = self;
         let (variant, name) = (&method.variant, own(&method.signature.ident));

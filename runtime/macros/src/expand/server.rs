@@ -7,7 +7,7 @@ use super::Expansion;
 // === impl Expansion ===
 
 impl Expansion<'_> {
-    /// `pub struct ChatServer;`, and the functions that make a server.
+    /// `pub struct ChatServer;`, and the functions that create a server.
     pub(super) fn declare_server(&self) -> TokenStream {
         let Self { private, visibility, service, contract_type, server, implementation, .. } = self;
         let name = self.contract.name.value();

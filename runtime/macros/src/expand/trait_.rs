@@ -18,7 +18,7 @@ impl Expansion<'_> {
         let (trait_token, written) = (&declaration.trait_token, declaration.supertraits.iter());
         let supplied = self.supplied_supertraits();
         let methods = self.contract.methods.iter().map(declare_method);
-        // A refused method stays as written. Our error is the only one about it.
+        // A rejected method stays as written, so that our error is the only one reported for it.
         let refused = self.contract.refused.iter().map(|item| generate!(#[allow(async_fn_in_trait)] #item));
         // The braces come from the macro, so that the trait does not look unused in a program that
         // only has clients.
@@ -31,8 +31,8 @@ impl Expansion<'_> {
         }
     }
 
-    /// The supertraits that an actor needs, except those that the user already wrote. Only a state
-    /// that `&self` calls share has to be `Sync`.
+    /// The supertraits that an actor needs, except those that the user already wrote. Only state shared by
+    /// `&self` calls must be `Sync`.
     fn supplied_supertraits(&self) -> TokenStream {
         let Self { private, .. } = self;
         let written: Vec<String> =
@@ -66,8 +66,8 @@ fn declare_method(method: &Method) -> TokenStream {
     };
     signature.asyncness = None::<Token![async]>;
     let semi = &method.semi;
-    // The trait demands it already. Without the repetition, the compiler would report each `&self`
-    // method of a state that is not `Sync`, too.
+    // The trait already requires `Sync`. Without repeating the bound, the compiler would also report each
+    // `&self` method of a state that is not `Sync`.
     let clause = (!method.exclusive).then(|| generate!(where Self: ::core::marker::Sync));
     generate! {
         #(#attributes)*

@@ -235,7 +235,7 @@ fn a_liar_that_revives_the_dead_over_and_over_makes_nobody_talk_much_more() {
     let (before, mut lies) = (world.bytes, 0);
     for _ in 0..100 {
         let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
-        // Report the oldest possible sign of life, so that the next one is soon urgent again.
+        // Report the oldest possible age, so that the next report is soon urgent again.
         let reported = |id: &NodeId| if *id == dead { Age(23) } else { Age::NEVER };
         let entry = |id: &NodeId| Entry { id: *id, generation: 1, version: 1, age: reported(id) };
         let lie = Detail { unit, split: 0, buckets: vec![0], entries: all.iter().map(entry).collect() };

@@ -1,4 +1,4 @@
-//! Machines over bad networks: cuts, lost messages and long delays.
+//! Machines over bad networks: partitions, lost messages and long delays.
 
 use super::*;
 
