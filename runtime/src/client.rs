@@ -2,12 +2,12 @@
 //!
 //! | | |
 //! |---|---|
-//! | A call begins | `call.rs`, `stream_call.rs`, `one_way.rs` |
-//! | An endpoint is picked | `table.rs`, `balance.rs`; among which ones, `route.rs`, `selection.rs` |
-//! | A call leaves this node | `outgoing_calls.rs`; with streams, `outgoing_stream_call.rs` |
-//! | A call waits for an endpoint, or tries the next one | `attempts.rs`, `reach.rs` |
-//! | A retry is allowed or not | `retry.rs`, `retry_budget.rs`; beside a stalled attempt, `hedge.rs` |
-//! | A session is dialled | `node/peers/connection.rs`, `node/peers/dial.rs` |
+//! | Starting a call | `call.rs`, `stream_call.rs`, `one_way.rs` |
+//! | Picking an endpoint | `table.rs`, `balance.rs`; the candidates come from `route.rs`, `selection.rs` |
+//! | Sending to another node | `outgoing_calls.rs`; with streams, `outgoing_stream_call.rs` |
+//! | Waiting for an endpoint, and failing over | `attempts.rs`, `reach.rs` |
+//! | Retry policy and hedging | `retry.rs`, `retry_budget.rs`, `hedge.rs` |
+//! | Dialling a session | `node/peers/connection.rs`, `node/peers/dial.rs` |
 
 mod answer;
 mod attempts;
@@ -94,25 +94,25 @@ use crate::{
 
 /// Calls the services of contract `C`, on this node or anywhere in the mesh.
 ///
-/// Cheap to make and to clone. Making a client cannot fail: each call waits for an endpoint until
-/// its deadline.
+/// Cheap to create and to clone. Creating a client cannot fail: each call waits for an endpoint until its
+/// deadline.
 pub struct Client<C: Contract> {
     core: Arc<ClientCore>,
     layers: Option<Arc<Layers>>,
     contract: std::marker::PhantomData<fn() -> C>,
 }
 
-/// What all clones of a client share. Each call takes one reference to it.
+/// State shared by all clones of a client. Each call holds one reference to it.
 #[derive(Clone)]
 struct ClientCore {
     node: Arc<NodeInner>,
     route: Arc<Route>,
     pinning: Option<Arc<Pinning>>,
-    /// The node that runs for this client alone ([`ServiceClient::local`]).
+    /// The private node of a [`ServiceClient::local`] client.
     _own_node: Option<Node>,
 }
 
-/// The client that `#[qmesh::service]` writes for a contract, for example `ChatClient`.
+/// Methods common to all clients that `#[qmesh::service]` generates, such as `ChatClient`.
 pub trait ServiceClient: Sized {
     /// The contract that this client calls.
     type Contract: Contract;
@@ -121,16 +121,16 @@ pub trait ServiceClient: Sized {
     /// The untyped client.
     fn as_client(&self) -> &Client<Self::Contract>;
 
-    /// A client that stays with one endpoint: the one that its first call goes to.
+    /// Returns a client that sticks to the endpoint of its first call.
     ///
-    /// Calls and sends of this client and its clones begin there in the order in which they are
-    /// first polled, however large their arguments are. They are never retried. Calls with streams
-    /// go to the same endpoint, each on its own channel, and so in no order with the others.
+    /// Calls and sends of this client and its clones start in the order in which they are first polled,
+    /// regardless of argument size. They are never retried. Calls with streams go to the same endpoint, but
+    /// each has its own channel, so they are not ordered relative to other calls.
     ///
-    /// Once the endpoint is lost, every call fails as *not sent*; call `pinned` again to get
-    /// another endpoint. An endpoint on another node is lost when that node ends, drains or cannot
-    /// be reached any more; an endpoint on this node, when the service has failed too often. A
-    /// restart of the service after a panic keeps the endpoint.
+    /// Once the endpoint is lost, every call fails as *not sent*; call `pinned` again to get another
+    /// endpoint. A remote endpoint is lost when its node stops, drains or becomes unreachable. A local
+    /// endpoint is lost when the service has failed too often. The endpoint survives a restart of the service
+    /// after a panic.
     ///
     /// A call or a send that waits for a free slot delays those behind it.
     #[must_use]
@@ -138,12 +138,12 @@ pub trait ServiceClient: Sized {
         Self::from_client(self.as_client().pinned())
     }
 
-    /// A client whose calls, one-way sends and calls with streams go to the instance on one node
-    /// alone. The node is given by its name, or by its full [id](crate::Node::id).
+    /// Returns a client whose calls, one-way sends and calls with streams go only to the instance on `node`,
+    /// which is a node name or a full [id](crate::Node::id).
     ///
-    /// If that node does not offer the service, a call waits for it until its timeout, or fails at
-    /// once with `fail_fast`; the failure names the node. Retries stay with the node, too, and find
-    /// it again after a restart. An instance of weight 0 gets these calls, though it gets no others.
+    /// If that node does not offer the service, a call waits until its timeout, or fails immediately with
+    /// `fail_fast`; the failure names the node. Retries go to the same node, even after it restarts. An
+    /// instance of weight 0 receives these calls, although it receives no balanced calls.
     ///
     /// ```
     /// # #[qmesh::service(name = "docs.Stock")]
@@ -160,11 +160,11 @@ pub trait ServiceClient: Sized {
         Self::from_client(self.as_client().selecting(Selection::named(node)))
     }
 
-    /// Asks every instance of the service that the directory knows, at once, and returns what each
-    /// one answered, by the names of their nodes. The result is empty if no node offers the service.
+    /// Calls every instance of the service in the directory concurrently, and returns the results sorted by
+    /// node name. The result is empty if no node offers the service.
     ///
-    /// Each client that `ask` gets is one for a [single node](Self::at), so a slow or lost instance
-    /// costs its own answer alone.
+    /// `ask` receives one client per [node](Self::at), so a slow or lost instance affects only its own
+    /// result.
     ///
     /// ```
     /// # #[qmesh::service(name = "docs.Stock")]
@@ -195,14 +195,15 @@ pub trait ServiceClient: Sized {
         each::each(client.node(), client.route(), ask_one)
     }
 
-    /// Waits for the end of the service: until no instance is left anywhere. After
-    /// [`at`](Self::at), waits for the end of that instance; after [`by_key`](Self::by_key), for the
-    /// end of the entity, or of the instance that owns the key. The returned future resolves once.
+    /// Waits until the service has no instance left anywhere. After [`at`](Self::at), waits until that
+    /// instance stops; after [`by_key`](Self::by_key), until the entity or the instance that owns the key
+    /// stops. The returned future resolves once.
     ///
-    /// An instance ends when it fails, since its state is lost then, although it restarts; and when
-    /// its node leaves, restarts or falls silent. [`Ended`](crate::Ended) says which, and whether that is proven or
-    /// presumed: a node that fell silent may only be cut off. If there is nothing to monitor, the
-    /// future resolves at once with [`EndReason::NotThere`](crate::EndReason::NotThere).
+    /// An instance counts as stopped when it fails, because it loses its state even though it restarts. It
+    /// also counts as stopped when its node leaves, restarts or becomes unresponsive. [`Ended`](crate::Ended)
+    /// reports the cause, and whether the stop is proven or presumed: an unresponsive node may only be
+    /// partitioned. If there is nothing to monitor, the future resolves immediately with
+    /// [`EndReason::NotThere`](crate::EndReason::NotThere).
     ///
     /// ```
     /// # #[qmesh::service(name = "docs.Stock")]
@@ -223,15 +224,15 @@ pub trait ServiceClient: Sized {
         Monitor::new(client.node(), client.route())
     }
 
-    /// A client whose calls, one-way sends and calls with streams are for a key, of 1 to 256 bytes: the
-    /// number of a customer, for example. A service with [entities](Server::per_key) has one for each
-    /// key. At any other service, all calls for a key go to the same instance, which can remember
-    /// something about the key.
+    /// Returns a client whose calls, one-way sends and calls with streams are routed by a key of 1 to 256
+    /// bytes, such as a customer id. A service with [entities](Server::per_key) has one entity per key. For
+    /// any other service, all calls for a key go to the same instance, which can therefore cache state for
+    /// that key.
     ///
-    /// The instance stays the same as long as the set of instances does. When one joins or leaves, only
-    /// its own keys move; [`Server::weight`] sets its share. A call begins at the new instance after the
-    /// calls for the key have ended at the old one. Meanwhile it waits, or is repeated, within its time.
-    /// Calls with streams, and one-way sends, are not repeated.
+    /// The owner of a key is stable as long as the set of instances is. When an instance joins or leaves,
+    /// only its own keys move; [`Server::weight`] sets its fraction of the keys. A call starts at the new
+    /// owner only after the calls for its key have finished at the old owner. Until then it waits or is
+    /// retried, up to its deadline. Calls with streams and one-way sends are not retried.
     ///
     /// ```
     /// # #[qmesh::service(name = "docs.Orders")]
@@ -248,9 +249,9 @@ pub trait ServiceClient: Sized {
         Self::from_client(self.as_client().selecting(Selection::Key(CallKey::new(key))))
     }
 
-    /// A [reference](Remote) to the endpoint that a call of this client would go to now, with the
-    /// [key](Self::by_key) of this client. After [`at`](Self::at) that is the instance on that node, after
-    /// [`pinned`](Self::pinned) the pinned endpoint. Waits for an endpoint as a call does.
+    /// Returns a [reference](Remote) to the endpoint that this client would call now, including the client's
+    /// [key](Self::by_key). After [`at`](Self::at), it refers to the instance on that node; after
+    /// [`pinned`](Self::pinned), to the pinned endpoint. Like a call, this waits for an endpoint.
     ///
     /// # Errors
     /// No endpoint was reached in time, or the key is invalid.
@@ -264,43 +265,41 @@ pub trait ServiceClient: Sized {
         async { finding.await.map(Remote::new) }
     }
 
-    /// A client whose calls to other nodes use this codec. The default is [`Codec::Exact`], or
+    /// Returns a client whose remote calls use this codec. The default is [`Codec::Exact`], or
     /// [`Codec::Protobuf`] for a contract from a `.proto` file.
     ///
-    /// If the service does not speak the codec, calls fail with [`Reason::UnknownCodec`](crate::Reason::UnknownCodec)
-    /// and do not run. A call to a service of the same node moves its values, and uses no codec. If this
-    /// client is [pinned](Self::pinned), the new one is pinned anew.
+    /// If the service does not support the codec, calls fail with
+    /// [`Reason::UnknownCodec`](crate::Reason::UnknownCodec) and do not run. A local call moves its values
+    /// and uses no codec. If this client is [pinned](Self::pinned), the new client gets its own pin.
     #[must_use]
     fn with_codec(&self, codec: Codec) -> Self {
         Self::from_client(self.as_client().in_codec(codec))
     }
 
-    /// A client whose calls go through a `tower` layer, for example a rate limit, a log, or a fault
-    /// for a test. Its clones share the layer; this client stays without the layer. The first of
-    /// several layers is the outermost, as in a `tower::ServiceBuilder`, whose `into_inner` makes
-    /// one layer of many.
+    /// Returns a client whose calls go through a `tower` layer, such as a rate limiter, a logger, or fault
+    /// injection. Clones of the new client share the layer; `self` is unchanged. The first layer added is the
+    /// outermost, as in `tower::ServiceBuilder`, whose `into_inner` combines several layers into one.
     ///
-    /// Calls of every shape pass the layers. A call is forwarded once at most, since a
-    /// [`Request`](crate::Request) cannot be copied; the runtime retries below the layers. Calls
-    /// that wait until the layers are ready are served in the order of waiting. A one-way send is
-    /// answered once it is sent, a call with streams once the service answers.
+    /// All kinds of calls pass through the layers. A call is forwarded at most once, because a
+    /// [`Request`](crate::Request) cannot be cloned; the runtime retries below the layers. Calls waiting for
+    /// the layers to become ready are served in FIFO order. The layers get the response to a one-way send
+    /// once it is sent, and to a call with streams once the service replies.
     ///
-    /// A call is *not sent* if the layers drop it, fail, or are not ready before its deadline. An
-    /// error of a layer after the call was forwarded is *unknown*, unless the layer passes on a
-    /// [`Failure`](crate::Failure). Dropping the future of the service below cancels the call.
+    /// A call is *not sent* if the layers drop it, fail, or are not ready before its deadline. If a layer
+    /// fails after the call was forwarded, the outcome is *unknown*, unless the layer returns a
+    /// [`Failure`](crate::Failure). Dropping the inner service's future cancels the call.
     ///
-    /// A layer that hands a call to another task separates it from the call that the handler
-    /// serves: the new call inherits neither deadline nor retries.
+    /// If a layer moves a call to another task, the call no longer inherits the deadline and retries of the
+    /// call that the handler is serving.
     #[must_use]
     fn layer(&self, layer: impl CallLayer) -> Self {
         Self::from_client(self.as_client().layered(layer))
     }
 
-    /// A client of a service that runs in this process alone, for unit tests.
+    /// Starts a private in-process service and returns its client, for unit tests.
     ///
-    /// Calls take the same way as calls to any service of the own node, through its queue and its
-    /// actor, and the handlers have a [`Context`](crate::Context). The service ends with the last
-    /// clone of the client.
+    /// Calls pass through the service's queue and actor like any local call, and the handlers have a
+    /// [`Context`](crate::Context). The service stops when the last clone of the client is dropped.
     ///
     /// ```
     /// use qmesh::prelude::*;
@@ -330,7 +329,7 @@ pub trait ServiceClient: Sized {
     /// ```
     ///
     /// # Errors
-    /// [`StartError`], if the system gives no random numbers for the node's identity.
+    /// [`StartError`], if the system cannot provide random numbers for the node's identity.
     fn local<S: Send + 'static>(
         server: Server<Self::Contract, S>,
     ) -> impl Future<Output = Result<Self, StartError>> + Send
@@ -346,12 +345,12 @@ impl<C: Contract> Client<C> {
         Self::named(node, C::NAME)
     }
 
-    /// A client of the service of this name.
+    /// Creates a client for the named service.
     pub(crate) fn named(node: Arc<NodeInner>, service: &str) -> Self {
         Self::with_node(node, service, None, None)
     }
 
-    /// A client of what the reference means.
+    /// Creates a client for the target of a reference.
     pub(crate) fn referred(node: Arc<NodeInner>, reference: &Reference) -> Self {
         let whole = Self::with_node(node, &reference.service, Some(Target::of(reference)), None);
         match reference.key() {
@@ -390,8 +389,8 @@ impl<C: Contract> Client<C> {
         Self { core: Arc::new(core), ..self.clone() }
     }
 
-    /// A client whose calls may go to some of the endpoints only. If this client is pinned, the new
-    /// one is pinned anew.
+    /// Returns a client restricted to the selected endpoints. If this client is pinned, the new client gets
+    /// its own pin.
     fn selecting(&self, selection: Selection) -> Self {
         self.on_route(Arc::new(self.route().part(selection)))
     }
@@ -400,7 +399,7 @@ impl<C: Contract> Client<C> {
         candidates::list(self.node(), self.route(), |one| T::from_client(self.selecting(one)))
     }
 
-    /// A client for the same endpoints, with channels in that codec.
+    /// Returns a client for the same endpoints whose channels use `codec`.
     fn in_codec(&self, codec: Codec) -> Self {
         let whole =
             routes::route_of(self.node(), self.service_name(), self.route().spec.target, C::METHODS, codec);
@@ -448,10 +447,10 @@ impl<C: Contract> Client<C> {
         &self.core.route
     }
 
-    /// The endpoint on this node, if calls go there.
+    /// Returns the local endpoint, if calls should go to it.
     ///
-    /// An endpoint with another version of the contract is skipped if other nodes have one. An endpoint
-    /// without a Rust contract is left to the attempts, which call it with bytes.
+    /// An endpoint with another version of the contract is skipped if there are remote endpoints. An endpoint
+    /// without a Rust contract is left to `CallAttempts`, which calls it with bytes.
     ///
     /// # Errors
     /// The only endpoint has another version of the contract: *not sent*.
@@ -466,13 +465,14 @@ impl<C: Contract> Client<C> {
         }
     }
 
-    /// As [`local_endpoint`](Self::local_endpoint), for a one-way send. It stays here unless calls avoid this node.
+    /// Like [`local_endpoint`](Self::local_endpoint), for a one-way send. A send stays local unless the
+    /// balancer avoids this node.
     #[inline]
     fn local_for_send(table: &EndpointTable) -> Result<Option<Arc<LocalEndpoint<C>>>, Failure> {
         if table.local.is_none() || table.avoids_local() { Ok(None) } else { Self::local_endpoint(table) }
     }
 
-    /// The attempts of a call that has to wait for an endpoint, or to be retried.
+    /// Creates the retry state for a call that has to wait for an endpoint or be retried.
     fn new_attempts(&self, terms: CallTerms) -> CallAttempts {
         let skips_local = {
             let table = self.route().table(self.node());
@@ -483,8 +483,7 @@ impl<C: Contract> Client<C> {
         if skips_local { attempts.remote_only() } else { attempts }
     }
 
-    /// A call of the method with this number. `make` builds the typed call for an endpoint on this
-    /// node.
+    /// Creates a call of the method with this index. `make` builds the typed call for a local endpoint.
     #[inline]
     pub fn call<A, R: Returns>(
         &self,
@@ -496,7 +495,7 @@ impl<C: Contract> Client<C> {
         Call::new(self.clone(), method, arguments, make, forms)
     }
 
-    /// A call with streams of the method with this number.
+    /// Creates a call with streams of the method with this index.
     pub fn call_with_streams<A, U: Upload, R: Answers>(
         &self,
         method: usize,
@@ -507,7 +506,7 @@ impl<C: Contract> Client<C> {
         StreamCall::new(Invocation::new(self.clone(), method), arguments, upload, make, forms)
     }
 
-    /// A one-way send of the method with this number.
+    /// Creates a one-way send of the method with this index.
     #[inline]
     pub fn send<A>(&self, method: usize, arguments: A, make: fn(A) -> C::Call) -> OneWay<C, A> {
         OneWay::new(self.clone(), method, arguments, make)

@@ -1,4 +1,4 @@
-//! The codecs: how arguments and answers become bytes.
+//! Codecs, which encode and decode arguments and replies.
 
 mod custom;
 mod decoder;
@@ -32,19 +32,19 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Codec {
-    /// MessagePack with field names. It is compact, and a new field breaks no peer. It changes a
-    /// few values: `Some(None)` arrives as `None`.
+    /// MessagePack with field names. It is compact, and adding a field breaks no peer. It is lossy for a few
+    /// values: `Some(None)` arrives as `None`.
     #[default]
     MessagePack,
-    /// JSON (RFC 8259): for tools and people.
+    /// JSON (RFC 8259), for tools and human readers.
     Json,
     /// MessagePack with extension types, so that every value arrives as it was sent. Typed clients
     /// use it if the other node supports it.
     Exact,
-    /// Protobuf, for contracts that began as `.proto` files. The arguments of a call are the request
-    /// message itself. Other services refuse a channel with this codec.
+    /// Protobuf, for contracts generated from `.proto` files. A call's arguments are the request message
+    /// itself. Other services reject a channel with this codec.
     Protobuf,
-    /// A codec of the program's own: see [`CustomCodec`].
+    /// An application-defined codec. See [`CustomCodec`].
     Custom(AddedCodec),
 }
 
@@ -56,11 +56,10 @@ enum MessagePackForm {
     Exact,
 }
 
-/// What a value is used for.
+/// The role of a value in a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The arguments of a call. They are written without their names, which both sides have agreed
-    /// on.
+    /// A call's arguments. Their names are omitted, because both sides have agreed on them.
     Arguments,
     /// An answer, an error or an item of a stream.
     Value,
@@ -69,10 +68,10 @@ pub(crate) enum Role {
 /// Larger items of streams are encoded and decoded on the blocking pool. Copying such an item takes about
 /// as long as a hundred calls.
 pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
-/// How many bytes of its buffer for encoding each thread keeps.
+/// Maximum size of the encoding buffer that each thread retains.
 const SCRATCH_KEPT: usize = 64 * 1024;
 
-/// Arguments that the service cannot read, so the call was not executed.
+/// The error for arguments that the service cannot decode. The call was not executed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadArguments(Box<str>);
@@ -85,18 +84,18 @@ impl BadArguments {
     }
 }
 
-/// A value that cannot be encoded.
+/// The error for a value that cannot be encoded.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct EncodeError(Box<str>);
 
 impl Codec {
-    /// The codecs that every service speaks.
+    /// The codecs that every service supports.
     pub(crate) const ALL: [Self; 3] = [Self::MessagePack, Self::Json, Self::Exact];
-    /// The codecs that no program has to add.
+    /// The built-in codecs.
     const BUILT_IN: [Self; 4] = [Self::MessagePack, Self::Json, Self::Exact, Self::Protobuf];
 
-    /// The name on the wire.
+    /// Returns the codec's name on the wire.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -108,7 +107,7 @@ impl Codec {
         }
     }
 
-    /// The built-in codec with that name on the wire.
+    /// Returns the built-in codec with this wire name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::BUILT_IN.into_iter().find(|codec| codec.name() == name)
@@ -124,10 +123,10 @@ impl Codec {
         Ok(encoder.into_bytes())
     }
 
-    /// As [`encode`](Self::encode), but appends the value to a buffer.
+    /// Like [`encode`](Self::encode), but appends the value to a buffer.
     ///
     /// # Errors
-    /// As [`encode`](Self::encode). The buffer is then as it was.
+    /// Same as [`encode`](Self::encode). The buffer is left unchanged.
     pub fn append<T: Serialize + ?Sized>(self, value: &T, buffer: &mut Vec<u8>) -> Result<(), EncodeError> {
         let (mut encoder, length) = (Encoder::with_capacity(0), buffer.len());
         std::mem::swap(encoder.bytes(), buffer);
@@ -179,7 +178,7 @@ impl Codec {
         used.unwrap_or_else(|_ending| Err(EncodeError("the thread is ending".into())))
     }
 
-    /// Encodes a value into bytes of its own.
+    /// Encodes a value into a new buffer.
     #[inline(never)]
     fn encode_apart<T: Serialize + DeserializeOwned>(
         self,
@@ -230,10 +229,9 @@ impl Codec {
         }
     }
 
-    /// serde cannot read 128-bit integers from the buffers that it makes for `flatten`, `untagged`
-    /// and `tag`. Whether a value has such an integer in such a place shows only when it is read,
-    /// and differs between values of one type. So each value with a 128-bit integer is read once
-    /// before it is sent.
+    /// serde cannot read 128-bit integers from its internal buffers for `flatten`, `untagged` and `tag`. Only
+    /// decoding reveals whether a value is affected, and values of the same type can differ. So every value
+    /// with a 128-bit integer is decoded once before it is sent.
     #[cold]
     fn check_wide<T: DeserializeOwned>(self, bytes: &[u8], within: &'static str) -> Result<(), EncodeError> {
         let Err(error) = self.decode::<T>(bytes) else { return Ok(()) };
@@ -254,11 +252,11 @@ impl Codec {
         self.read(bytes, Role::Value)
     }
 
-    /// Decodes the arguments of a call: in MessagePack an array of the values, in JSON an object by parameter name,
-    /// in Protobuf the request.
+    /// Decodes a call's arguments: an array of values in MessagePack, an object keyed by parameter name in
+    /// JSON, or the request message in Protobuf.
     ///
     /// # Errors
-    /// As [`decode`](Self::decode).
+    /// Same as [`decode`](Self::decode).
     #[inline]
     pub fn arguments<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
         self.read(bytes, Role::Arguments)
@@ -287,11 +285,11 @@ impl Codec {
         self == Self::Json || self.form().is_some()
     }
 
-    /// Arguments made of the `sent` ones at `places`, with nil where there is no place. Arguments
-    /// in JSON have names, and stay as they are.
+    /// Reorders the `sent` arguments according to `places`, inserting nil for each `None`. JSON arguments are
+    /// named, and are left unchanged.
     ///
     /// # Errors
-    /// The bytes are no array of `sent` values.
+    /// The bytes are not an array of `sent` values.
     pub(crate) fn rearrange(
         self,
         arguments: &[u8],
@@ -336,7 +334,7 @@ fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error
 }
 
 impl BadArguments {
-    /// The failure for a method that is one-way or has streams, but was called without.
+    /// The error for a plain call of a method that is one-way or has streams.
     #[must_use]
     pub fn no_answer(method: usize) -> Self {
         Self(

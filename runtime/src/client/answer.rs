@@ -1,5 +1,4 @@
-//! Reads a reply: its value or error, and its kind. The caller finds the code of an error by itself, so that no bytes
-//! travel for it.
+//! Decodes and classifies replies. The caller derives an error's code itself, so the code need not be sent.
 
 use crate::{
     call::{Failure, Reason},
@@ -10,16 +9,16 @@ use crate::{
     wire::{frame::status, notes},
 };
 
-/// Finds the kind of a reply in a codec.
+/// Classifies a reply that is encoded in the given codec.
 pub(crate) type Classify<'a> = &'a (dyn Fn(Codec, &RawReply) -> AnswerKind + Sync);
 
-/// For a decoded answer.
+/// Classifies a decoded reply.
 #[inline]
 pub(super) fn of_result<C: Contract, T, E: 'static>(answer: &Result<T, E>) -> AnswerKind {
     answer.as_ref().map_or_else(|error| AnswerKind::Error(C::error_code(error)), |_| AnswerKind::Value)
 }
 
-/// For a caller that knows the type of the error.
+/// Classifies a reply for a caller that knows the error type.
 #[inline]
 pub(super) fn typed<C: Contract, E>(error: Form<E>, codec: Codec, reply: &RawReply) -> AnswerKind {
     if status::is_value(reply.status) {
@@ -28,7 +27,8 @@ pub(super) fn typed<C: Contract, E>(error: Form<E>, codec: Codec, reply: &RawRep
     AnswerKind::Error(error.read(codec, &reply.body).ok().and_then(|error| C::error_code(&error)))
 }
 
-/// For a caller without a contract. The code is in the notes, or the error is a [`Status`].
+/// Classifies a reply for a caller without a contract. The code is in the response metadata, or the error is
+/// a [`Status`].
 pub(crate) fn untyped(codec: Codec, reply: &RawReply) -> AnswerKind {
     if status::is_value(reply.status) {
         AnswerKind::Value
@@ -46,8 +46,8 @@ pub(super) fn decode<R: Returns>((value, error): Forms<R>, codec: Codec, raw: &R
     }
 }
 
-/// The service's own error does not fit the type. An untyped method fails with a text, whatever the caller's
-/// contract says, and the text must not be lost.
+/// The failure for a service error that does not match the expected type. An untyped method fails with a
+/// string regardless of the caller's contract, and that string must be preserved.
 #[cold]
 pub(super) fn unreadable_error(why: BadArguments, codec: Codec, raw: &RawReply) -> Failure {
     match codec.decode::<String>(&raw.body) {
@@ -58,7 +58,7 @@ pub(super) fn unreadable_error(why: BadArguments, codec: Codec, raw: &RawReply) 
     }
 }
 
-/// The service ran, but its answer does not fit the type.
+/// The failure for a call that ran, but whose reply does not match the expected type.
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` hands over the error itself")]
 pub(crate) fn unreadable(error: BadArguments) -> Failure {
     let detail = format!("the service ran, but its answer cannot be read: {error}");

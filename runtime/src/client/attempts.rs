@@ -1,7 +1,7 @@
-//! The attempts of a call that has to wait for an endpoint, or to try another one.
+//! The retry loop of a call that has to wait for an endpoint or fail over to another.
 //!
-//! A call comes here when no endpoint has an open channel, or when its first attempt has failed.
-//! `retry.rs` decides whether a failed attempt is followed by another one.
+//! A call enters this loop when no endpoint has an open channel, or when its first attempt has failed.
+//! `retry.rs` decides whether to retry a failed attempt.
 
 use std::{pin::pin, sync::Arc, task::Waker};
 
@@ -30,24 +30,23 @@ use crate::{
     wire::{frame::Chunk, head::Head},
 };
 
-/// A call and what has become of it so far.
+/// A call's state across its attempts.
 #[derive(Debug)]
 pub(crate) struct CallAttempts {
     pub(super) node: Arc<NodeInner>,
     pub(super) route: Arc<Route>,
     pub(super) terms: CallTerms,
-    /// The nodes where the call has failed since its last pause. They are not tried before the
-    /// next.
+    /// Nodes where the call has failed since its last backoff. They are skipped until after the next backoff.
     pub(super) failed_nodes: Vec<NodeId>,
     pub(super) last_failure: Option<Failure>,
     pub(super) pauses: u32,
-    /// When the pause ends, after which the failed nodes are tried again.
+    /// The end of the backoff, after which the failed nodes are tried again.
     pub(super) pause_end: Option<Instant>,
     /// Whether the endpoint on this node is skipped.
     pub(super) is_remote_only: bool,
-    /// The nodes that the call does not go to again.
+    /// Nodes excluded for the rest of the call.
     pub(super) barred: Vec<NodeId>,
-    /// Whether the call was hedged, or retried after a panic. Neither happens after that.
+    /// Whether the call was hedged, or retried after a panic. Once set, both are ruled out.
     pub(super) has_second_run: bool,
     /// The endpoint of the first attempt, if it was picked already.
     pub(super) picked: Option<PickedEndpoint>,
@@ -60,22 +59,22 @@ pub(super) struct SentAttempt {
     pub(super) result: BoxFuture<'static, AttemptResult>,
 }
 
-/// What an endpoint is picked for.
+/// The purpose for which an endpoint is picked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A call whose answer counts for the balancer.
+    /// A call whose result the balancer records.
     Call,
     Other,
 }
 
-/// An endpoint that takes calls at once; on another node, by the open channel.
+/// An endpoint that is ready for calls. A remote endpoint comes with its open channel.
 #[derive(Clone, Debug)]
 pub(crate) enum ReachedEndpoint {
     Local(Arc<dyn Endpoint>),
     Remote { remote: Arc<PeerEndpoint>, channel: Arc<ChannelCaller> },
 }
 
-/// An endpoint for a call with streams; on another node, by a channel for this call alone.
+/// An endpoint for a call with streams. A remote endpoint comes with a dedicated channel.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is taken apart at once, and a box would cost each stream")]
 pub(crate) enum StreamEndpoint {
@@ -83,7 +82,7 @@ pub(crate) enum StreamEndpoint {
     Remote(DedicatedChannel),
 }
 
-/// A channel for one call alone.
+/// A channel dedicated to one call.
 #[derive(Debug)]
 pub(crate) struct DedicatedChannel {
     pub(crate) remote: Arc<PeerEndpoint>,
@@ -93,21 +92,21 @@ pub(crate) struct DedicatedChannel {
     pub(crate) streams: SessionHold,
 }
 
-/// How a call goes on after an attempt.
+/// The source of a call's final reply.
 pub(super) enum Sequel {
-    /// The attempt has the answer.
+    /// The original attempt has the reply.
     Answered,
-    /// Another instance has answered instead.
+    /// Another instance replied instead.
     Replaced(RawReply),
     Retry,
 }
 
-/// Where an attempt went.
+/// The destination of an attempt.
 #[derive(Clone, Copy)]
 pub(super) struct AttemptPlace<'a> {
     pub(super) node: NodeId,
     pub(super) name: &'a str,
-    /// Whether the service says that the method may run twice.
+    /// Whether the service declares the method idempotent.
     pub(super) may_run_twice: bool,
 }
 
@@ -147,12 +146,12 @@ impl CallAttempts {
         self.terms.deadline()
     }
 
-    /// Begins with an endpoint that was picked already.
+    /// Sets the endpoint of the first attempt.
     pub(super) fn starting_at(self, picked: Option<PickedEndpoint>) -> Self {
         Self { picked, ..self }
     }
 
-    /// Calls until there is an answer, a failure that is not retried, or no time left.
+    /// Retries until a reply arrives, a failure is not retryable, or the deadline passes.
     pub(crate) async fn call(
         &mut self,
         arguments: &mut EncodedArguments,
@@ -166,7 +165,7 @@ impl CallAttempts {
         }
     }
 
-    /// Makes one attempt. `None` if the call is to be retried.
+    /// Runs one attempt. Returns `None` if the call should be retried.
     async fn attempt(
         &mut self,
         endpoint: ReachedEndpoint,
@@ -195,7 +194,7 @@ impl CallAttempts {
         }
     }
 
-    /// Goes on with a first attempt that was sent in this codec, and that is late or has ended badly.
+    /// Resumes a first attempt that was sent in this codec and is late or has failed.
     pub(super) async fn resume(
         &mut self,
         SentAttempt { remote, codec, result }: SentAttempt,
@@ -210,7 +209,7 @@ impl CallAttempts {
         }
     }
 
-    /// As [`follow`](Self::follow), for an answer in bytes. `None` if the call is to be retried.
+    /// Like [`follow`](Self::follow), for an encoded reply. Returns `None` if the call should be retried.
     async fn follow_encoded(
         &mut self,
         at: AttemptPlace<'_>,
@@ -228,7 +227,7 @@ impl CallAttempts {
         })
     }
 
-    /// Calls an endpoint on this node, once. A one-way method is answered as soon as it is queued.
+    /// Calls a local endpoint once. A one-way method returns as soon as the send is queued.
     pub(super) async fn call_local(
         &mut self,
         local: &Arc<dyn Endpoint>,
@@ -271,14 +270,15 @@ impl CallAttempts {
         negotiate::find(requested, local)
     }
 
-    /// Ends the attempt of a call whose frames this node only passes on. These begin with the answer.
+    /// Finishes the attempt of a call whose frames this node only forwards. The first of `frames` is the
+    /// reply.
     pub(crate) fn end_relayed(mut self, frames: Chunk) {
         let answer = read_reply(frames).and_then(|first| first.attempt.result);
         let kind = answer.as_ref().map(|reply| answer::untyped(self.route.spec.codec, reply));
         self.terms.record_attempt_end(None, kind);
     }
 
-    /// Sends one way. Returns when the service's window has room for the send.
+    /// Performs a one-way send. Returns once the service's window has capacity for it.
     pub(crate) async fn send(
         &mut self,
         head: &Head,
@@ -299,7 +299,7 @@ impl CallAttempts {
         }
     }
 
-    /// Sends one way on this channel, once the channel has room.
+    /// Performs a one-way send on this channel, once the channel has capacity.
     pub(crate) async fn send_on(
         &self,
         channel: &ChannelCaller,
@@ -318,7 +318,8 @@ impl CallAttempts {
         }
     }
 
-    /// Calls or sends one way, as the service declares the method: tools know only its name.
+    /// Performs a call or a one-way send, depending on how the service declares the method. Tools know only
+    /// the method's name.
     pub(crate) async fn call_or_send(
         &mut self,
         arguments: &mut EncodedArguments,
@@ -344,7 +345,7 @@ impl CallAttempts {
     }
 }
 
-/// A method with streams was called by its name, without streams.
+/// The failure for a call by name that lacks the streams its method requires.
 fn has_streams(method: &str) -> Failure {
     let detail = format!(
         "`{method}` has streams, and this call has none: use `upload` and `items` of `Node::dynamic`, or `qmesh call`"

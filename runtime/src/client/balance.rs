@@ -1,10 +1,10 @@
-//! Balancing by what callers experience. A node keeps this knowledge by service and instance, so that typed
-//! clients, gateways, tunnels and command lines learn from each other's calls.
+//! Client-side load balancing, based on observed latency and failures. A node keeps statistics per service
+//! and instance, shared by typed clients, gateways, tunnels and control clients.
 //!
 //! | | |
 //! |---|---|
-//! | Which instance gets a call | `pool.rs` |
-//! | An attempt is counted, from the choice to its end | `ticket.rs`, `instance.rs` |
+//! | Picking an instance | `pool.rs` |
+//! | Tracking an attempt from pick to completion | `ticket.rs`, `instance.rs` |
 //! | Latency, calls in flight, stalls | `latency.rs` |
 //! | Outlier ejection and probes | `outliers.rs` |
 
@@ -29,7 +29,8 @@ pub(crate) use self::{
 };
 use crate::{node::NodeInner, report::Ejection};
 
-/// The instances of the services that a node calls and that have several. The directory bounds both.
+/// Statistics for each instance of the multi-instance services that this node calls. The directory limits the
+/// number of services and instances.
 #[derive(Debug, Default)]
 pub(crate) struct Instances(Mutex<BTreeMap<Arc<str>, KnownService>>);
 
@@ -40,7 +41,8 @@ struct KnownService {
 }
 
 impl Instances {
-    /// The instances of a service on these nodes. What is known of an instance lasts until its node restarts or leaves.
+    /// Returns a service's instances on these nodes. An instance's statistics last until its node restarts or
+    /// leaves.
     pub(crate) fn of<'a>(
         &self,
         node: &NodeInner,
@@ -61,7 +63,7 @@ impl Instances {
         records.map(instance).collect()
     }
 
-    /// The instances in the directory that are ejected now.
+    /// Returns the instances in the directory that are currently ejected.
     pub(crate) fn ejections(&self, snapshot: &Snapshot) -> Vec<Ejection> {
         let services = self.0.lock();
         let listed = services.iter().flat_map(|(name, service)| {

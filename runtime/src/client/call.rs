@@ -1,8 +1,7 @@
 //! A call: a builder until it is awaited, then a future.
 //!
-//! The usual call goes to an endpoint with an open channel, and starts at the first poll without a
-//! further allocation. A call that has to wait for an endpoint, or to be retried, goes on in
-//! [`CallAttempts`].
+//! Usually the endpoint has an open channel, and the call starts at the first poll without further
+//! allocation. A call that has to wait for an endpoint or be retried continues in [`CallAttempts`].
 
 use std::{
     fmt,
@@ -34,15 +33,14 @@ use crate::{
     service::Contract,
 };
 
-/// A call: set its options, then await it. Nothing happens before that.
+/// A call to a service. Set its options, then await it; it does nothing until awaited.
 ///
-/// A call needs a tokio runtime of any kind: without one, for example in
-/// `futures::executor::block_on`, it panics. A thread outside of the runtime calls by
-/// `tokio::runtime::Handle::block_on`.
+/// A call needs a tokio runtime of any flavor, and panics without one, for example in
+/// `futures::executor::block_on`. On a thread outside the runtime, use `tokio::runtime::Handle::block_on`.
 ///
 /// # Cancel safety
-/// Dropping it cancels the call: a queued call does not run, a running `&self` handler is dropped,
-/// and a running `&mut self` handler can ask whether the call was cancelled.
+/// Dropping it cancels the call: a queued call does not run, a running `&self` handler is dropped, and a
+/// running `&mut self` handler can check whether the call was cancelled.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Call<C: Contract, A, R: Returns> {
     invocation: Invocation<C>,
@@ -61,7 +59,7 @@ enum State<A, R: Returns> {
         arguments: A,
         terms: CallTerms,
     },
-    /// A call on this node, or one that waits, is retried or goes through layers.
+    /// A call that is local, waiting, being retried, or going through layers.
     Boxed(BoxFuture<'static, CallResult<R>>),
     Done,
 }
@@ -90,8 +88,8 @@ impl<C: Contract, A, R: Returns> Call<C, A, R> {
     }
 
     setters! { "call":
-        /// How long the call may take, from its first poll to the end of its last attempt (default:
-        /// the node's [`call_timeout`](crate::Config::call_timeout), 10 s).
+        /// Sets the timeout, measured from the first poll to the end of the last attempt (default: the node's
+        /// [`call_timeout`](crate::Config::call_timeout), 10 s).
         timeout,
         fail_fast,
         retries,
@@ -174,7 +172,7 @@ where
         }
     }
 
-    /// The first attempt has failed: goes on with the next one, if the call may be retried.
+    /// Handles a failed first attempt, and retries if allowed.
     #[cold]
     fn retry(&self, remote: &PeerEndpoint, failure: Failure, arguments: &A, terms: CallTerms) -> State<A, R> {
         if self.invocation.client.pinning().is_some() {
@@ -187,7 +185,7 @@ where
         }
     }
 
-    /// Goes on with attempts that may have to wait for an endpoint.
+    /// Continues in the retry loop, which can wait for an endpoint.
     #[cold]
     fn attempting(&self, mut attempts: CallAttempts, arguments: &A) -> State<A, R> {
         let (forms, encoded) = (self.forms, EncodedArguments::new(attempts.route.spec.codec, arguments));
@@ -200,7 +198,7 @@ where
         }))
     }
 
-    /// Starts the call at the endpoint to which the client is pinned, after the calls before it.
+    /// Starts the call at the pinned endpoint, in order with the client's earlier calls.
     #[inline(never)]
     fn start_pinned(
         &self,
@@ -279,7 +277,7 @@ impl<C: Contract, A, R: Returns> Call<C, A, R>
 where
     A: Serialize + DeserializeOwned + Send + Unpin + 'static,
 {
-    /// The answer, before [`Returns::output`] converts it into what the client method returns.
+    /// Polls for the result, before [`Returns::output`] converts it to the client method's return type.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<CallResult<R>> {
         let this = self;
         let answer = loop {
@@ -336,7 +334,8 @@ where
         Poll::Ready(answer)
     }
 
-    /// Returns whether the sent attempt is late, and has moved to where it may be hedged.
+    /// If the sent attempt is late, moves it to the retry loop, which may hedge it. Returns whether it was
+    /// moved.
     #[cold]
     fn resume_if_late(&mut self) -> bool {
         let State::Sent { terms, .. } = &self.state else { return false };
@@ -345,7 +344,7 @@ where
         is_late && self.copy_arguments().map(|copy| self.resume(copy, None)).is_some()
     }
 
-    /// The arguments of a sent call that may run twice.
+    /// Copies the arguments of a sent call, if it is idempotent.
     #[cold]
     fn copy_arguments(&self) -> Option<EncodedArguments> {
         let State::Sent { arguments, terms, .. } = &self.state else { return None };
@@ -353,7 +352,7 @@ where
         C::METHODS.get(terms.method)?.idempotent.then(|| EncodedArguments::new(codec, arguments).ok())?
     }
 
-    /// Hands the sent attempt, which may have `ended`, to the attempts that can repeat it.
+    /// Moves the sent attempt to the retry loop. `ended` is its result, if it has finished.
     #[cold]
     fn resume(&mut self, mut arguments: EncodedArguments, ended: Option<AttemptResult>) {
         let State::Sent { call, remote, terms, .. } = std::mem::replace(&mut self.state, State::Done) else {

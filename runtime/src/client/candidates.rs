@@ -1,4 +1,4 @@
-//! The instances of a service in the balancer's order, for a program that makes the last choice itself.
+//! Lists a service's instances in the balancer's order, for programs that make the final choice themselves.
 
 use std::sync::Arc;
 
@@ -20,14 +20,15 @@ use crate::{
 pub struct Candidate<T> {
     /// The node of the instance.
     pub node: Arc<NodeRecord>,
-    /// Prefer the lowest: an instance whose probe is due, then healthy and near ones, then far ones, and last those
-    /// that are ejected or cannot be reached. The numbers have no other meaning.
+    /// The balancer's rank; lower is better. An instance whose probe is due comes first, then healthy near
+    /// instances, then far ones, and finally ejected or unreachable ones. Only the order of the values is
+    /// meaningful.
     pub rank: u32,
-    /// Calls this instance alone. Its failures count for outlier ejection.
+    /// A client for only this instance. Its failures count towards outlier ejection.
     pub client: T,
 }
 
-/// All instances in the directory. `client` makes the client for one of them.
+/// Lists all instances in the directory. `client` creates the client for each.
 pub(super) fn list<T>(node: &NodeInner, route: &Route, client: impl Fn(Selection) -> T) -> Vec<Candidate<T>> {
     let (table, snapshot) = (route.table(node), node.snapshot());
     let call = Some(CountedCall { slot: MethodSlot::default(), now: Instant::now() });

@@ -1,4 +1,4 @@
-//! Which endpoint an attempt of a call goes to, and how a trace explains that choice.
+//! The endpoint chosen for an attempt, and the span attributes that explain the choice.
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
@@ -48,7 +48,7 @@ impl<'a> Choice<'a> {
         Self { failed, ..self }
     }
 
-    /// Adds whether the client is pinned, which leaves no choice.
+    /// Records whether the client is pinned, in which case there was no choice.
     pub(crate) const fn pinned(self, is_pinned: bool) -> Self {
         Self { is_pinned, ..self }
     }
@@ -96,7 +96,7 @@ fn describe_candidates(all: &[Standing<'_>], span: &mut Span) {
     if left_out > 0 {
         span.set(names::CANDIDATES_LEFT_OUT, i64::try_from(left_out).unwrap_or(i64::MAX));
     }
-    // The best and the worst, so that ejections show among many instances.
+    // List both the best and the worst, so that ejections are visible even with many instances.
     let (best, rest) = all.split_at(all.len().min(CANDIDATES_MAX / 2));
     let named = best.iter().chain(rest.iter().skip(left_out));
     span.set_texts(

@@ -1,4 +1,4 @@
-//! The clients that a service makes, on the node that runs the service.
+//! Creates clients from within a service, on the node that runs it.
 
 use std::sync::Arc;
 
@@ -9,14 +9,13 @@ use crate::{
 };
 
 impl Context {
-    /// A client of any service of the mesh, this one included.
+    /// Returns a client for any service in the mesh, including this one.
     #[must_use]
     pub fn client<T: ServiceClient>(&self) -> T {
         client_of(self.host(), T::Contract::NAME)
     }
 
-    /// A client of the service of this name, as [`Node::client_named`](crate::Node::client_named)
-    /// makes one.
+    /// Returns a client for the named service, like [`Node::client_named`](crate::Node::client_named).
     #[must_use]
     pub fn client_named<T: ServiceClient>(&self, name: &str) -> T {
         client_of(self.host(), name)
@@ -24,15 +23,14 @@ impl Context {
 }
 
 impl WarmUp {
-    /// A client of any service of the mesh. Calls of the service that warms up go to other nodes
-    /// that serve it.
+    /// Returns a client for any service in the mesh. Calls to the service that is warming up go to its
+    /// instances on other nodes.
     #[must_use]
     pub fn client<T: ServiceClient>(&self) -> T {
         client_of(&self.host, T::Contract::NAME)
     }
 
-    /// A client of the service of this name, as [`Node::client_named`](crate::Node::client_named)
-    /// makes one.
+    /// Returns a client for the named service, like [`Node::client_named`](crate::Node::client_named).
     #[must_use]
     pub fn client_named<T: ServiceClient>(&self, name: &str) -> T {
         client_of(&self.host, name)
@@ -43,7 +41,7 @@ fn client_of<T: ServiceClient>(host: &Arc<dyn Host>, service: &str) -> T {
     T::from_client(Client::named(node_of(host), service))
 }
 
-/// The node behind the host of a service.
+/// Downcasts a service's host to its node.
 pub(crate) fn node_of(host: &Arc<dyn Host>) -> Arc<NodeInner> {
     Arc::clone(host).as_any().downcast().expect("services run on nodes")
 }

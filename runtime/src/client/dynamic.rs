@@ -1,5 +1,4 @@
-//! Calls of a method by its name, with arguments and answer as JSON: for programs and tools that know
-//! no contract.
+//! Calls by method name, with JSON arguments and replies, for programs and tools without a compiled contract.
 
 mod client;
 
@@ -27,7 +26,7 @@ use crate::{
     wire::{frame::status, messages::OpenedMethod, methods, notes},
 };
 
-/// The answer of a service to a call with streams, as JSON.
+/// A service's reply to a call with streams, as JSON.
 #[derive(Debug)]
 pub enum StreamAnswer<T = Value> {
     /// The value of a method that takes a stream and returns a single value.
@@ -36,8 +35,8 @@ pub enum StreamAnswer<T = Value> {
     Items(Receiver<T>),
 }
 
-/// Why a call without a contract failed. The service's own error is JSON too, in the same form as
-/// its answers.
+/// The error of a call without a contract. A service error is JSON, in the same format as the service's
+/// replies.
 pub type DynamicError<T = Value> = CallError<ServiceError<T>>;
 
 /// The error of a service, as JSON.
@@ -45,7 +44,7 @@ pub type DynamicError<T = Value> = CallError<ServiceError<T>>;
 #[error("the service answered with an error: {0}")]
 pub struct ServiceError<T = Value>(pub T);
 
-/// The methods of a service, as one of its endpoints describes them.
+/// Fetches a service's methods from one of its endpoints.
 pub(crate) async fn methods(
     node: &Arc<NodeInner>,
     service: &str,
@@ -53,7 +52,7 @@ pub(crate) async fn methods(
 ) -> Result<Vec<MethodInfo>, Failure> {
     let endpoint = match node.service(service) {
         Some(local) => StreamEndpoint::Local(local),
-        // The service may also start on this node meanwhile.
+        // The service may also start on this node while we wait.
         None => {
             let terms = terms_by_name(node, timeout)?;
             attempts_by_name(node, None, service, Vec::new(), terms).reach_for_streams().await?
@@ -82,12 +81,11 @@ pub(crate) struct JsonCall<'a> {
     pub(crate) method: &'a str,
     pub(crate) arguments: &'a Json,
     pub(crate) timeout: Duration,
-    /// The key that the call is for.
+    /// The routing key.
     pub(crate) key: Option<&'a str>,
 }
 
-/// Calls a method by name, for this node or for a command line (`guest`), in whose trace the call
-/// is then.
+/// Calls a method by name, for this node or for a control client (`guest`), whose trace the call then joins.
 pub(crate) async fn call_json(
     node: &Arc<NodeInner>,
     guest: Option<Caller>,
@@ -111,7 +109,7 @@ async fn call_on(
     arguments: &Json,
     mut options: CallOptions,
 ) -> Result<Json, DynamicError<Json>> {
-    // The balancer reads the code of an error there.
+    // The balancer reads an error's code from the response metadata.
     options.labels.take_notes();
     let mut answer = raw::call(node, route, bytes_of(arguments), options).await?;
     if answer.status & status::NOTED != 0 {
@@ -129,10 +127,10 @@ fn bytes_of(arguments: &Json) -> Bytes {
     Bytes::copy_from_slice(arguments.as_str().as_bytes())
 }
 
-/// Reads the answer to a call with streams as JSON.
+/// Decodes the reply to a call with streams as JSON.
 ///
 /// # Errors
-/// The answer is no JSON.
+/// The reply is not JSON.
 pub(crate) fn read_streams<T: DeserializeOwned>(
     Answered { reply, items }: Answered<T>,
 ) -> Result<Result<StreamAnswer<T>, ServiceError<T>>, Failure> {
@@ -143,7 +141,7 @@ pub(crate) fn read_streams<T: DeserializeOwned>(
     Ok(if reply.status == status::VALUE { Ok(StreamAnswer::Value(value)) } else { Err(ServiceError(value)) })
 }
 
-/// Reads the JSON answer as the type that the caller wants.
+/// Deserializes the JSON reply into the caller's type.
 pub(crate) fn read_answer<T: DeserializeOwned>(
     answer: Result<Json, DynamicError<Json>>,
 ) -> Result<T, DynamicError<T>> {

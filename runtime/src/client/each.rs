@@ -1,4 +1,4 @@
-//! Asks all instances of a service at once.
+//! Calls all instances of a service concurrently.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use crate::{client::Route, node::NodeInner};
 /// Maximum instances that `each` calls concurrently. The next is called when one replies.
 const ASKED_MAX: usize = 256;
 
-/// What the instance on one node answered: see [`ServiceClient::each`](crate::ServiceClient::each).
+/// The result from one node's instance. See [`ServiceClient::each`](crate::ServiceClient::each).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FromNode<T> {
     /// The name of the node.
     pub node: String,
-    /// The answer, or why there is none.
+    /// The reply or the error.
     pub answer: T,
 }
 
-/// Asks each instance that the directory knows. Returns the answers by the names of the nodes.
+/// Calls each instance in the directory. Returns the results sorted by node name.
 pub(crate) fn each<T, F, A>(
     node: &NodeInner,
     route: &Route,

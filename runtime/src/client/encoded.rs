@@ -1,4 +1,4 @@
-//! The arguments of a call as bytes, in the codec of the endpoint that the call tries.
+//! A call's encoded arguments, transcoded as needed for each endpoint that the call tries.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -8,15 +8,15 @@ use crate::{
     codec::Codec,
 };
 
-/// The arguments of a call as bytes. The typed arguments are gone: for an endpoint that does not
-/// know the codec, the arguments are decoded from these bytes and encoded again.
+/// A call's encoded arguments. The typed arguments are no longer available, so these bytes are transcoded for
+/// an endpoint that does not support their codec.
 #[derive(Clone, Debug)]
 pub(crate) struct EncodedArguments {
     codec: Codec,
     bytes: Bytes,
-    /// The same arguments in a codec that older nodes know.
+    /// The same arguments in a codec that older nodes support.
     older: Option<(Codec, Vec<u8>)>,
-    /// The codec of the endpoint that was tried last, which is also the codec of its answer.
+    /// The codec of the most recently tried endpoint, and therefore of its reply.
     last_tried: Codec,
     rewrite: fn(&Self, Codec) -> Result<Vec<u8>, Failure>,
 }
@@ -27,7 +27,7 @@ impl EncodedArguments {
         Ok(Self { codec, bytes, older: None, last_tried: codec, rewrite: rewrite::<A> })
     }
 
-    /// Arguments that came as bytes. They go only to endpoints that speak their codec.
+    /// Wraps arguments that arrived encoded. They go only to endpoints that support their codec.
     pub(crate) fn verbatim(codec: Codec, bytes: Bytes) -> Self {
         let rewrite = |encoded: &Self, _older| Err(unspoken(encoded.codec));
         Self { codec, bytes, older: None, last_tried: codec, rewrite }
@@ -38,7 +38,7 @@ impl EncodedArguments {
         self.last_tried
     }
 
-    /// Notes the codec of an attempt that was sent without these bytes.
+    /// Records the codec of an attempt that was sent without these bytes.
     pub(crate) const fn expect_answer_in(&mut self, codec: Codec) {
         self.last_tried = codec;
     }
@@ -49,7 +49,7 @@ impl EncodedArguments {
         self.bytes.clone()
     }
 
-    /// The bytes for an endpoint that speaks `codec`.
+    /// Returns the bytes for an endpoint that uses `codec`.
     ///
     /// # Errors
     /// The arguments cannot be written in that codec: *not sent*.
@@ -69,7 +69,7 @@ impl EncodedArguments {
     }
 }
 
-/// The failure of a call whose bytes are in a codec that the endpoint's node does not know.
+/// The failure for a call whose codec the endpoint's node does not support.
 pub(crate) fn unspoken(codec: Codec) -> Failure {
     Failure::not_sent(
         Reason::UnknownCodec,

@@ -1,7 +1,7 @@
-//! Waits for an attempt, and repeats an idempotent call elsewhere if its instance stalls or blames itself.
+//! Hedging: repeats an idempotent call at another instance if the first stalls or reports a server fault.
 //!
-//! A stalled attempt goes on beside the second one, and the first answer wins. So a call that is merely long loses
-//! nothing. A call is hedged once at most.
+//! A stalled attempt continues alongside the hedge, and the first reply wins, so a call that is merely long
+//! is not harmed. A call is hedged at most once.
 
 use std::{future::pending, pin::Pin};
 
@@ -21,13 +21,13 @@ use crate::{
     service::RawReply,
 };
 
-/// An attempt that was sent. It leaves its answer, of any type, with its owner.
+/// An attempt in flight. It stores its typed reply with its owner, and yields only the reply's kind.
 pub(super) type RunningAttempt<'a> = Pin<&'a mut (dyn Future<Output = AttemptResult<AnswerKind>> + Send)>;
 
 const STALLED: &str = "the instance stalled, and another one answered first";
 
 impl CallAttempts {
-    /// Waits for the attempt under way, and ends it.
+    /// Waits for the attempt in flight, and records its result.
     ///
     /// # Errors
     /// The call has failed, and is not retried.
@@ -75,8 +75,8 @@ impl CallAttempts {
         pending().await
     }
 
-    /// Takes a retry for an attempt on another node than this one, if a healthy or suspect instance is there. A bad request
-    /// that is repeated makes suspects of all instances.
+    /// Spends a retry on a hedge, if a node other than `node` has a healthy or suspect instance. Suspects
+    /// qualify because a repeated bad request turns every instance into a suspect.
     fn allow_hedge(&mut self, node: NodeId) -> bool {
         if !matches!(self.best_tier_without(node), Tier::Healthy | Tier::Suspect)
             || self.spend_retry(true).is_err()

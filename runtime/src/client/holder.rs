@@ -1,6 +1,7 @@
-//! Sends a call of a moving entity's last job first to the instance that still holds the called key.
+//! Routes calls from a moving entity's `stopping` hook first to the instance that still holds the called key.
 //!
-//! The new owner would wait for the last job of the called entity, which may in turn wait for the caller.
+//! Otherwise the new owner would wait for the called entity's `stopping` hook, which may in turn be waiting
+//! for the caller.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use qmesh_discovery::NodeRecord;
 use crate::client::{attempts::CallAttempts, selection::Selection};
 
 impl CallAttempts {
-    /// Lets the first attempt go to the earlier owner of the key.
+    /// Directs the first attempt to the key's previous owner.
     #[cold]
     pub(super) fn at_holder(mut self) -> Self {
         if let Some(holder) = self.likely_holder() {
@@ -18,7 +19,7 @@ impl CallAttempts {
         self
     }
 
-    /// Lets all further attempts go to the owner of the key.
+    /// Directs all further attempts to the key's current owner.
     pub(super) fn leave_holder(&mut self) {
         if let (Selection::Node(_), Some(key)) = (&self.route.selection, self.terms.key())
             && self.terms.is_of_moving_entity()
@@ -27,7 +28,8 @@ impl CallAttempts {
         }
     }
 
-    /// This node if the entity lives here, or else the instance that would own the key without its owner.
+    /// Returns this node if the entity is active here, or else the instance that would own the key if its
+    /// owner were absent.
     fn likely_holder(&self) -> Option<Arc<NodeRecord>> {
         let key = self.terms.key().filter(|_| self.route.spec.target.is_none())?.text();
         let (node, service, snapshot) = (&self.node, &*self.route.spec.service, self.node.snapshot());

@@ -1,5 +1,5 @@
-//! What calls, calls with streams and one-way sends have in common: the method and its options, the
-//! record for telemetry, and the way through the client's layers.
+//! State common to calls, calls with streams and one-way sends: the method, its options, the telemetry
+//! record, and dispatch through the client's layers.
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ use crate::{
     },
 };
 
-/// One use of a method by a client, from its first options to its end.
+/// One invocation of a method by a client, from setting its options to completion.
 pub(crate) struct Invocation<C: Contract> {
     pub(crate) client: Client<C>,
     pub(crate) method: usize,
     pub(crate) options: CallOptions,
-    /// When it began. None before that.
+    /// The start time, or `None` if not yet started.
     pub(crate) started_at: Option<Instant>,
-    /// The record for telemetry, until the invocation has ended.
+    /// The telemetry record. Taken when the invocation completes.
     recorded: Option<Box<Recorded>>,
     /// Whether the client's layers have forwarded it. Telemetry records the invocation above them.
     is_below_layers: bool,
@@ -42,8 +42,8 @@ impl<C: Contract> Invocation<C> {
         C::METHODS.get(self.method).map_or("", |method| method.name)
     }
 
-    /// Decides about the trace, and records the invocation if it belongs to a trace or is watched.
-    /// Comes before everything else.
+    /// Makes the sampling decision, and records the invocation if it is traced or watched. Must be called
+    /// first.
     #[inline]
     pub(crate) fn record<A: Serialize>(&mut self, arguments: &A) {
         if self.is_below_layers {
@@ -56,8 +56,7 @@ impl<C: Contract> Invocation<C> {
         }
     }
 
-    /// As [`record`](Self::record), for an invocation whose caller has said what trace it belongs
-    /// to.
+    /// Like [`record`](Self::record), for an invocation whose caller has set the trace explicitly.
     #[cold]
     fn record_in_own_trace<A: Serialize>(&mut self, arguments: &A) {
         let Trace::Of(given) = self.options.trace.clone() else { return };
@@ -101,7 +100,7 @@ impl<C: Contract> Invocation<C> {
         recorded
     }
 
-    /// Ends the invocation: completes its record, and adds the method to the failure, if it failed.
+    /// Finishes the invocation: completes its record, and adds the method to any failure.
     #[inline]
     pub(crate) fn end<T, E: 'static>(
         &mut self,
@@ -110,7 +109,7 @@ impl<C: Contract> Invocation<C> {
         if matches!(answer, Ok(Ok(_))) && self.recorded.is_none() { answer } else { self.end_noted(answer) }
     }
 
-    /// As [`end`](Self::end), for an invocation that has failed or is recorded.
+    /// The slow path of [`end`](Self::end), for a failed or recorded invocation.
     #[cold]
     fn end_noted<T, E: 'static>(
         &mut self,
@@ -139,7 +138,7 @@ impl<C: Contract> Invocation<C> {
         })
     }
 
-    /// Gives telemetry the failure of an invocation that was not recorded, for a span of its own.
+    /// Reports the failure of an unrecorded invocation to telemetry, which gives it its own span.
     #[cold]
     fn report_failure(&self, recorded: Option<&Recorded>, failure: &Failure) {
         let is_recorded = recorded.is_some_and(Recorded::has_span);
@@ -151,7 +150,7 @@ impl<C: Contract> Invocation<C> {
         self.client.node().telemetry().failed(unkept);
     }
 
-    /// Brings the invocation to the client's layers. `forward` continues it below them.
+    /// Passes the invocation to the client's layers. `forward` continues it below them.
     pub(crate) fn through_layers<T: LayeredAnswer, F>(
         &self,
         forward: impl FnOnce(Self) -> F + Send + 'static,
@@ -173,7 +172,7 @@ impl<C: Contract> Invocation<C> {
         })
     }
 
-    /// What layers see of the invocation.
+    /// Returns the layers' view of the invocation.
     ///
     /// # Errors
     /// The call cannot be made: *not sent*.

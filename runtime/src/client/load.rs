@@ -1,4 +1,4 @@
-//! How busy an endpoint on another node is, as far as this node knows.
+//! This node's estimate of a remote endpoint's load.
 
 use std::{
     sync::atomic::{AtomicU8, AtomicU32, Ordering::Relaxed},
@@ -12,11 +12,11 @@ pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 /// A call that takes longer, but at most this time, is *late*: one of the two processes may have paused.
 /// After a slower call, the method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
-/// After this many reads in a row with late calls of a method, it is not quick any more. If one pause were enough, the calls
-/// would be spread, would cost more packets, and would stay late for that reason.
+/// A method stops being quick after this many consecutive reads with late calls. If one pause were enough,
+/// calls would be spread over endpoints, need more packets, and stay late as a result.
 const LATE_READS_MAX: u8 = 8;
 
-/// What the replies on a channel say about its endpoint.
+/// An endpoint's load, estimated from the replies on a channel.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     /// How long the last answered call waited in the queue: log2 of microseconds.
@@ -24,7 +24,8 @@ pub(crate) struct Load {
     quick_methods: QuickMethods,
 }
 
-/// For each of the first 64 methods, after how many more reads with late calls it is not quick. 0 if it is not quick.
+/// For each of the first 64 methods, the reads with late calls left before it stops being quick. 0 if it is
+/// not quick.
 #[derive(Debug)]
 struct QuickMethods([AtomicU8; u64::BITS as usize]);
 
@@ -34,7 +35,7 @@ impl Default for QuickMethods {
     }
 }
 
-/// Which methods were answered quickly in one read, which late, and which slowly. Each has a bit.
+/// Bit sets of the methods that had quick, late and slow replies in one read.
 #[derive(Debug)]
 pub(super) struct ReplyTimes {
     /// A call that was sent after this time is quick.
@@ -53,7 +54,7 @@ fn bit(method: usize) -> u64 {
 }
 
 impl ReplyTimes {
-    /// For replies that arrive `now`.
+    /// Creates empty sets for replies that arrive at `now`.
     pub(super) fn at(now: Instant) -> Self {
         let (quick_since, late_since) = (now.checked_sub(QUICK_CALL_MAX), now.checked_sub(LATE_CALL_MAX));
         Self { quick_since, late_since, quick: 0, late: 0, slow: 0 }
@@ -74,10 +75,10 @@ impl ReplyTimes {
 }
 
 impl Load {
-    /// Notes how long calls have taken. One late or slow call outweighs the quick calls of its method.
+    /// Records call durations. One late or slow call outweighs the quick calls of its method.
     pub(super) fn add_times(&self, times: &ReplyTimes) {
         let mut methods = times.quick | times.late | times.slow;
-        // An endpoint has one channel that takes calls, and so one task that writes these.
+        // An endpoint has only one channel that accepts calls, so only one task writes these values.
         while let Some(reads_left) = self.quick_methods.0.get(methods.trailing_zeros() as usize) {
             let method = 1 << methods.trailing_zeros();
             let left = match (times.slow & method, times.late & method) {
@@ -90,7 +91,7 @@ impl Load {
         }
     }
 
-    /// Notes that calls got no answer in time. No method is quick until it is answered again.
+    /// Records that calls timed out. No method is quick until it gets a reply again.
     pub(super) fn forget_times(&self) {
         self.quick_methods.0.iter().for_each(|reads_left| reads_left.store(0, Relaxed));
     }
@@ -119,7 +120,7 @@ mod tests {
     const LATE: u64 = 5_000;
     const SLOW: u64 = 50_000;
 
-    /// Notes a read with calls of these methods, which took these microseconds.
+    /// Records a read, given the method and the duration in microseconds of each call.
     fn read(load: &Load, calls: &[(usize, u64)]) {
         let now = Instant::now() + Duration::from_secs(1);
         let mut times = ReplyTimes::at(now);

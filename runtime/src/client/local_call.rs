@@ -1,7 +1,7 @@
-//! A typed call of the endpoint on this node: the arguments move, and no codec runs.
+//! A typed call to the local endpoint. The arguments are moved, not encoded.
 //!
-//! Moved arguments cannot be sent again. So a call that another instance may have to take keeps an encoded copy,
-//! unless its method is so quick that the copy would be a noticeable part of its cost.
+//! Moved arguments cannot be resent, so a call that may fail over to another instance keeps an encoded copy.
+//! The copy is skipped if the method is so quick that encoding would add noticeable overhead.
 
 use std::{future, pin::pin, sync::Arc, task::Poll};
 
@@ -29,7 +29,7 @@ use crate::{
     task,
 };
 
-/// Makes the typed call for an endpoint on this node.
+/// Builds the typed call for a local endpoint.
 pub type Make<C, A, R> = fn(A, Reply<<R as Returns>::Value, <R as Returns>::Error>) -> <C as Contract>::Call;
 
 pub(super) struct LocalCall<C: Contract, A, R: Returns> {
@@ -109,7 +109,7 @@ where
         decode::<R>(forms, copy.answer_codec(), &raw)
     }
 
-    /// Makes the only attempt, in the slot that was taken for it. The returned future waits for the answer.
+    /// Runs a single attempt in its reserved slot. The returned future waits for the reply.
     #[inline]
     pub(super) fn once(
         self,
@@ -155,8 +155,8 @@ fn result<C: Contract, T>(local: &LocalEndpoint<C>, ended: Result<Settled<T>, El
     }
 }
 
-/// Awaits a call or a send on this node. Its first poll brings the call to the service's queue or layers. Then the next
-/// call has its turn.
+/// Awaits a local call or send. The first poll delivers it to the service's queue or layers, and then `turn`
+/// is released to the next call.
 pub(super) async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
     let mut call = pin!(call);
     let first = task::poll_once(call.as_mut()).await;

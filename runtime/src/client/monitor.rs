@@ -1,4 +1,4 @@
-//! Waits for the end of a service, or of one instance.
+//! Waits for a service or one of its instances to stop.
 
 use std::{
     fmt,
@@ -18,25 +18,24 @@ use crate::{
     report::{EndReason, Ended, Monitored},
 };
 
-/// Resolves once, when a service or an instance has ended:
-/// [`ServiceClient::monitor`](crate::ServiceClient::monitor) makes it. Nothing is watched before it
-/// is polled.
+/// A future that resolves when a service or an instance has stopped. Created by
+/// [`ServiceClient::monitor`](crate::ServiceClient::monitor). Monitoring starts at the first poll.
 #[must_use = "a monitor does nothing until it is awaited"]
 pub struct Monitor {
-    /// Set when the end cannot be missed any more.
+    /// Set once the watch is established, so that a stop can no longer be missed.
     watches: Arc<Cancel>,
     state: State,
 }
 
 enum State {
     Waiting(BoxFuture<'static, Ended>),
-    /// The end came while [`Monitor::ready`] was awaited.
+    /// The target stopped while [`Monitor::ready`] was being awaited.
     Ended(Ended),
     Told,
 }
 
 impl Monitor {
-    /// Monitors what a route leads to.
+    /// Creates a monitor for the target of a route.
     pub(super) fn new(node: &Arc<NodeInner>, route: &Route) -> Self {
         let (service, selection) = (Arc::clone(&route.spec.service), &route.selection);
         let (snapshot, key) = (node.snapshot(), selection.key().map(|key| Arc::clone(key.text())));
@@ -72,9 +71,8 @@ impl Monitor {
         Self { watches, state: State::Waiting(waiting) }
     }
 
-    /// Resolves when the service is being watched: from then on no end is missed, even if the
-    /// monitor is not polled when it comes. Await it before you hand work to an instance whose end
-    /// you have to know.
+    /// Waits until monitoring is established. From then on no stop is missed, even while the monitor is not
+    /// being polled. Await this before giving work to an instance whose failure you must detect.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -95,7 +93,7 @@ impl Monitor {
     }
 }
 
-/// Waits for the end of what a reference means. Gossip has the time of a call to tell of its node.
+/// Waits for the target of a reference to stop. Allows one call timeout for its node to appear in gossip.
 async fn target_end(node: Arc<NodeInner>, target: Target, watched: Watched) -> Ended {
     let heard = timeout(node.config().call_timeout, async {
         loop {

@@ -1,5 +1,5 @@
-//! A one-way send: a builder until it is awaited, then a future that resolves when the service's
-//! queue has taken the send.
+//! A one-way send: a builder until it is awaited, then a future that resolves when the service's queue has
+//! accepted the send.
 
 use std::{
     fmt,
@@ -29,7 +29,7 @@ use crate::{
     wire::head::Head,
 };
 
-/// A one-way send: set its options, then await it. Nothing happens before that.
+/// A one-way send to a service. Set its options, then await it; it does nothing until awaited.
 ///
 /// It resolves when the service's queue has a slot for it, not when it has been handled. If no node
 /// offers the service, it waits until its timeout; [`try_send`](Self::try_send) never waits. Like a
@@ -39,7 +39,7 @@ use crate::{
 /// Dropping it before it resolves sends nothing, unless layers have forwarded it by then.
 #[must_use = "a send does nothing until it is awaited"]
 pub struct OneWay<C: Contract, A> {
-    /// Starts when the send has to wait for a slot or an endpoint.
+    /// Its clock starts when the send has to wait for a slot or an endpoint.
     invocation: Invocation<C>,
     make: fn(A) -> C::Call,
     state: SendState<A>,
@@ -63,7 +63,7 @@ impl<C: Contract, A> OneWay<C, A> {
     }
 
     setters! { "send":
-        /// How long the send may wait for a slot in the service's queue (default: the node's
+        /// Sets how long the send may wait for a slot in the service's queue (default: the node's
         /// [`call_timeout`](crate::Config::call_timeout), 10 s).
         timeout,
         fail_fast,
@@ -75,11 +75,11 @@ impl<C: Contract, A> OneWay<C, A> {
 /// The result of a send that does not wait.
 enum SendNow {
     Sent,
-    /// The channel has no room.
+    /// The channel is full.
     Full,
-    /// No endpoint has an open channel, or earlier calls of a pinned client have their turn.
+    /// No endpoint has an open channel, or a pinned client has earlier calls pending.
     NotReady,
-    /// The endpoint that was picked does not take the send. Another endpoint may.
+    /// The chosen endpoint rejected the send. Another endpoint may accept it.
     Failed(Failure),
 }
 
@@ -87,13 +87,13 @@ impl<C: Contract, A> OneWay<C, A>
 where
     A: Serialize + DeserializeOwned + Send + 'static,
 {
-    /// Sends if the service's queue has a slot now. Never waits, neither for a slot nor for an
-    /// endpoint to be found or reached.
+    /// Sends immediately if the service's queue has a free slot. Never waits for a slot, for discovery or for
+    /// a connection.
     ///
     /// # Errors
     /// The send was *not sent*. The reason is [`Reason::Overloaded`] if there is no slot, or
-    /// [`Reason::Unreachable`] if no endpoint has been reached yet: awaiting a first send reaches
-    /// one. Other reasons say why it can never be sent.
+    /// [`Reason::Unreachable`] if no endpoint is connected yet; await a first send to connect. Any other
+    /// reason is permanent.
     pub fn try_send(mut self) -> Result<(), Failure> {
         self.record();
         let sent = self.try_send_now();
@@ -105,12 +105,12 @@ where
             return Err(Failure::not_sent(Reason::Cancelled, "the send has begun already"));
         };
         if self.invocation.client.has_layers() {
-            // The layers may take long to answer, but the send below them has its result at once.
+            // The layers may respond late, but the result of the inner send is available immediately.
             let result = Arc::new(OnceLock::new());
             let result_below = Arc::clone(&result);
             let sending = self.through_layers(arguments, move |send| {
                 let sent = send.try_send();
-                // Never set before: layers forward a send once.
+                // Cannot be set already, because layers forward a send at most once.
                 drop(result_below.set(sent.clone()));
                 std::future::ready(sent)
             });
@@ -181,8 +181,8 @@ where
         }
     }
 
-    /// Sends with the usual head on an open channel to another node, if nothing at all is in the way.
-    /// Returns whether it has sent. Otherwise [`send_now`](Self::send_now) finds out what to do.
+    /// Fast path: sends with the default head on an open channel to another node. Returns whether it
+    /// succeeded; if not, [`send_now`](Self::send_now) handles the send.
     #[inline]
     fn send_usual(&self, arguments: &A) -> bool {
         let Invocation { client, method, options, .. } = &self.invocation;
@@ -197,7 +197,7 @@ where
         sent == Some(true)
     }
 
-    /// Sends on an open channel to another node, if the channel has room.
+    /// Sends on an open channel to another node, if the channel has capacity.
     fn send_now(&self, arguments: &A, room: SendRoom) -> Result<SendNow, Failure> {
         let node = self.invocation.client.node();
         if node.has_ended() {
@@ -210,8 +210,8 @@ where
         sent.unwrap_or(Ok(SendNow::NotReady))
     }
 
-    /// Picks the endpoint, and passes it to `send` if it is on another node and its channel is open. The
-    /// calls of a pinned client wait meanwhile.
+    /// Picks the endpoint, and passes it to `send` if it is remote and its channel is open. A pinned client's
+    /// other calls wait until `send` returns.
     #[inline]
     fn with_open_channel<T>(&self, send: impl FnOnce(&PeerEndpoint, &ChannelCaller) -> T) -> Option<T> {
         let client = &self.invocation.client;
@@ -237,7 +237,7 @@ where
         Ok(match channel.codec().encode_in_scratch(arguments, Role::Arguments, send)? {
             TrySend::Sent => SendNow::Sent,
             TrySend::Full => SendNow::Full,
-            // The service has it, and counts the refusal: only another instance is worth a try.
+            // The service received the send and counts the refusal, so only another instance is worth trying.
             TrySend::Failed(refused) if refused.reason() == Reason::Refused && !self.has_choice() => {
                 return Err(refused);
             }
@@ -251,7 +251,7 @@ where
         client.pinning().is_none() && client.route().table(client.node()).pool.is_some()
     }
 
-    /// Starts a send that could not go at once. Returns what is left to wait for.
+    /// Starts a send that could not complete immediately. Returns a future for any remaining work.
     fn start(&mut self, arguments: A) -> Result<Option<BoxFuture<'static, Result<(), Failure>>>, Failure> {
         let now = Instant::now();
         self.invocation.started_at = Some(now);
@@ -271,7 +271,7 @@ where
         Ok(Some(Box::pin(async move { attempts.send(&head, &mut encoded).await })))
     }
 
-    /// Sends to the endpoint to which the client is pinned, after the calls and sends before it.
+    /// Sends to the pinned endpoint, in order with the client's earlier calls and sends.
     fn start_pinned(
         &self,
         pinning: Arc<Pinning>,
@@ -304,7 +304,7 @@ where
         })
     }
 
-    /// Sends to the endpoint on this node. Returns what is left to wait for.
+    /// Sends to the local endpoint. Returns a future for any remaining work.
     fn start_local(
         &self,
         local: Arc<LocalEndpoint<C>>,
@@ -337,7 +337,7 @@ async fn wait_for_slot<C: Contract>(local: &LocalEndpoint<C>, deadline: Instant)
     timeout_at(deadline, local.inbox.admit_patiently()).await.map_err(|_elapsed| one_way_timed_out())?
 }
 
-/// Sends to an endpoint on this node, in the slot that was taken for the send.
+/// Sends to a local endpoint, in the slot reserved for the send.
 async fn send_local<C: Contract>(
     local: &Arc<LocalEndpoint<C>>,
     envelope: Envelope<C>,
@@ -373,7 +373,7 @@ impl<C: Contract, A> OneWay<C, A>
 where
     A: Serialize + DeserializeOwned + Send + Unpin + 'static,
 {
-    /// Goes on with a send that has a head of its own, passes layers, stays on this node, or has to wait.
+    /// Slow path, for a send that has a custom head, goes through layers, is local, or has to wait.
     #[inline(never)]
     fn poll_longer_way(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         if self.invocation.client.has_layers()

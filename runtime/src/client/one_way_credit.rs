@@ -1,4 +1,4 @@
-//! How many one-way sends a channel may carry that the service has not acknowledged.
+//! Flow control for one-way sends: tracks the unacknowledged sends on a channel.
 
 use std::sync::{
     Arc,
@@ -16,7 +16,7 @@ pub(super) struct OneWayCredit {
     pub(super) acknowledged: AtomicU64,
     /// The last acknowledgement: how many sends were handled, refused, or have an unknown outcome.
     outcomes: Mutex<[u64; 3]>,
-    /// Where the sums go when the channel has ended.
+    /// Receives the totals when the channel closes.
     tally: Arc<OneWayTally>,
 }
 
@@ -36,8 +36,8 @@ impl OneWayCredit {
         self.tally.add(OneWayCounts { accepted, handled, refused, unknown, lost });
     }
 
-    /// Takes the totals of an acknowledgement. `None` if they are more than was sent, or less than
-    /// those of the acknowledgement before.
+    /// Applies the totals of an acknowledgement. Returns `None` if they exceed the number of sends, or are
+    /// lower than the previous totals.
     pub(super) fn acknowledge(&self, outcomes: [u64; 3]) -> Option<()> {
         let done = outcomes.iter().fold(0, |sum: u64, count| sum.saturating_add(*count));
         if done > self.sent.load(Relaxed) || done < self.acknowledged.load(Relaxed) {

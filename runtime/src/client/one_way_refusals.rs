@@ -1,5 +1,5 @@
-//! Which one-way methods the service refuses on a channel. A one-way send has no answer, so the
-//! service says it when the channel opens, and again when the caller's rights change.
+//! Tracks the one-way methods that the service refuses on a channel. A one-way send has no reply, so the
+//! service reports them when the channel opens and whenever the caller's permissions change.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -11,10 +11,10 @@ use crate::wire::messages::Opened;
 /// contract has at most 256 methods, and each reason names two callers and a method.
 pub(super) const NEWS_BYTES_MAX: usize = 128 * 1024;
 
-/// Why the service refuses the one-way methods of a channel, by method number.
+/// The service's reasons for refusing a channel's one-way methods, by method index.
 #[derive(Debug)]
 pub(super) struct Refusals {
-    /// Whether there is a reason at all, so that a send usually takes no lock.
+    /// Whether any method is refused. Lets a send skip the lock in the common case.
     any: AtomicBool,
     /// Empty for methods that are allowed.
     reasons: Mutex<Vec<String>>,
@@ -34,13 +34,13 @@ impl Refusals {
         self.any.store(any, Relaxed);
     }
 
-    /// Whether the service refuses no method.
+    /// Whether all methods are allowed.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         !self.any.load(Relaxed)
     }
 
-    /// Why the service refuses sends of this method from this node, if it does.
+    /// Returns the reason, if the service refuses this node's sends of this method.
     #[inline]
     pub(super) fn of_method(&self, method: usize) -> Option<String> {
         if self.is_empty() {

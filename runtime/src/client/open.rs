@@ -1,5 +1,4 @@
-//! Opens a call channel: the caller names the service, the codec and the methods, and reads the
-//! answer.
+//! Opens a call channel: the caller sends the service, codec and methods, and reads the response.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,22 +20,22 @@ use crate::{
     },
 };
 
-/// A channel that both sides have agreed on, as the caller holds it.
+/// The caller's end of a negotiated channel.
 #[derive(Debug)]
 pub(crate) struct OpenChannel {
     pub(crate) opened: Opened,
     pub(crate) frames: Frames,
     pub(crate) writer: qmesh_transport::ChannelWriter,
-    /// The pace of the session's streams, if they have one.
+    /// The pacer for the session's streams, if any.
     pub(crate) pace: Option<Arc<StreamPace>>,
 }
 
 /// Timeout for opening a channel. After it, the call is *not sent*.
 const OPEN_MAX: Duration = Duration::from_secs(5);
 
-/// Opens a call channel. A node names the `link` of the session, whose limits all its channels share.
+/// Opens a call channel. A node passes the session's `link`, whose limits all its channels share.
 ///
-/// A failure is *not sent* or *not executed*: no call has begun.
+/// A failure is *not sent* or *not executed*, because no call has started.
 pub(crate) async fn open(
     session: &Arc<dyn Session>,
     request: Open,
@@ -83,7 +82,7 @@ pub(crate) async fn open(
     timeout_at(until, opening).await.map_err(late)?
 }
 
-/// Checks that the service takes calls of a method.
+/// Checks that the service accepts calls of a method.
 #[inline]
 pub(crate) fn check(opened: &Opened, method: usize) -> Result<(), Failure> {
     match opened.methods.get(method) {
@@ -101,7 +100,7 @@ fn refused(answer: Option<&OpenedMethod>) -> Failure {
     Failure::not_executed(reason, answer.refused.clone())
 }
 
-/// Checks the sizes of arguments and metadata. Returns how large a message may be.
+/// Checks the sizes of arguments and metadata. Returns the maximum message size.
 #[inline]
 pub(crate) fn check_size(opened: &Opened, head: &Head, arguments: usize) -> Result<usize, Failure> {
     if arguments as u64 > opened.message_bytes_max {

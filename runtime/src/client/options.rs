@@ -33,11 +33,11 @@ pub(crate) struct CallOptions {
     pub(crate) fails_fast: bool,
     /// Undecided if the node has no telemetry.
     pub(crate) trace: Trace,
-    /// Where the call is shown, while somebody watches the traffic.
+    /// The call's traffic statistics, while traffic is being watched.
     pub(crate) watched: Option<Arc<Called>>,
 }
 
-/// What all attempts of a call share.
+/// State shared by all attempts of a call.
 #[derive(Debug)]
 pub(crate) struct CallTerms {
     pub(crate) method: usize,
@@ -49,7 +49,7 @@ pub(crate) struct CallTerms {
     watched: Option<Arc<Called>>,
 }
 
-/// Where the end of the attempt under way is recorded.
+/// Records the result of the attempt in flight.
 #[derive(Debug, Default)]
 pub(crate) struct AttemptRecord {
     span: Option<Box<Attempt>>,
@@ -68,7 +68,7 @@ impl CallOptions {
         watched: None,
     };
 
-    /// The options of calls that go to some of the endpoints: these may be for a key.
+    /// Returns the options for calls to a selection of endpoints, including its key, if any.
     #[inline]
     pub(crate) fn of(selection: &Selection) -> Self {
         let labels = Labels::new(None, selection.key().cloned());
@@ -79,15 +79,15 @@ impl CallOptions {
         self.labels.add_metadata(key.into(), value.into());
     }
 
-    /// The options below the client's layers, which have used some of the time and may have changed
-    /// the metadata.
+    /// Updates the options after the client's layers, which have used some of the timeout and may have
+    /// changed the metadata.
     pub(crate) fn after_layers(mut self, deadline: Option<Instant>, metadata: Option<Arc<Metadata>>) -> Self {
         self.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         self.labels.set_metadata(metadata);
         self
     }
 
-    /// The terms of a call that begins now.
+    /// Computes the terms of a call that starts now.
     ///
     /// # Errors
     /// The call cannot be made: *not sent*.
@@ -123,7 +123,7 @@ impl CallOptions {
         Ok(Head::new(allowance, self.labels.of_new_call()).traced(self.trace()))
     }
 
-    /// Whether a one-way send has the usual head, and is neither traced nor shown in the traffic.
+    /// Whether a one-way send has the default head, and is neither traced nor watched.
     #[inline]
     pub(crate) fn is_usual_send(&self, config: &Config) -> bool {
         self.labels.is_empty()
@@ -134,7 +134,7 @@ impl CallOptions {
             && inherited::traced() == Traced::Undecided
     }
 
-    /// Shows to which node the send goes.
+    /// Records the destination node for the traffic view.
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
         if let Some(called) = &self.watched {
@@ -169,28 +169,28 @@ impl CallTerms {
         self.limits.fails_fast
     }
 
-    /// The deadline of the call that the handler serves, if a handler makes this call.
+    /// The deadline of the enclosing call, if a handler makes this call.
     pub(crate) const fn handler_deadline(&self) -> Option<Instant> {
         self.limits.inherited
     }
 
-    /// The key that the call is for.
+    /// The routing key.
     pub(crate) fn key(&self) -> Option<&CallKey> {
         self.labels.key()
     }
 
-    /// Whether the last job of an entity makes this call for a key, while its own key moves.
+    /// Whether this is a keyed call from the `stopping` hook of an entity that is being handed over.
     #[inline]
     pub(crate) fn is_of_moving_entity(&self) -> bool {
         self.labels.waiter().and_then(|waiter| waiter.last_job.as_ref()).is_some_and(|job| job.is_moving)
     }
 
-    /// Takes one retry, if one is left.
+    /// Spends one retry, if any is left.
     pub(crate) fn spend_retry(&mut self) -> bool {
         self.limits.withdraw()
     }
 
-    /// Shows to which node the next attempt goes.
+    /// Records the next attempt's destination node for the traffic view.
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
         if let Some(called) = &self.watched {
@@ -198,7 +198,7 @@ impl CallTerms {
         }
     }
 
-    /// Lets the next attempt count for the balancer, if that has picked its endpoint.
+    /// Has the balancer track the next attempt, if the balancer picked its endpoint.
     #[inline]
     pub(crate) fn count(&mut self, picked: &Picked<'_>, call: CountedCall) {
         if let Some(instance) = picked.instance {
@@ -215,13 +215,14 @@ impl CallTerms {
         &mut self.attempt.ticket
     }
 
-    /// Lets the attempt under way go on beside the next one. It keeps the retries that it was granted.
+    /// Detaches the attempt in flight, so that it can run alongside the next. It keeps the retries that it
+    /// was granted.
     pub(crate) fn detach_attempt(&mut self) -> AttemptRecord {
         self.limits.settle(None);
         std::mem::take(&mut self.attempt)
     }
 
-    /// Begins the next attempt: its head, with its share of the retries, in its own span.
+    /// Starts the next attempt in its own span. Returns its head, which carries its portion of the retries.
     #[inline]
     pub(crate) fn begin_attempt(&mut self, choice: Choice<'_>) -> Head {
         if let Some(called) = &self.watched {
@@ -233,7 +234,8 @@ impl CallTerms {
         head.traced(own_span.unwrap_or_else(|| self.trace.clone()))
     }
 
-    /// Begins the span of an attempt, if the call is recorded. Returns the trace below that span.
+    /// Starts the span of an attempt, if the call is recorded. Returns the trace context for children of that
+    /// span.
     #[cold]
     fn begin_span(&mut self, choice: Choice<'_>) -> Option<Trace> {
         let Trace::Of(trace) = &self.trace else { return None };
@@ -245,8 +247,8 @@ impl CallTerms {
         Some(trace)
     }
 
-    /// Begins the next attempt, and sends it on this channel. `caller` is the task that waits, or [`Waker::noop`]
-    /// if that task polls the attempt next.
+    /// Starts the next attempt, and sends it on this channel. `caller` wakes the waiting task, or is
+    /// [`Waker::noop`] if that task polls the attempt next.
     #[inline]
     pub(crate) fn send_attempt(
         &mut self,
@@ -264,7 +266,7 @@ impl CallTerms {
         channel.start(call, now, caller).inspect_err(|failure| self.record_attempt_end(Some(0), Err(failure)))
     }
 
-    /// Ends the attempt under way with its result.
+    /// Records the result of the attempt in flight.
     #[inline]
     pub(crate) fn end_attempt(
         &mut self,
@@ -276,7 +278,7 @@ impl CallTerms {
         answer.result
     }
 
-    /// The kind of a reply. Finding the code of an error decodes it, which only the balancer needs.
+    /// Classifies a reply. Finding an error's code requires decoding it, which only the balancer needs.
     #[inline]
     pub(crate) fn kind_of(&self, reply: &RawReply, kind: impl FnOnce(&RawReply) -> AnswerKind) -> AnswerKind {
         if status::is_value(reply.status) {
@@ -288,7 +290,7 @@ impl CallTerms {
         }
     }
 
-    /// Ends the attempt under way. Without a reply, nobody knows how many retries were spent.
+    /// Records the end of the attempt in flight. Without a reply, the number of retries spent is unknown.
     #[inline]
     pub(crate) fn record_attempt_end(
         &mut self,
@@ -301,7 +303,7 @@ impl CallTerms {
 }
 
 impl AttemptRecord {
-    /// Only the first end counts.
+    /// Records the result. Later calls are ignored.
     #[inline]
     pub(crate) fn end(&mut self, end: Result<AnswerKind, &Failure>) {
         if let Some(ticket) = &mut self.ticket {

@@ -1,7 +1,7 @@
-//! The calling end of a call channel: here calls leave this node.
+//! The caller's end of a call channel, which sends calls to another node.
 //!
-//! Calls are encoded on the caller's task and appended to the outbox. The channel's loop writes the
-//! outbox, and hands each reply to the caller that waits for it. It also watches their [`deadlines`].
+//! Calls are encoded on the caller's task and appended to the outbox. The channel's loop writes the outbox,
+//! delivers each reply to its caller, and enforces the calls' [`deadlines`].
 
 mod deadlines;
 
@@ -57,16 +57,16 @@ pub(crate) use crate::client::pending_calls::AttemptResult;
 /// Maximum bytes of calls queued for a peer that is not reading. Further calls are *not sent: overloaded*.
 const QUEUED_MAX: usize = 32 << 20;
 
-/// When more bytes than this are queued, an awaited one-way send waits until they have left. The service
-/// works on them meanwhile, and they are still in the processor's cache.
+/// Above this many queued bytes, an awaited one-way send waits until they are written. The service can then
+/// process them in parallel, and they are still in the CPU cache.
 const AWAITED_BYTES_MAX: usize = 128 * 1024;
 
-/// How many bytes may be queued before a one-way send.
+/// Selects the limit on queued bytes that applies to a one-way send.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SendRoom {
-    /// The send waits if there are more.
+    /// The send waits above the limit.
     Awaited,
-    /// The send fails if there are more.
+    /// The send fails above the limit.
     Tried,
 }
 
@@ -91,26 +91,26 @@ pub(crate) struct ChannelCaller {
     progress: Notify,
     credit: OneWayCredit,
     opened: Opened,
-    /// A bit for each of the first 64 methods that the service has not refused.
+    /// One bit for each of the first 64 methods, set if the service accepts the method.
     taken_methods: u64,
     refusals: Refusals,
     codec: Codec,
     load: Arc<Load>,
-    /// The pace of the session's streams, which learns of the replies.
+    /// The pacer for the session's streams, which is notified of replies.
     pace: Option<Arc<StreamPace>>,
     turns: Turns,
     ended: AtomicBool,
-    /// A newer session has replaced that of this channel: the calls go on, but no call begins.
+    /// Set when a newer session replaces this channel's. Calls in flight continue, but no new call starts.
     retired: AtomicBool,
     /// The channel has ended while calls were unanswered, or without being retired.
     lost: AtomicBool,
 }
 
-/// A call that was sent and waits for its reply. Dropping it cancels the call on the other node.
+/// A sent call awaiting its reply. Dropping it cancels the call on the other node.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     caller: Arc<ChannelCaller>,
-    /// Where the result will be. `None` once it is taken.
+    /// The slot for the result. `None` once the result is taken.
     slot: Option<ResultSlot>,
 }
 
@@ -121,7 +121,7 @@ pub(crate) struct Outbound<'a> {
     pub(crate) head: &'a Head,
     pub(crate) arguments: &'a [u8],
     pub(crate) deadline: Instant,
-    /// When the caller is woken if there is no reply yet. The deadline at the latest.
+    /// When to wake the caller if there is no reply yet. Never later than the deadline.
     pub(crate) check_at: Instant,
 }
 
@@ -144,7 +144,7 @@ pub(crate) fn run(channel: Arc<ChannelCaller>, frames: Frames, writer: ChannelWr
     })
 }
 
-/// Ends the channel with its actor, even if the actor is stopped or panics.
+/// Closes the channel when its actor exits, even if the actor is stopped or panics.
 struct CallerGuard(Arc<ChannelCaller>);
 
 impl Drop for CallerGuard {
@@ -181,18 +181,18 @@ impl ChannelCaller {
         }
     }
 
-    /// Lets the streams of the session give way to the calls of this channel.
+    /// Prioritizes this channel's calls over the session's streams.
     pub(crate) fn ahead_of(self, pace: Option<Arc<StreamPace>>) -> Self {
         Self { pace, ..self }
     }
 
-    /// Whether frames wait for the next write, which a further call would join.
+    /// Whether frames are queued for the next write, so that another call would be batched with them.
     #[inline]
     pub(crate) fn is_gathering(&self) -> bool {
         !self.outbox.is_empty()
     }
 
-    /// Notes that a call has chosen this channel among those to several endpoints.
+    /// Records that a call chose this channel over channels to other endpoints.
     pub(crate) fn note_chosen(&self) {
         self.turns.note_chosen();
     }
@@ -203,7 +203,7 @@ impl ChannelCaller {
         self.codec
     }
 
-    /// Whether new calls may begin here.
+    /// Whether new calls may start on this channel.
     #[inline]
     pub(crate) fn is_live(&self) -> bool {
         !self.ended.load(Acquire) && !self.retired.load(Relaxed)
@@ -214,22 +214,22 @@ impl ChannelCaller {
         self.lost.load(Acquire)
     }
 
-    /// Whether the method has no answer.
+    /// Whether the method is one-way.
     pub(crate) fn is_one_way(&self, method: usize) -> bool {
         self.opened.methods.get(method).is_some_and(|method| method.one_way)
     }
 
-    /// Whether calls of this method have streams, and so a channel of their own.
+    /// Whether calls of this method have streams, and therefore need a dedicated channel.
     pub(crate) fn has_streams(&self, method: usize) -> bool {
         self.opened.methods.get(method).is_some_and(|method| method.upload || method.download)
     }
 
-    /// Whether the service says that this method may run twice.
+    /// Whether the service declares this method idempotent.
     pub(crate) fn is_idempotent(&self, method: usize) -> bool {
         self.opened.methods.get(method).is_some_and(|method| method.idempotent)
     }
 
-    /// Checks that the service takes calls of this method, and of this size.
+    /// Checks that the service accepts calls of this method and size.
     #[inline]
     fn check(&self, method: usize, head: &Head, length: usize) -> Result<(), Failure> {
         open::check(&self.opened, method)?;
@@ -277,7 +277,7 @@ impl ChannelCaller {
         Ok(InFlight { caller: Arc::clone(self), slot: Some(slot) })
     }
 
-    /// Sends one way, if the service's window and the outbox have room now.
+    /// Performs a one-way send, if the service's window and the outbox have capacity now.
     pub(crate) fn try_send(&self, method: usize, head: &Head, arguments: &[u8], room: SendRoom) -> TrySend {
         if let Err(failure) = self.check(method, head, arguments.len()) {
             return TrySend::Failed(failure);
@@ -289,7 +289,7 @@ impl ChannelCaller {
             });
         });
         match pushed {
-            // The send has left all the same, so that the service counts the refusal.
+            // A refused send is still transmitted, so that the service counts the refusal.
             Ok(true) => match self.refusals.of_method(method) {
                 Some(why) => TrySend::Failed(Failure::not_executed(Reason::Refused, why)),
                 None => TrySend::Sent,
@@ -299,8 +299,8 @@ impl ChannelCaller {
         }
     }
 
-    /// Sends one way with the usual head, if nothing at all is in the way. Returns whether it has sent.
-    /// [`try_send`](Self::try_send) says why not.
+    /// Fast path for a one-way send with the default head. Returns whether it succeeded; if not,
+    /// [`try_send`](Self::try_send) reports the reason.
     #[inline]
     pub(crate) fn send_usual(&self, method: usize, arguments: &[u8]) -> bool {
         let Some(first) = Head::usual_in_one_byte(method) else { return false };
@@ -315,14 +315,14 @@ impl ChannelCaller {
         is_taken && self.push_send(SendRoom::Awaited, put) == Ok(true)
     }
 
-    /// Appends the frame of a one-way send, if the service's window and the outbox have room. Returns
-    /// whether they had.
+    /// Appends the frame of a one-way send, if the service's window and the outbox have capacity. Returns
+    /// whether it was appended.
     #[inline]
     fn push_send(&self, room: SendRoom, put: impl FnOnce(&mut BytesMut)) -> Result<bool, OutboxClosed> {
         let limit = self.credit.acknowledged.load(Relaxed).saturating_add(self.opened.one_way_window);
         let mut has_room = false;
         self.outbox.push(|buffer| {
-            // No other send changes the count meanwhile, since the outbox is locked.
+            // The outbox is locked, so no other send can change the count.
             let before = self.credit.sent.load(Relaxed);
             has_room = before < limit && buffer.len() <= room.bytes();
             if has_room {
@@ -334,11 +334,11 @@ impl ChannelCaller {
         Ok(has_room)
     }
 
-    /// Waits until a one-way send may have room, or until the channel has ended.
+    /// Waits until there may be capacity for a one-way send, or until the channel closes.
     pub(crate) async fn wait_for_send_room(&self) {
         loop {
             let mut progress = pin!(self.progress.notified());
-            // Listen first and look second, or a change between the two would be missed.
+            // Register before checking, so that a change in between is not missed.
             progress.as_mut().enable();
             if self.ended.load(Relaxed) || self.credit.unacknowledged() < self.opened.one_way_window {
                 break;
@@ -353,7 +353,7 @@ impl ChannelCaller {
     pub(crate) async fn wait_until_idle(&self) {
         loop {
             let mut progress = pin!(self.progress.notified());
-            // Listen first and look second, or a change between the two would be missed.
+            // Register before checking, so that a change in between is not missed.
             progress.as_mut().enable();
             if !self.is_busy() {
                 return;
@@ -362,8 +362,8 @@ impl ChannelCaller {
         }
     }
 
-    /// Ends the channel. Calls that were not written yet are *not sent*; all others are *unknown*,
-    /// for the reason of `why`.
+    /// Closes the channel. Unwritten calls fail as *not sent*, and all others as *unknown*, with the reason
+    /// from `why`.
     pub(crate) fn end(&self, why: &Failure) {
         let written = self.outbox.close();
         let is_complete = self.ended.load(Relaxed) || (self.retired.load(Relaxed) && !self.is_busy());
@@ -386,14 +386,15 @@ impl ChannelCaller {
         callers.into_iter().for_each(Waker::wake);
     }
 
-    /// Runs the channel until it ends. Returns why, as the failure of calls that may have run.
+    /// Runs the channel until it closes. Returns the cause, as the failure for calls that may have run.
     pub(crate) async fn run(self: Arc<Self>, mut frames: Frames, mut writer: ChannelWriter) -> Failure {
         let why = {
             let mut reading = pin!(self.read(&mut frames));
             let (writing, watching) = (pin!(self.outbox.write_to(&mut writer)), pin!(self.watch_deadlines()));
             tokio::select! {
                 biased;
-                // The callers' next calls end a pause. On a busy runtime, the pause's own wake-up comes late.
+                // The callers' next calls end a pause between turns, because on a busy runtime the pause's
+                // own wake-up is late.
                 ended = when_woken_or(reading.as_mut(), || self.turns.is_pausing()) => match ended {
                     Ok(()) => channel_end::connection_lost("the service closed the channel"),
                     Err(error) => channel_end::from_read_error(&error),
@@ -409,7 +410,7 @@ impl ChannelCaller {
                 () = when_woken(watching) => channel_end::connection_lost("the channel was retired"),
             }
         };
-        // The service sees the end of a retired channel. On a broken channel this fails.
+        // Signals the end of a retired channel to the service. Fails on a broken channel.
         drop(writer.finish());
         why
     }
@@ -432,8 +433,8 @@ impl ChannelCaller {
         Ok(())
     }
 
-    /// Takes the next frames from the service under one lock, and then wakes the callers that have their
-    /// replies. `callers` is an empty buffer for them.
+    /// Processes the next frames from the service under one lock, and then wakes the callers whose replies
+    /// arrived. `callers` is an empty scratch buffer.
     fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<(), FrameError> {
         let (mut times, mut received) = (ReplyTimes::at(Instant::now()), Ok(()));
         let (has_replies, is_idle) = self.outbox.with(|_, pending| {
@@ -466,7 +467,7 @@ impl ChannelCaller {
         received
     }
 
-    /// Gives a reply to its call. Returns the caller that waits for it.
+    /// Delivers a reply to its call. Returns the caller's waker.
     ///
     /// # Errors
     /// The service breaks the protocol: no call has this id, or the reply cannot be read.
@@ -485,14 +486,14 @@ impl ChannelCaller {
         let retries_spent = Some(take_spent(&mut status, &mut bytes)?);
         let result = RawReply::read(status, chunk.bytes.slice(end - bytes.len()..end))?;
         pending.answer(id, AttemptResult { result, retries_spent }, |call| {
-            // Quick errors must not draw groups of calls.
+            // Fast errors must not attract batches of calls.
             if status::is_value(status) {
                 times.add(call.method, call.sent_at);
             }
         })
     }
 
-    /// Takes a frame that says what became of one-way sends, or which ones the service refuses.
+    /// Processes a frame that acknowledges one-way sends, or lists the refused one-way methods.
     fn receive_news(&self, kind: u8, mut bytes: &[u8]) -> Result<(), FrameError> {
         match kind {
             kind::ACKNOWLEDGE => {
@@ -518,8 +519,8 @@ impl ChannelCaller {
     }
 }
 
-/// Loads two cache lines that later sends will fill. A burst of sends writes to memory that has left the cache, and
-/// the outbox's unlock would wait for each of these writes.
+/// Prefetches two cache lines that later sends will fill. A burst of sends writes to uncached memory, and
+/// unlocking the outbox would otherwise wait for each of these writes.
 #[inline]
 fn prefetch_ahead(buffer: &[u8]) {
     for distance in [512, 576] {
@@ -540,7 +541,7 @@ fn channel_has_ended() -> Failure {
     Failure::not_sent(Reason::ConnectionLost, "the channel has ended")
 }
 
-/// Takes the flag off the status of a reply, and returns how many retries were spent.
+/// Clears the flag in a reply's status, and returns the number of retries spent.
 pub(crate) fn take_spent(with_flag: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
     if *with_flag & status::SPENT == 0 {
         return Ok(0);

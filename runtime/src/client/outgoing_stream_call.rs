@@ -36,8 +36,7 @@ pub(crate) struct FirstReply {
     pub(crate) rest: Chunk,
 }
 
-/// The frame that begins the call on an open channel. The service has to answer by `deadline`, if
-/// there is one.
+/// Encodes the frame that starts the call on an open channel. The service must reply by `deadline`, if set.
 pub(crate) fn begin(opened: &Opened, head: &Head, deadline: Option<Instant>, arguments: &[u8]) -> Bytes {
     let remaining = deadline.map_or(0, |deadline| {
         let left = deadline.saturating_duration_since(Instant::now()).as_millis().max(1);
@@ -71,7 +70,7 @@ impl StreamCaller {
                 writer.delivered().await;
             }
         };
-        // Returns whether the call goes on, so that its stream has to be sent to the end.
+        // Returns whether the call continues, in which case its upload must be completed.
         let receiving = async {
             let first = tokio::select! {
                 biased;
@@ -109,11 +108,10 @@ impl StreamCaller {
         tokio::pin!(sending, receiving);
         let mut is_sent = false;
         tokio::select! {
-            // Sending comes first: if the session has ended, the caller's stream fails before the
-            // answer does.
+            // Poll sending first, so that if the session has closed, the upload fails before the reply does.
             biased;
             () = &mut sending => is_sent = true,
-            // A call that has failed, or that was dropped, does not send its stream to the end.
+            // A failed or dropped call abandons its upload.
             goes_on = &mut receiving => if goes_on { sending.await },
         }
         if is_sent {
@@ -122,7 +120,7 @@ impl StreamCaller {
     }
 }
 
-/// Reads the answer. Returns the frames that came with it too.
+/// Reads the reply. Also returns the frames that arrived with it.
 pub(crate) async fn first_reply(frames: &mut Frames) -> Result<FirstReply, Failure> {
     let chunk = match frames.next().await {
         Ok(Some(chunk)) => chunk,

@@ -1,8 +1,8 @@
-//! The calls of one channel that have no reply yet, and the results that their callers have not fetched.
+//! A channel's calls that await a reply, and the results that callers have not yet fetched.
 //!
-//! These are two tables, because their entries end at different times. The id of a call is in use until
-//! the reply has come, also if the caller has given up. A result stays until the caller fetches it, also
-//! if another call has the id by then.
+//! These are separate tables because their entries have different lifetimes. A call id stays in use until the
+//! reply arrives, even if the caller has abandoned the call. A result stays until the caller fetches it, even
+//! if the id has been reused by then.
 
 use std::task::{Context, Poll, Waker};
 
@@ -19,41 +19,41 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct AttemptResult<T = RawReply> {
     pub(crate) result: Result<T, Failure>,
-    /// How many retries the service and all calls below it spent. None if no reply said so.
+    /// Retries spent by the service and its nested calls. `None` if no reply reported them.
     pub(crate) retries_spent: Option<u32>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct PendingCalls {
-    /// By the id of the call. `None` if the caller has given up.
+    /// Indexed by call id. `None` if the caller has abandoned the call.
     calls: Slab<Option<WaitingCall>>,
     results: Slab<ResultState>,
-    /// No call that waits has an earlier deadline. The call of this deadline may have its reply already.
+    /// A lower bound on the deadlines of pending calls. The call that set it may already have its reply.
     earliest_deadline: Option<Instant>,
     /// Why the channel has ended, if it has.
     pub(super) ended: Option<String>,
 }
 
-/// The place of a result. Its owner either fetches the result, or abandons the call.
+/// The index of a result. Its owner must either fetch the result or abandon the call.
 #[derive(Debug)]
 pub(super) struct ResultSlot(usize);
 
-/// A call that is in the outbox, or has left it.
+/// A call that is queued in the outbox or already written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentCall {
     pub(super) method: usize,
     pub(super) sent_at: Instant,
     pub(super) deadline: Instant,
-    /// When the caller is woken next without a reply. It counts as a deadline here.
+    /// When to wake the caller next if there is no reply. This table treats it as a deadline.
     pub(super) check_at: Instant,
-    /// Where the call begins in the outbox's stream of bytes.
+    /// The call's offset in the outbox's byte stream.
     pub(super) offset: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct WaitingCall {
     sent: SentCall,
-    /// The place of the call's result.
+    /// The index of the call's result.
     result: usize,
 }
 
@@ -90,7 +90,7 @@ impl PendingCalls {
         ResultSlot(result)
     }
 
-    /// Notes the deadline of a new call. Returns whether it is the earliest one now.
+    /// Records the deadline of a new call. Returns whether it is now the earliest.
     #[inline]
     pub(super) fn note_deadline(&mut self, deadline: Instant) -> bool {
         let is_earliest = self.earliest_deadline.is_none_or(|earliest| deadline < earliest);
@@ -105,7 +105,7 @@ impl PendingCalls {
         self.earliest_deadline
     }
 
-    /// Takes the result and empties `slot`, or notes that this task waits for the result.
+    /// Takes the result and empties `slot`, or registers this task's waker.
     #[inline]
     pub(super) fn poll_result(
         &mut self,
@@ -133,8 +133,8 @@ impl PendingCalls {
         }
     }
 
-    /// Takes the reply to a call, and frees its id. If the caller has not given up, shows the call to
-    /// `was_awaited`, and returns the caller.
+    /// Stores the reply to a call, and frees its id. Unless the call was abandoned, passes it to
+    /// `was_awaited` and returns the caller's waker.
     ///
     /// # Errors
     /// No call has this id.
@@ -153,8 +153,8 @@ impl PendingCalls {
         }))
     }
 
-    /// Fails the calls whose deadline has passed, and passes their ids to `cancel`. Returns their callers, and
-    /// the callers whose check is due.
+    /// Fails the calls whose deadline has passed, and passes their ids to `cancel`. Returns the wakers of
+    /// these calls, and of calls whose check is due.
     pub(super) fn expire(&mut self, now: Instant, mut cancel: impl FnMut(usize)) -> Vec<Waker> {
         let mut callers = Vec::new();
         self.earliest_deadline = None;
@@ -179,7 +179,7 @@ impl PendingCalls {
         callers
     }
 
-    /// Fails all calls, each with the failure for its offset. Returns their callers.
+    /// Fails all calls, each with the failure for its offset. Returns their wakers.
     pub(super) fn fail_all(&mut self, failure: impl Fn(u64) -> Failure) -> Vec<Waker> {
         let calls = std::mem::take(&mut self.calls).into_iter().filter_map(|(_, call)| call);
         calls
@@ -189,7 +189,7 @@ impl PendingCalls {
 }
 
 impl ResultState {
-    /// Returns the caller, if one waits.
+    /// Stores the result. Returns the caller's waker, if any.
     #[inline]
     fn set(&mut self, result: AttemptResult) -> Option<Waker> {
         match std::mem::replace(self, Self::Known(result)) {
@@ -202,7 +202,7 @@ impl ResultState {
 // === impl AttemptResult ===
 
 impl<T> AttemptResult<T> {
-    /// Moves the answer to `kept`, and returns what `summary` makes of it.
+    /// Moves the reply into `kept`, and returns the result of `summary` in its place.
     pub(super) fn keep<S>(self, kept: &mut Option<T>, summary: impl FnOnce(&T) -> S) -> AttemptResult<S> {
         let result = self.result.map(|answer| summary(kept.insert(answer)));
         AttemptResult { result, retries_spent: self.retries_spent }
@@ -215,7 +215,7 @@ impl AttemptResult {
         Self::none(Failure::unknown(Reason::ConnectionLost, "the channel ended without a reason"))
     }
 
-    /// No reply came.
+    /// The result of an attempt without a reply.
     const fn none(failure: Failure) -> Self {
         Self { result: Err(failure), retries_spent: None }
     }

@@ -1,5 +1,4 @@
-//! A pinned client stays with one endpoint, where its calls begin in the order in which they are
-//! made.
+//! Pinning: a client sticks to one endpoint, where its calls start in the order in which they were issued.
 
 use std::sync::{
     Arc,
@@ -25,20 +24,20 @@ use crate::{
     },
 };
 
-/// What all clones of a pinned client share.
+/// State shared by all clones of a pinned client.
 #[derive(Debug, Default)]
 pub(crate) struct Pinning {
-    /// The endpoint, once the first call has picked it. On another node, one channel keeps the order of the
-    /// calls. A call that can begin at once holds this lock until it has begun. No thread sleeps on
-    /// the lock, so it costs half of what a mutex costs.
+    /// The endpoint, once the first call has picked it. For a remote endpoint, a single channel preserves
+    /// call order. A call that can start immediately holds this lock until it has started. No thread sleeps
+    /// on the lock, which makes it half as expensive as a mutex.
     endpoint: TryLock<Option<ReachedEndpoint>>,
-    /// Calls that cannot begin at once wait here, in order. Each holds this lock until it has begun.
+    /// FIFO queue for calls that cannot start immediately. Each holds this lock until it has started.
     queue: Arc<tokio::sync::Mutex<()>>,
-    /// How many calls are in the queue. No call may pass them.
+    /// The number of queued calls. New calls must not overtake them.
     queued: AtomicUsize,
 }
 
-/// The right to begin a call. Dropping it lets the next call begin.
+/// Permission to start a call. Dropping it lets the next call start.
 pub(crate) struct TurnPermit {
     _first_in_queue: OwnedMutexGuard<()>,
     _queued: QueuedCall,
@@ -54,15 +53,16 @@ pub(crate) struct PinnedTurn {
 }
 
 impl Pinning {
-    /// The endpoint, if it takes calls and no other call is about to begin. The next call begins
-    /// after the guard is dropped.
+    /// Locks the endpoint, if it accepts calls and no other call is about to start. The next call can start
+    /// once the guard is dropped.
     #[inline(always)]
     pub(crate) fn try_endpoint(&self) -> Option<Locked<'_, Option<ReachedEndpoint>>> {
         let endpoint = self.endpoint.try_lock().filter(|_| self.queued.load(Acquire) == 0)?;
         endpoint.as_ref().is_some_and(ReachedEndpoint::is_open).then_some(endpoint)
     }
 
-    /// Works on the endpoint. A call on another thread may hold its lock while it encodes large arguments.
+    /// Runs `work` with the endpoint locked. A call on another thread may hold the lock while it encodes
+    /// large arguments.
     async fn with_endpoint<T>(&self, work: impl FnOnce(&mut Option<ReachedEndpoint>) -> T) -> T {
         loop {
             if let Some(mut endpoint) = self.endpoint.try_lock() {
@@ -72,13 +72,13 @@ impl Pinning {
         }
     }
 
-    /// Waits until the calls before this one have begun, and until the endpoint takes calls.
+    /// Waits until all earlier calls have started and the endpoint accepts calls.
     ///
     /// # Errors
     /// The endpoint is lost, or the deadline has passed: *not sent*.
     ///
     /// # Cancel safety
-    /// Cancel safe: the next call has its turn.
+    /// Cancel safe: the turn passes to the next call.
     pub(crate) async fn wait_for_turn(
         self: &Arc<Self>,
         attempts: &mut CallAttempts,
@@ -109,8 +109,8 @@ impl Pinning {
     }
 }
 
-/// Opens a new channel to the endpoint after a newer session has replaced that of the `retired`
-/// channel. Every call on the retired channel is answered before, which keeps the order.
+/// Opens a new channel to the endpoint after the session of the `retired` channel was replaced. To preserve
+/// order, first waits for all replies on the retired channel.
 async fn replace_channel(
     attempts: &CallAttempts,
     remote: &PeerEndpoint,

@@ -1,5 +1,5 @@
-//! Calls of a method by its name, with arguments and answer as bytes in a codec: for gateways and tools
-//! that know no contract.
+//! Calls by method name with encoded arguments and replies, for gateways and tools without a compiled
+//! contract.
 
 mod call;
 mod client;

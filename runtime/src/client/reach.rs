@@ -22,12 +22,12 @@ use crate::{
 const TICK: Duration = Duration::from_millis(1);
 
 impl CallAttempts {
-    /// As [`reach`](Self::reach), for a one-way send, a pin or a reference.
+    /// Like [`reach`](Self::reach), for a one-way send, a pin or a reference.
     pub(crate) async fn reach_endpoint(&mut self) -> Result<ReachedEndpoint, Failure> {
         self.reach(Purpose::Other).await
     }
 
-    /// Picks an endpoint; on another node, opens the channel to it if none is open.
+    /// Picks an endpoint. If it is remote, opens its channel if needed.
     pub(super) async fn reach(&mut self, purpose: Purpose) -> Result<ReachedEndpoint, Failure> {
         loop {
             let remote = match self.pick_endpoint(purpose).await? {
@@ -45,8 +45,7 @@ impl CallAttempts {
         }
     }
 
-    /// Picks an endpoint; on another node, opens a channel for this call alone. No call has begun
-    /// on that channel.
+    /// Picks an endpoint. If it is remote, opens a dedicated channel, on which no call has started yet.
     pub(crate) async fn reach_for_streams(&mut self) -> Result<StreamEndpoint, Failure> {
         loop {
             let picked = self.pick_endpoint(Purpose::Call).await?;
@@ -64,8 +63,8 @@ impl CallAttempts {
         }
     }
 
-    /// Waits for a channel to open. Gives up if that takes long and a healthy instance is there: nothing was sent yet,
-    /// so any call may go elsewhere.
+    /// Waits for a channel to open. Abandons the wait if it takes long and a healthy instance is available.
+    /// Nothing has been sent yet, so any call may fail over.
     async fn unless_silent<T>(
         &self,
         remote: &PeerEndpoint,
@@ -89,7 +88,7 @@ impl CallAttempts {
         PickRequest { excluded: &self.failed_nodes, skips_own, call }
     }
 
-    /// Opens a channel to this endpoint for this call alone.
+    /// Opens a dedicated channel to this endpoint.
     pub(crate) async fn open_dedicated(
         &self,
         remote: &Arc<PeerEndpoint>,
@@ -107,8 +106,7 @@ impl CallAttempts {
         Ok(DedicatedChannel { remote: Arc::clone(remote), codec, open, streams })
     }
 
-    /// Picks an endpoint that has not failed this call since its last pause; waits if there is
-    /// none.
+    /// Picks an endpoint that has not failed this call since its last backoff. Waits if there is none.
     async fn pick_endpoint(&mut self, purpose: Purpose) -> Result<PickedEndpoint, Failure> {
         if let Some(picked) = self.picked.take() {
             return Ok(picked);
@@ -142,9 +140,9 @@ impl CallAttempts {
             if !is_offered && let Some(wrong) = wrong_name(&self.route.spec.service) {
                 return Err(Failure::not_sent(Reason::NoEndpoint, wrong));
             }
-            // `qmesh doctor` lists services that this node's program misses, not those that
-            // somebody typed on a command line. Only tools ask for a channel without methods, to
-            // learn them.
+            // `qmesh doctor` lists missing services only if this node's program calls them, not if a user
+            // typed them on the command line. Only tools open a channel without methods, in order to list
+            // them.
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
             if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();
@@ -157,7 +155,7 @@ impl CallAttempts {
         }
     }
 
-    /// Why the call reached no endpoint: its deadline has passed, or it does not wait.
+    /// The failure for a call that reached no endpoint, because it timed out or fails fast.
     pub(super) fn deadline_failure(&self) -> Failure {
         let (service, selection) = (&self.route.spec.service, &self.route.selection);
         if let Some(last) = &self.last_failure {
@@ -193,7 +191,7 @@ impl CallAttempts {
     }
 }
 
-/// Says that this node has found no other node, and how nodes find each other.
+/// Returns a hint that this node has found no other node, and on how nodes discover each other.
 fn discovery_hint(node: &NodeInner) -> String {
     let how = node.data_dir().map(|path| {
         format!(

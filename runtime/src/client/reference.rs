@@ -1,4 +1,4 @@
-//! Makes the reference to the endpoint that a client calls.
+//! Creates a reference to the endpoint that a client calls.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
 /// The reference to the endpoint that a call on this route would go to now.
 ///
 /// # Errors
-/// No endpoint was reached in the time of a call, or the key is invalid.
+/// No endpoint was reached within the call timeout, or the key is invalid.
 pub(super) async fn of_route(
     node: Arc<NodeInner>,
     route: Arc<Route>,

@@ -1,4 +1,4 @@
-//! The endpoint of a route that was made from a reference, and why such a route has none.
+//! Resolves the endpoint of a route that was created from a reference, or explains why it has none.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
 /// may differ. For an older one, it is *not executed: stale*.
 const UNHEARD_MAX: Duration = Duration::from_secs(30);
 
-/// What a route to a target asks for.
+/// The target of a route that was created from a reference.
 #[derive(Clone, Copy)]
 pub(super) struct Referred<'a> {
     pub(super) target: &'a Target,
@@ -23,7 +23,7 @@ pub(super) struct Referred<'a> {
 }
 
 impl Referred<'_> {
-    /// The record of the target's node, while its life goes on.
+    /// Returns the record of the target's node, while the referenced incarnation is alive.
     pub(super) fn record(self, node: &NodeInner, snapshot: &Snapshot) -> Option<Arc<NodeRecord>> {
         match self.target.life(node, snapshot) {
             TargetLife::Activations(record) => Some(record),
@@ -31,7 +31,7 @@ impl Referred<'_> {
         }
     }
 
-    /// Why a call need not wait for the endpoint, if it need not.
+    /// Returns a failure if there is no point in waiting for the endpoint.
     #[cold]
     pub(super) fn end(self, node: &NodeInner) -> Option<Failure> {
         if self.target.callback.is_some() && self.selection.key().is_some() {
@@ -56,7 +56,7 @@ impl Referred<'_> {
             return is_excluded.then(|| Failure::not_sent(Reason::NoEndpoint, detail()));
         };
         let owner = node.key_owners(&snapshot, self.service).of(key.text())?;
-        // The key may yet come to a node that starts, or come back from an owner that is lost.
+        // The key may still move to a node that is starting, or come back from a lost owner.
         let has_moved = owner != record.id
             && record.state != NodeState::Starting
             && node.known_peer(owner).is_none_or(|peer| peer.is_usable());
@@ -66,24 +66,24 @@ impl Referred<'_> {
         })
     }
 
-    /// A life that is not new, and of which a node that knows the mesh has not heard, is presumed over.
+    /// Presumes an unknown incarnation dead if it is not recent and this node has learned the membership.
     fn end_of_unheard(self, node: &NodeInner) -> Option<Failure> {
-        // An incarnation is the date of the start.
+        // An incarnation number is the node's start time.
         let age = Duration::from_millis(node.clock().now_ms().saturating_sub(self.target.incarnation));
         let is_old = age >= UNHEARD_MAX || self.target.incarnation < node.incarnation();
         let link = node.known_peer(self.target.node).and_then(|peer| peer.current());
         let is_connected = link.is_some_and(|link| link.incarnation() == self.target.incarnation);
-        let detail = "the reference is stale: the mesh does not know that life of its node";
+        let detail = "the reference is stale: the mesh does not know that incarnation of its node";
         (is_old && !is_connected && node.has_heard_all())
             .then(|| Failure::not_executed(Reason::Stale, detail))
     }
 
-    /// Why a call has found no endpoint in its time.
+    /// The failure for a call that found no endpoint before its deadline.
     pub(super) fn absence(self, node: &NodeInner) -> Failure {
         let detail = match self.record(node, &node.snapshot()) {
             Some(record) => format!("{} does not take the calls of this reference now", record.name),
             None => format!(
-                "this node has not heard of the life of node {} that the reference means: the life has ended, or \
+                "this node has not heard of the referenced incarnation of node {}: it has stopped, or \
                  belongs to another mesh",
                 self.target.node.short()
             ),

@@ -36,11 +36,11 @@ pub(crate) struct PeerEndpoint {
     incarnation: u64,
     load: Arc<Load>,
     channel: ArcSwapOption<ChannelCaller>,
-    /// Locked while a call opens the channel: the other calls wait for that channel.
+    /// Held while a call opens the channel, so that other calls wait for the same channel.
     opening: Mutex<()>,
 }
 
-/// How the session with an endpoint's node travels.
+/// The path of the session with an endpoint's node.
 pub(crate) struct SessionPath {
     pub(crate) name: &'static str,
     pub(crate) round_trip_us: i64,
@@ -77,7 +77,8 @@ impl PeerEndpoint {
         self.peer.current().is_some_and(|link| link.incarnation() == self.incarnation)
     }
 
-    /// This endpoint as the target of a reference. The session may know of a later life than the directory.
+    /// Returns this endpoint as the target of a reference. The session may have a later incarnation than the
+    /// directory.
     pub(crate) fn target(&self) -> Target {
         let incarnation = self.peer.current().map_or(self.incarnation, |link| link.incarnation());
         Target { node: self.node(), incarnation, callback: None }
@@ -105,29 +106,29 @@ impl PeerEndpoint {
         })
     }
 
-    /// Why the session takes no cheaper path, by the name of each path that was tried.
+    /// The reasons why a path upgrade failed, keyed by the name of each path tried.
     pub(crate) fn blocked_paths(&self) -> BTreeMap<String, String> {
         self.peer.blocked_paths()
     }
 
-    /// Asks for a session with the node, so that calls can go there.
+    /// Requests a session with the node, so that it can be called.
     pub(crate) fn request_session(&self, node: &NodeInner) {
         if self.is_usable() {
             self.peer.request_session(node);
         }
     }
 
-    /// Whether the service says that the method may run twice.
+    /// Whether the service declares the method idempotent.
     pub(crate) fn is_idempotent(&self, method: usize) -> bool {
         self.channel.load().as_ref().is_some_and(|channel| channel.is_idempotent(method))
     }
 
-    /// The shortest round trip of the session. Zero without one.
+    /// The session's minimum round-trip time, or zero without a session.
     pub(crate) fn distance(&self) -> Duration {
         self.peer.current().map(|link| link.distance()).unwrap_or_default()
     }
 
-    /// How long calls wait in the endpoint's queue, as its last reply said.
+    /// The endpoint's queueing delay, as reported in its last reply.
     pub(crate) fn queue_wait(&self) -> Duration {
         self.load.queue_wait()
     }
@@ -181,14 +182,14 @@ impl PeerEndpoint {
 
     /// Waits for a session with the node, which is dialled if there is none.
     ///
-    /// A failure is *not sent*, or *not executed* if the route's reference means an earlier life of the node.
+    /// A failure is *not sent*, or *not executed* if the route refers to an earlier incarnation of the node.
     pub(crate) async fn wait_for_session(
         &self,
         node: &Arc<NodeInner>,
         route: &Route,
         deadline: Instant,
     ) -> Result<Arc<Link>, Failure> {
-        // Given up before the deadline, so that the call has time for another endpoint.
+        // Time out before the deadline, so that the call has time to try another endpoint.
         let timed_out = |_elapsed| Failure::not_sent(Reason::Unreachable, "no session in time");
         let session = timeout_at(Instant::now() + LINK_MAX, self.peer.link(node, deadline));
         let link = session.await.map_err(timed_out)??;
@@ -200,7 +201,7 @@ impl PeerEndpoint {
         self.peer.hold_session(link)
     }
 
-    /// Runs the channel of a call with streams as an actor below that of the connection.
+    /// Runs the channel of a call with streams as a child of the connection's actor.
     ///
     /// A failure is *not sent*.
     pub(crate) async fn start_stream(&self, place: &Executor, work: Work) -> Result<(), Failure> {

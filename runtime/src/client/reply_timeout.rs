@@ -1,4 +1,4 @@
-//! How long a call with streams waits for its answer.
+//! The reply timeout of a call with streams.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,21 +13,21 @@ use crate::{
     service::Upload,
 };
 
-/// How long the answer may take: until the deadline. If the caller sends a stream, the answer may
-/// take `timeout` from the end of that stream, but never longer than the call that the handler
-/// serves, if a handler makes this call.
+/// Limits the wait for a reply, normally to the call's deadline. If the caller sends a stream, the limit is
+/// `timeout` from the end of that stream instead, capped by the deadline of the enclosing call, if any.
 pub(crate) struct ReplyTimeout {
     /// Notified at the end of the caller's stream, if the caller sends one.
     upload_end: Option<Arc<Notify>>,
     deadline: Instant,
     timeout: Duration,
-    /// The deadline of the call that the handler serves, if a handler makes this call.
+    /// The deadline of the enclosing call, if a handler makes this call.
     handler_deadline: Option<Instant>,
     idle: Option<IdleClock>,
 }
 
 impl ReplyTimeout {
-    /// For a call that begins now. `timeout` counts from the end of its stream, if it sends one.
+    /// Creates the timeout for a call that starts now. If the call sends a stream, `timeout` starts when the
+    /// stream ends.
     pub(crate) fn new(
         upload: &mut impl Upload,
         deadline: Instant,
@@ -39,13 +39,13 @@ impl ReplyTimeout {
         Self { upload_end, deadline, timeout, handler_deadline: None, idle }
     }
 
-    /// Adds the deadline of the call that the handler serves, if a handler makes this call.
+    /// Sets the deadline of the enclosing call, if a handler makes this call.
     pub(crate) fn within(self, handler_deadline: Option<Instant>) -> Self {
         Self { handler_deadline, ..self }
     }
 
-    /// The deadline of the handler that answers this call. If the caller sends a stream, the
-    /// handler has as long as the stream takes, or as the handler has that makes this call.
+    /// Returns the deadline for the called handler. If the caller sends a stream, only the enclosing call's
+    /// deadline applies, if there is one.
     pub(crate) fn handler_deadline(&self) -> Option<Instant> {
         if self.upload_end.is_none() { Some(self.deadline) } else { self.handler_deadline }
     }
@@ -73,7 +73,7 @@ impl ReplyTimeout {
     }
 }
 
-/// Waits until the deadline, if there is one, or for ever.
+/// Sleeps until the deadline, or forever if there is none.
 async fn sleep_until_some(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
@@ -81,7 +81,7 @@ async fn sleep_until_some(deadline: Option<Instant>) {
     }
 }
 
-/// Waits until the caller's stream, which begins now, was idle for too long.
+/// Waits for the idle timeout of the caller's stream, which starts now.
 async fn wait_until_idle(idle: Option<IdleClock>) -> Failure {
     let Some(idle) = idle else { return std::future::pending().await };
     idle.moved();

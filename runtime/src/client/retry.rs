@@ -22,13 +22,13 @@ use crate::{
 const REFUSALS_MAX: usize = 3;
 
 impl CallAttempts {
-    /// As [`retry`](Self::retry), after an attempt at `remote`.
+    /// Like [`retry`](Self::retry), after an attempt at `remote`.
     pub(super) fn retry_after(&mut self, remote: &PeerEndpoint, failure: Failure) -> Result<(), Failure> {
         self.retry(AttemptPlace::remote(remote, self.terms.method), failure)
     }
 
-    /// Whether a call that fails at the endpoint on this node may be retried. Another instance may do better, and a
-    /// key may move. An untyped method runs in another program, which may end while this node lives.
+    /// Whether a call that fails at the local endpoint may be retried. Another instance may succeed, a key
+    /// may move, and an untyped method runs in another program, which may exit while this node keeps running.
     pub(super) fn retries_own(&self, local: &dyn Endpoint) -> bool {
         let wanted = self.route.spec.methods.get(self.terms.method);
         let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
@@ -40,7 +40,7 @@ impl CallAttempts {
     /// Decides whether the call is retried after an attempt has failed.
     ///
     /// # Errors
-    /// The call is not retried: the failure for its caller.
+    /// The failure to return to the caller, if the call is not retried.
     pub(super) fn retry(&mut self, at: AttemptPlace<'_>, failure: Failure) -> Result<(), Failure> {
         // The attempt may have failed before it was sent.
         self.terms.record_attempt_end(Some(0), Err(&failure));
@@ -50,10 +50,10 @@ impl CallAttempts {
             return Err(failure.after(self.last_failure.as_ref()));
         }
         self.failed_nodes.push(at.node);
-        // This attempt alone decides: the failures before it were judged in their turn.
+        // Only this attempt matters: earlier failures were already evaluated.
         let is_safe = outcome != Outcome::Unknown || (at.may_run_twice && self.allows_two_runs());
         let may_retry = is_safe && self.may_succeed_later(at.node, reason);
-        // A key that moves is no fault of the service, and the next attempt puts no load on it.
+        // A key handover is not the service's fault, and the next attempt adds no load.
         let costs_retry =
             outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
         // During a rollout, instances differ in rules and methods for more calls than the route's budget covers.
@@ -80,8 +80,8 @@ impl CallAttempts {
     /// Whether another attempt, or another endpoint than the one on `node`, may succeed.
     fn may_succeed_later(&self, node: NodeId, reason: Reason) -> bool {
         match reason {
-            // The request may be the cause, and each panic costs an instance its state. A bad request that is repeated
-            // leaves some of the budget to the good ones.
+            // The request may have caused the panic, and each panic loses an instance's state. A repeated bad
+            // request must leave part of the budget for good requests.
             Reason::Panicked => {
                 !self.has_second_run
                     && !self.route.budget.is_low()
@@ -103,20 +103,21 @@ impl CallAttempts {
         }
     }
 
-    /// Keeps all further attempts away from this node.
+    /// Excludes `node` from all further attempts.
     pub(super) fn bar(&mut self, node: NodeId) {
         self.barred.push(node);
         self.failed_nodes.push(node);
     }
 
-    /// The tier of the instance that the call would go to if it left this node now.
+    /// Returns the best tier available if `node` is excluded.
     pub(super) fn best_tier_without(&self, node: NodeId) -> Tier {
         let table = self.route.table(&self.node);
         let mut standings = table.pool.iter().flat_map(|pool| pool.standings(&self.pick_request(None)));
         standings.find(|one| one.member.instance.node() != node).map_or(Tier::Lost, |one| one.tier)
     }
 
-    /// Whether the service of a reference is not ready. Other calls wait for the directory then, at no cost.
+    /// Whether the target of a reference is still warming up. Calls without a reference wait for the
+    /// directory in that case, which spends no retry.
     fn waits_for_warm_up(&self, failure: &Failure) -> bool {
         let Some(target) = self.route.spec.target.filter(|target| target.callback.is_none()) else {
             return false;
@@ -126,16 +127,16 @@ impl CallAttempts {
             && !self.node.snapshot().node(target.node).is_some_and(is_listed)
     }
 
-    /// Whether the caller's contract lets the method run twice. Both sides must say so, since a newer
-    /// version of the service may have changed that.
+    /// Whether the caller's contract declares the method idempotent. Both sides must agree, because a newer
+    /// version of the service may have changed this.
     pub(super) fn allows_two_runs(&self) -> bool {
         self.route.spec.idempotent.get(self.terms.method).copied().unwrap_or(false)
     }
 
-    /// Takes one retry out of the call tree's budget and, if it adds load, out of the route's.
+    /// Spends one retry from the call tree's budget and, if the retry adds load, from the route's.
     ///
     /// # Errors
-    /// A budget is empty: whose it is.
+    /// The owner of the budget that is exhausted.
     pub(super) fn spend_retry(&mut self, adds_load: bool) -> Result<(), &'static str> {
         if !self.terms.spend_retry() {
             return Err("the call tree");
@@ -146,15 +147,14 @@ impl CallAttempts {
         Ok(())
     }
 
-    /// The last failure, if no endpoint will do better later.
+    /// Takes the last failure, if no endpoint is expected to succeed later.
     pub(super) fn take_lasting_failure(&mut self) -> Option<Failure> {
         self.last_failure.take_if(|last| {
             matches!(last.reason(), Reason::Incompatible | Reason::UnknownMethod | Reason::Refused)
         })
     }
 
-    /// Waits for a change in the mesh, or for the end of a backoff, after which the failed nodes
-    /// are tried again.
+    /// Waits for a change in the mesh or the end of a backoff, after which the failed nodes are tried again.
     ///
     /// # Errors
     /// The deadline has passed.

@@ -1,5 +1,4 @@
-//! How many retries the calls of one route may cost: a share of the calls, and some more each
-//! second.
+//! A route's retry budget: a fraction of its calls, plus a fixed number per second.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
@@ -9,19 +8,19 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// One deposit counts for this many calls: it reads the clock and takes a lock, which costs too
-/// much for each call.
+/// Calls per deposit. A deposit reads the clock and takes a lock, which is too expensive to do for every
+/// call.
 const CALLS_PER_DEPOSIT: u32 = 8;
-/// How long a call, or a retry, counts.
+/// The sliding window over which calls and retries are counted.
 const MEMORY: Duration = Duration::from_secs(10);
-/// The memory is divided into slots of one second, each of which is forgotten as a whole.
+/// Number of one-second slots in the window. Each slot expires as a whole.
 const SLOTS: usize = 10;
 /// The time span of one slot of the budget's window.
 const SLOT: Duration = Duration::from_secs(1);
-/// One retry. Shares are counted in millionths of a retry.
+/// One retry. Amounts are in millionths of a retry.
 const RETRY: i64 = 1_000_000;
 
-/// The retries of one route.
+/// The retry budget of one route.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     /// The retries that are allowed without any calls.
@@ -32,7 +31,7 @@ pub(crate) struct RetryBudget {
     recent: Mutex<RecentRetries>,
 }
 
-/// The deposits less the retries, with a slot for each second.
+/// Deposits minus retries, in one slot per second.
 #[derive(Debug)]
 struct RecentRetries {
     slots: [i64; SLOTS],
@@ -60,12 +59,12 @@ impl RetryBudget {
         }
     }
 
-    /// How many calls there were. The number begins again at zero after the largest one.
+    /// Returns the number of calls so far. The counter wraps around.
     pub(crate) fn calls(&self) -> u32 {
         self.calls.load(Relaxed)
     }
 
-    /// Takes one retry, if one is left.
+    /// Spends one retry, if any is left.
     pub(crate) fn withdraw(&self) -> bool {
         let mut recent = self.recent.lock();
         let slot = recent.current_slot(Instant::now());

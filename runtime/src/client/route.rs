@@ -1,4 +1,4 @@
-//! Where the calls of one service can go: the endpoints that the directory knows.
+//! A route: the endpoints of one service, as listed in the directory.
 
 use std::{
     borrow::Cow,
@@ -42,46 +42,45 @@ use crate::{
     },
 };
 
-/// What a route's channels ask for.
+/// The parameters with which a route opens its channels.
 #[derive(Debug)]
 pub(crate) struct RouteSpec {
     /// The name of the service in the mesh.
     pub(crate) service: Arc<str>,
-    /// The preferred codec. [`Route::codec`] takes an older one for nodes that do not know it.
+    /// The preferred codec. [`Route::codec`] falls back to an older one for nodes that do not support it.
     pub(crate) codec: Codec,
     pub(crate) methods: Vec<OpenMethod>,
-    /// For each method, whether the contract allows it to run twice.
+    /// For each method, whether the contract declares it idempotent.
     pub(crate) idempotent: Vec<bool>,
-    /// The command line for which this node calls, if it does.
+    /// The control client on whose behalf this node calls, if any.
     pub(crate) guest: Option<Caller>,
-    /// The only endpoint, if the route was made from a reference. Such a route shares no channel with the route to the
-    /// service, since a channel of that route may lead to a later life of the node.
+    /// The only endpoint, if the route was created from a reference. Such a route does not share channels
+    /// with the service's route, because those may lead to a later incarnation of the node.
     pub(crate) target: Option<Target>,
 }
 
-/// The endpoints of one service. All clients of the service on a node share one route, except for
-/// clients that select some of the endpoints: these have a [part](Route::part) of that route.
+/// The endpoints of one service. All clients of the service on a node share one route. A client that selects
+/// only some endpoints uses a [part](Route::part) of that route.
 pub(crate) struct Route {
     pub(crate) spec: Arc<RouteSpec>,
-    /// For each method, where its latency is measured.
+    /// The latency slot of each method.
     slots: Arc<[MethodSlot]>,
     table: ArcSwap<EndpointTable>,
     /// Locked while the table is rebuilt.
     rebuilding: Mutex<()>,
-    /// How many channels were opened. A change makes the table outdated.
+    /// The number of channels opened. A change invalidates the table.
     channels_opened: Arc<AtomicU64>,
-    /// Where the calls are measured. Set by the first call.
+    /// The call metrics. Set by the first call.
     metrics: Arc<OnceLock<Option<Arc<CallMetrics>>>>,
     pub(crate) budget: Arc<RetryBudget>,
     pub(crate) turns: Arc<RouteTurns>,
     pub(crate) selection: Selection,
     last_use: Mutex<LastUse>,
-    /// The route of which this one is a part. It has the endpoints, whose channels all clients
-    /// share.
+    /// The full route, if this is a part. It owns the endpoints, whose channels all clients share.
     whole: Option<Arc<Self>>,
 }
 
-/// How many calls a route had when it was last looked at, and when that number last changed.
+/// A route's call count at the last check, and when that count last changed.
 #[derive(Clone, Copy, Debug)]
 struct LastUse {
     calls: u32,
@@ -105,8 +104,8 @@ impl Route {
         }
     }
 
-    /// The route to some of the endpoints. It shares their channels, the metrics and the budget of
-    /// retries with this route.
+    /// Returns a route to the selected endpoints. It shares their channels, the metrics and the retry budget
+    /// with this route.
     pub(crate) fn part(self: &Arc<Self>, selection: Selection) -> Self {
         let whole = self.whole.as_ref().unwrap_or(self);
         Self {
@@ -124,7 +123,7 @@ impl Route {
         }
     }
 
-    /// Whether calls have begun since the last look, or within this time before.
+    /// Whether any call has started since the last check, or within `time`.
     pub(crate) fn was_used_within(&self, time: Duration) -> bool {
         let (calls, mut last) = (self.budget.calls(), self.last_use.lock());
         if last.calls != calls {
@@ -133,13 +132,13 @@ impl Route {
         last.at.elapsed() < time
     }
 
-    /// Whether one of the endpoints that were last known is on this node.
+    /// Whether any of the last known endpoints is on `node`.
     pub(crate) fn leads_to(&self, node: NodeId) -> bool {
         self.table.load().remotes().any(|remote| remote.node() == node)
     }
 
-    /// Where the calls are measured, if they are. Any caller can make up the service of a reference, so the label is
-    /// the name of the `contract` then.
+    /// Returns the call metrics, if enabled. A reference can carry any service name, so its calls are
+    /// labelled with the name of the `contract` instead.
     pub(crate) fn metrics(
         &self,
         node: &NodeInner,
@@ -150,7 +149,7 @@ impl Route {
         self.metrics.get_or_init(|| node.telemetry().side(label(), methods, true)).as_ref()
     }
 
-    /// A call of this method, as the balancer knows it.
+    /// Describes a call of this method to the balancer.
     #[inline]
     pub(super) fn counted(&self, method: usize, now: Instant) -> CountedCall {
         CountedCall { slot: self.slots.get(method).copied().unwrap_or_default(), now }
@@ -184,7 +183,7 @@ impl Route {
         Open { methods, takes_news: false, ..self.open_request(codec) }
     }
 
-    /// What the route asks for, if it was made from a reference.
+    /// Returns the route's target, if it was created from a reference.
     pub(super) fn referred(&self) -> Option<Referred<'_>> {
         let (service, selection) = (&*self.spec.service, &self.selection);
         self.spec.target.as_ref().map(|target| Referred { target, service, selection })
@@ -198,7 +197,7 @@ impl Route {
         }
     }
 
-    /// The endpoints, as of now.
+    /// Returns the current endpoints.
     #[inline]
     pub(crate) fn table(&self, node: &NodeInner) -> Guard<Arc<EndpointTable>> {
         let table = self.table.load();
@@ -214,7 +213,7 @@ impl Route {
         TableVersion { node: node.version(), channels_opened: self.channels_opened.load(Acquire) }
     }
 
-    /// Notes that a channel to one of the endpoints is open.
+    /// Records that a channel to one of the endpoints was opened.
     pub(crate) fn count_opened_channel(&self) {
         self.channels_opened.fetch_add(1, Release);
     }
@@ -237,7 +236,7 @@ impl Route {
         let admits = |name: &str, id| match (owner, self.spec.target) {
             (None, _) => selection.admits(name, id),
             (Some(owner), None) => owner == Some(id),
-            // If nobody owns the key, the node of the reference says why.
+            // If the key has no owner, the referenced node reports why.
             (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
         };
         let remotes = self.remotes(node, &snapshot, &known, &admits);
@@ -297,14 +296,14 @@ impl Route {
             let known =
                 known.iter().map(|target| &target.remote).find(|known| known.is_of(record, &peer)).cloned();
             if let Some(target) = self.spec.target {
-                // If the record lacks the service, its node has to say why, on a new channel.
+                // If the record lacks the service, open a new channel so that the node reports why.
                 let known = known.filter(|_| target.callback.is_some() || offers(record, &self.spec.service));
                 return Some(RemoteEndpoint::of(
                     known.unwrap_or_else(|| Arc::new(PeerEndpoint::new(peer, record))),
                 ));
             }
             let offered = record.services.iter().find(|service| service.name == *self.spec.service)?;
-            // An endpoint of weight 0 is not used, unless this node uses it already or asks for it.
+            // An endpoint of weight 0 is skipped, unless this node already uses it or selects it explicitly.
             let is_used = offered.weight > 0 || self.selection.is_explicit();
             let new = || is_used.then(|| Arc::new(PeerEndpoint::new(peer, record)));
             known.or_else(new).map(RemoteEndpoint::of)

@@ -26,7 +26,7 @@ const UNUSED_REFERENCES_MAX: usize = 2048;
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     by_name: Table,
-    /// These are apart, so that many references do not push the routes of services out.
+    /// A separate table, so that many references cannot evict the routes of services.
     by_reference: Table,
     instances: Instances,
 }
@@ -71,11 +71,11 @@ pub(crate) fn route_of(
     };
     let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
     let kept = keep(table, unused_max, key, &route);
-    // A second contract of the same name has a route of its own, which is not shared.
+    // A second contract with the same name gets its own unshared route.
     if is_same(&kept) { kept } else { route }
 }
 
-/// What all routes of a node know of the instances that they call.
+/// Returns the instance statistics shared by all routes of a node.
 pub(super) fn instances_of(node: &NodeInner) -> &Instances {
     &routes_of(node).instances
 }
@@ -84,7 +84,7 @@ fn routes_of(node: &NodeInner) -> &Routes {
     node.routes().as_any().downcast_ref().expect("a node keeps the routes of clients")
 }
 
-/// Keeps a route, unless there is one for that key. Returns the one that is kept.
+/// Caches a route, unless the key already has one. Returns the cached route.
 fn keep(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) -> Arc<Route> {
     if table.len() >= unused_max {
         table.retain(|_, route| Arc::strong_count(route) > 1);

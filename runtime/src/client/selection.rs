@@ -1,4 +1,4 @@
-//! Which endpoints of a service the calls of a client may go to.
+//! Restricts a client to some of a service's endpoints.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{call::key::CallKey, client::balance::Instance};
 /// Maximum nodes that an error lists as offering a service. The rest are counted.
 const NAMES_MAX: usize = 8;
 
-/// Which endpoints calls may go to. A [`Route`](crate::client::Route) knows only these.
+/// The endpoints that calls may go to. A [`Route`](crate::client::Route) contains only these.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Selection {
     /// All endpoints of the service.
@@ -18,19 +18,19 @@ pub(crate) enum Selection {
     Any,
     /// The endpoint on the node of this name or id.
     Named(NodeName),
-    /// The endpoint on this node.
+    /// The endpoint on the node with this record.
     Node(Arc<NodeRecord>),
-    /// An endpoint that the program has chosen among the balancer's candidates. Its calls count for that balancer.
+    /// An endpoint that the program chose from the balancer's candidates. The balancer records its calls.
     Chosen(Arc<Instance>),
     /// The endpoint that owns a key.
     Key(CallKey),
 }
 
-/// A node, as people name it.
+/// A user-supplied node name or id.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeName {
     text: Arc<str>,
-    /// The id, if the text is one.
+    /// The id, if the string parses as one.
     id: Option<NodeId>,
 }
 
@@ -40,7 +40,7 @@ impl Selection {
         Self::Named(NodeName { text: name_or_id.into(), id: name_or_id.parse().ok() })
     }
 
-    /// Whether calls may go to the endpoint on this node.
+    /// Whether calls may go to the endpoint on the given node.
     pub(crate) fn admits(&self, name: &str, id: NodeId) -> bool {
         match self {
             Self::Any => true,
@@ -61,12 +61,12 @@ impl Selection {
         }
     }
 
-    /// Whether the client has asked for these endpoints, so that their weight does not matter.
+    /// Whether the client selected these endpoints explicitly, so that their weight is ignored.
     pub(crate) const fn is_explicit(&self) -> bool {
         !matches!(self, Self::Any)
     }
 
-    /// The node that the client has asked for, if it has.
+    /// The node that the client selected, if any.
     pub(crate) fn node_name(&self) -> Option<&str> {
         match self {
             Self::Any | Self::Key(_) => None,
@@ -76,8 +76,8 @@ impl Selection {
         }
     }
 
-    /// Says that the selected node does not offer the service, and who does. `None` if every
-    /// endpoint would do.
+    /// Returns a message that the selected node does not offer the service, listing the nodes that do. `None`
+    /// if no node is selected.
     pub(crate) fn absence(&self, service: &str, snapshot: &Snapshot) -> Option<String> {
         let node = self.node_name()?;
         let is_there = snapshot.nodes().any(|record| self.admits(&record.name, record.id));
@@ -87,7 +87,7 @@ impl Selection {
     }
 }
 
-/// The names of these nodes, for people.
+/// Formats the names of these nodes as a human-readable list.
 fn names(records: &[Arc<NodeRecord>]) -> String {
     let mut names: Vec<_> = records.iter().map(|record| record.name.as_str()).collect();
     names.sort_unstable();

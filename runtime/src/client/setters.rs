@@ -1,10 +1,9 @@
-//! The options that calls, calls with streams, one-way sends and calls by name share. The setter of
-//! each option is written here, once.
+//! Option setters shared by calls, calls with streams, one-way sends and calls by name.
 
-/// Writes setters for a builder that has `fn options(&mut self) -> &mut CallOptions`.
+/// Generates setters for a builder that has `fn options(&mut self) -> &mut CallOptions`.
 ///
-/// The documentation names what is built by the text in front. What `timeout` limits differs, so its
-/// documentation stands with the builder.
+/// The leading string names the built item in the generated documentation. The meaning of `timeout` differs
+/// between builders, so each supplies its own documentation for it.
 macro_rules! setters {
     ($what:literal: $($(#[$about:meta])* $setter:ident,)+) => {
         $($crate::client::setters::setters!(@$setter $what $(#[$about])*);)+
@@ -25,27 +24,26 @@ macro_rules! setters {
         }
     };
     (@retries $what:literal) => {
-        /// How many retries the call and all calls that its handler makes may cost together
-        /// (default: the node's [`call_retries`](crate::Config::call_retries), 16). Trying again
-        /// costs nothing if the call was *not sent*. A call that a handler makes has at most the
-        /// retries that are left to the call that the handler serves.
+        /// Sets the total retries allowed for this call and all calls that its handler makes (default: the
+        /// node's [`call_retries`](crate::Config::call_retries), 16). Retrying a call that was *not sent* is
+        /// free. A call from a handler is limited to the retries remaining for the enclosing call.
         pub const fn retries(mut self, retries: u32) -> Self {
             self.options().retries = Some(retries);
             self
         }
     };
     (@metadata $what:literal) => {
-        /// Sends a text along, which the handler reads by
-        /// [`Context::metadata`](crate::Context::metadata). See [`Metadata`](crate::Metadata) for
-        /// the keys and values that are allowed.
+        /// Attaches a key-value pair, which the handler reads with
+        /// [`Context::metadata`](crate::Context::metadata). See [`Metadata`](crate::Metadata) for the allowed
+        /// keys and values.
         pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
             self.options().set_metadata(key, value);
             self
         }
     };
     (@traceparent $what:literal) => {
-        #[doc = concat!("Makes the ", $what, " a part of the trace of an HTTP request, whose header")]
-        /// `traceparent` this is (default: the trace of the handler that makes the
+        #[doc = concat!("Makes the ", $what, " part of an HTTP request's trace, given that request's")]
+        /// `traceparent` header (default: the trace of the handler that makes the
         #[doc = concat!($what, ", or a new one). For all calls of a request, use")]
         /// [`trace::within`](crate::trace::within).
         pub fn traceparent(mut self, header: impl Into<$crate::telemetry::TraceParent>) -> Self {
@@ -54,14 +52,13 @@ macro_rules! setters {
         }
     };
     (@idle_timeout $what:literal) => {
-        /// How long the streams may be idle (default: without limit). If no item is sent or received
-        /// for this time, the call ends with [`Reason::Idle`](crate::Reason::Idle), *unknown*: the
-        /// next item that is received, and the next that is sent, fail with it, and the service's
-        /// streams are cut.
+        /// Sets the streams' idle timeout (default: none). If no item is sent or received for this long, the
+        /// call fails with [`Reason::Idle`](crate::Reason::Idle), *unknown*. The next receive and the next
+        /// send return that failure, and the service's streams are reset.
         ///
-        /// The time counts from the answer. If the caller sends a stream, it counts from the call to
-        /// the end of that stream, too. It does not count while an item waits for the caller to
-        /// receive it: a slow caller is not idle.
+        /// The timeout applies from the reply onwards and, if the caller sends a stream, also from the start
+        /// of the call to the end of that stream. It is suspended while an item waits for the caller to
+        /// receive it, so a slow caller is not idle.
         pub const fn idle_timeout(mut self, limit: std::time::Duration) -> Self {
             self.idle_timeout = Some(limit);
             self

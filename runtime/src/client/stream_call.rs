@@ -1,7 +1,7 @@
 //! A call with streams: a builder until it is awaited, then a future that resolves when the service
 //! has answered.
 //!
-//! The streams go on after the answer. Such a call is not retried once it was sent.
+//! The streams continue after the reply. Once sent, such a call is never retried.
 
 use std::{
     fmt,
@@ -39,13 +39,13 @@ use crate::{
     wire::frame::status,
 };
 
-/// A call with streams: set its options, then await it. Nothing happens before that.
+/// A call with streams. Set its options, then await it; it does nothing until awaited.
 ///
-/// It resolves when the service has answered; streams go on after that. Like a
-/// [`Call`](crate::Call), it needs a tokio runtime.
+/// It resolves when the service replies; the streams continue afterwards. Like a [`Call`](crate::Call), it
+/// needs a tokio runtime.
 ///
 /// # Cancel safety
-/// Dropping it cancels the call, and cuts its streams.
+/// Dropping it cancels the call and resets its streams.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct StreamCall<C: Contract, A, U: Upload, R: Answers> {
     invocation: Invocation<C>,
@@ -59,13 +59,13 @@ enum State<C: Contract, A, U: Upload, R: Answers> {
     Done,
 }
 
-/// What a call with streams sends.
+/// The request of a call with streams.
 struct StreamRequest<C: Contract, A, U: Upload, R: Answers> {
     arguments: A,
     upload: U,
-    /// Makes the typed call for an endpoint on this node.
+    /// Builds the typed call for a local endpoint.
     make: fn(A, U, StreamReply<R>) -> C::Call,
-    /// How items, value and error travel to and from another node.
+    /// The encodings of the items, value and error for a remote call.
     forms: StreamForms<U, R>,
 }
 
@@ -86,11 +86,10 @@ impl<C: Contract, A, U: Upload, R: Answers> StreamCall<C, A, U, R> {
     }
 
     setters! { "call":
-        /// How long the service may take to answer (default: the node's
-        /// [`call_timeout`](crate::Config::call_timeout), 10 s). The time counts from the first poll
-        /// or, if the caller sends a stream, from the end of that stream. The streams themselves
-        /// have no time limit. A call that a handler makes ends a little before the call that the
-        /// handler serves, at the latest.
+        /// Sets the reply timeout (default: the node's [`call_timeout`](crate::Config::call_timeout), 10 s).
+        /// It starts at the first poll or, if the caller sends a stream, at the end of that stream. The
+        /// streams themselves have no timeout. A call from a handler times out slightly before the enclosing
+        /// call, at the latest.
         timeout,
         fail_fast,
         metadata,
@@ -149,8 +148,7 @@ where
     }
 }
 
-/// Calls the endpoint to which the client is pinned; else the endpoint on this node; else one on
-/// another node.
+/// Calls the pinned endpoint if there is one, otherwise the local endpoint, otherwise a remote one.
 async fn call_any_endpoint<C, A, U, R>(
     client: &Client<C>,
     mut attempts: CallAttempts,
@@ -213,7 +211,7 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
     answer.map(|answered| answered.map(|value| R::cut_by(value, &withdrawal)))
 }
 
-/// Calls a service of this node that has no Rust contract: values pass as the bytes that a channel would carry.
+/// Calls a local service that has no Rust contract. Values are encoded as they would be on a channel.
 async fn call_raw<C, A, U, R>(
     local: Arc<dyn Endpoint>,
     attempts: &mut CallAttempts,

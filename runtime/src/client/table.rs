@@ -1,4 +1,4 @@
-//! The endpoints of a route at one time, and which one a call takes.
+//! A snapshot of a route's endpoints, from which calls pick one.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::{
     service::Endpoint,
 };
 
-/// What a table was built from.
+/// The versions from which a table was built.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TableVersion {
     /// The versions of the directory and of this node's own services.
@@ -38,13 +38,13 @@ pub(crate) struct EndpointTable {
     pub(super) group: Mutex<Option<CallGroup>>,
 }
 
-/// The last call that has picked an endpoint, which quick calls may follow.
+/// The most recent pick, which subsequent quick calls may reuse.
 #[derive(Debug)]
 pub(super) struct CallGroup {
-    /// The endpoint's place in [`EndpointTable::remotes`].
+    /// The endpoint's index in [`EndpointTable::remotes`].
     place: usize,
     followers_left: usize,
-    /// No call follows later than this, even if the channel has not written the first call yet.
+    /// No call joins the group after this time, even if the channel has not yet written the first call.
     until: Instant,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct RemoteEndpoint {
 pub(crate) struct Picked<'a> {
     /// None for the endpoint on this node.
     pub(crate) remote: Option<&'a RemoteEndpoint>,
-    /// Where the attempt is counted, if there was a choice.
+    /// The instance whose statistics record the attempt, if there was a choice.
     pub(crate) instance: Option<&'a Arc<Instance>>,
     pub(crate) basis: Option<Basis>,
 }
@@ -75,9 +75,9 @@ pub(super) enum PickedEndpoint {
 impl EndpointTable {
     /// Picks an endpoint for the first attempt of a typed call.
     ///
-    /// Quick calls that are made at the same moment go to one endpoint, in one write. Spread over all
-    /// endpoints, they would cost more in packets and wake-ups than they take to run. Calls of a method that
-    /// was slow, or was not answered yet, are each [picked](Self::pick) by themselves.
+    /// Simultaneous quick calls go to one endpoint, in one write. Spreading them over all endpoints would
+    /// take more time in packets and wake-ups than running them does. Calls of a method that was slow, or has
+    /// had no reply yet, are [picked](Self::pick) individually.
     #[inline]
     pub(crate) fn pick_for(&self, method: usize, call: CountedCall, skips_own: bool) -> Option<Picked<'_>> {
         let request = PickRequest { excluded: &[], skips_own, call: Some(call) };
@@ -85,7 +85,8 @@ impl EndpointTable {
         if let Some(own) = pool.pick_own(call).filter(|_| !skips_own) {
             return Some(self.member(pool, own.place, own.basis));
         }
-        // A thread does not wait for another one: its call goes by itself. Groups would distort unequal weights.
+        // Pick individually if another thread holds the lock, or if weights are unequal, which groups would
+        // distort.
         let Some(mut group) = self.group.try_lock().filter(|_| pool.is_uniform()) else {
             return self.pick(&request);
         };
@@ -115,7 +116,7 @@ impl EndpointTable {
         }
     }
 
-    /// Picks an endpoint on another node, for something that has no answer.
+    /// Picks a remote endpoint for an operation without a reply.
     #[inline]
     pub(crate) fn pick_remote(&self) -> Option<&RemoteEndpoint> {
         match self.remotes.as_slice() {

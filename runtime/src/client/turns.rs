@@ -1,7 +1,8 @@
-//! When the replies of a channel wake their callers.
+//! Paces how a channel's replies wake their callers.
 //!
-//! If all callers ran before any of their next calls left, the caller's node and the service's node would wait for each
-//! other. So replies are taken in turns, and the calls that one turn causes leave before the next turn begins.
+//! If all callers ran before any of their next calls were sent, the calling node and the serving node would
+//! alternate instead of working in parallel. So replies are delivered in batches, called turns, and the calls
+//! that result from one turn are sent before the next turn starts.
 
 use std::{
     ops::RangeInclusive,
@@ -13,13 +14,13 @@ use std::{
 
 use tokio::task::yield_now;
 
-/// How many quick calls may follow a call to its endpoint, in the same write. The next call picks an endpoint
-/// again.
+/// Maximum quick calls that may follow a call to its endpoint in the same write. The next call picks an
+/// endpoint again.
 pub(super) const FOLLOWERS_MAX: usize = 31;
-/// How many replies of one read make a turn.
+/// Minimum and maximum number of replies from one read in a turn.
 const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;
 
-/// What the channels of one route share.
+/// Turn state shared by the channels of one route.
 #[derive(Debug, Default)]
 pub(crate) struct RouteTurns {
     /// Whether a channel has begun a turn, and no call has picked an endpoint since.
@@ -41,27 +42,29 @@ impl Turns {
         Self { route, is_one_of_several: AtomicBool::new(false), is_pausing: AtomicBool::new(false) }
     }
 
-    /// Notes that a call has chosen this channel among those to several endpoints.
+    /// Records that a call chose this channel over channels to other endpoints.
     pub(super) fn note_chosen(&self) {
         self.is_one_of_several.store(true, Relaxed);
         self.route.is_taken.store(false, Relaxed);
     }
 
-    /// Notes that all calls of the channel have their replies.
+    /// Records that the channel has no calls in flight.
     pub(super) fn note_idle(&self) {
         self.is_one_of_several.store(false, Relaxed);
     }
 
-    /// How many replies the next turn has. Each turn costs a packet, and two turns keep both nodes busy: so a turn
-    /// has half of the calls. Other endpoints work meanwhile if there are several: then a whole group of quick calls fits.
+    /// Returns the number of replies in the next turn. Each turn needs a packet, and two turns suffice to
+    /// keep both nodes busy, so a turn covers half of the calls. With several endpoints, the others work in
+    /// the meantime, so a turn can hold a whole group of quick calls.
     pub(super) fn length(&self, unanswered: usize) -> usize {
         let is_one_of_several = self.is_one_of_several.load(Relaxed);
         let least = if is_one_of_several { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
         (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
     }
 
-    /// Begins the first turn of a read. Pauses once if no call has begun since the last such turn on the route,
-    /// because the callers of that turn may not have run yet. If they make no calls, the pause is short and of no use.
+    /// Starts the first turn of a read. Pauses once if no call has started on the route since the previous
+    /// first turn, because that turn's callers may not have run yet. If they make no calls, the pause is
+    /// wasted but short.
     pub(super) async fn begin(&self) {
         if !self.is_one_of_several.load(Relaxed) {
             return;
@@ -72,7 +75,7 @@ impl Turns {
         self.route.is_taken.store(true, Relaxed);
     }
 
-    /// Lets the callers of the last turn run, and their next calls leave.
+    /// Yields, so that the last turn's callers can run and their next calls can be sent.
     pub(super) async fn pause(&self) {
         self.is_pausing.store(true, Relaxed);
         yield_now().await;

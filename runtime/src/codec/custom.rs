@@ -1,4 +1,4 @@
-//! Codecs that programs add: the trait that they implement, and its functions without type parameters.
+//! Application-defined codecs: the trait to implement, and its type-erased form.
 
 use std::{
     error::Error,
@@ -18,13 +18,14 @@ use crate::codec::{BadArguments, Codec, EncodeError, Role};
 /// Maximum length of a custom codec's name. A longer name does not compile.
 const CODEC_NAME_BYTES_MAX: usize = 32;
 
-/// Why a [`CustomCodec`] cannot encode or decode a value.
+/// The error that a [`CustomCodec`] returns when it cannot encode or decode a value.
 pub type CodecError = Box<dyn Error + Send + Sync>;
 
-/// A codec of the program's own, from any format that serde supports.
+/// An application-defined codec, for any format that serde supports.
 ///
-/// [`Codec::custom`] turns it into a [`Codec`]. A service speaks it after [`Server::codec`](crate::Server::codec),
-/// and a client uses it after [`with_codec`](crate::ServiceClient::with_codec).
+/// [`Codec::custom`] turns it into a [`Codec`]. Enable it on a service with
+/// [`Server::codec`](crate::Server::codec), and on a client with
+/// [`with_codec`](crate::ServiceClient::with_codec).
 ///
 /// ```
 /// use qmesh::{Codec, CodecError, CustomCodec};
@@ -55,7 +56,7 @@ pub trait CustomCodec {
     /// Codecs with the same name count as the same codec.
     const NAME: &'static str;
 
-    /// Appends one value to `bytes`, and leaves what is there already as it is.
+    /// Appends one value to `bytes`, leaving the existing contents unchanged.
     ///
     /// # Errors
     /// The format cannot represent the value.
@@ -69,7 +70,7 @@ pub trait CustomCodec {
     fn decode<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> Result<S::Value, CodecError>;
 }
 
-/// A [`CustomCodec`] as a value. [`Codec::custom`] makes it.
+/// A type-erased [`CustomCodec`]. Created by [`Codec::custom`].
 #[derive(Clone, Copy)]
 pub struct AddedCodec(&'static Functions);
 
@@ -79,10 +80,10 @@ struct Functions {
     decode: fn(&[u8], Read<'_>) -> Result<(), CodecError>,
 }
 
-/// Reads a value from a deserializer, and keeps the value.
+/// A callback that reads a value from a deserializer and stores it.
 type Read<'a> = &'a mut dyn FnMut(&mut dyn erased_serde::Deserializer<'_>) -> erased_serde::Result<()>;
 
-/// The seed that a codec gets.
+/// The seed passed to a codec.
 struct Seed<'a>(Read<'a>);
 
 /// Holds the functions of a codec as a constant.
@@ -100,8 +101,8 @@ impl<C: CustomCodec> FunctionsOf<C> {
 }
 
 impl Codec {
-    /// A codec of the program's own. The program does not compile if the codec's name is not valid, or is
-    /// that of a built-in codec.
+    /// Creates an application-defined codec. Fails to compile if the codec's name is invalid or belongs to a
+    /// built-in codec.
     #[must_use]
     pub const fn custom<C: CustomCodec>() -> Self {
         Self::Custom(AddedCodec(FunctionsOf::<C>::ALL))
@@ -136,7 +137,7 @@ impl AddedCodec {
     }
 }
 
-/// The name, if a codec may have it. It runs when the program is compiled.
+/// Validates a codec's name at compile time, and returns it.
 const fn checked(name: &'static str) -> &'static str {
     const GRAMMAR: &str = "the name of a codec has 1 to 32 lower-case letters, digits and `-`";
     assert!(!name.is_empty() && name.len() <= CODEC_NAME_BYTES_MAX, "{}", GRAMMAR);

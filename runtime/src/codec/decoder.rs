@@ -1,5 +1,4 @@
-//! Reads values from MessagePack. The bytes come from a peer and can be anything. The result is a
-//! value or an error, never a panic.
+//! Decodes MessagePack. The input is untrusted, so the result is always a value or an error, never a panic.
 
 use rmp::Marker;
 use serde::{
@@ -30,9 +29,9 @@ struct Decoder<'de> {
     rest: &'de [u8],
     form: MessagePackForm,
     depth: Depth,
-    /// How many nested `Some`s without a value one value may contain. A few bytes can stand for
-    /// many of them, and serde's buffers allocate for each. Beyond this number, each costs a byte
-    /// of the message.
+    /// Remaining allowance of nested `Some`s without a value. A few bytes can encode many of them, and
+    /// serde's buffers allocate for each. Beyond the initial allowance, each needs one byte of message
+    /// length.
     somes_left: usize,
     stack: Stack,
 }
@@ -56,7 +55,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -
     }
 }
 
-/// Goes on after the `first` decoder has failed, left bytes over, or found the stack too small.
+/// Continues after the `first` decoder failed, left trailing bytes, or ran short of stack.
 #[cold]
 #[inline(never)]
 fn decode_after_trouble<T: DeserializeOwned>(
@@ -131,7 +130,7 @@ impl<'de> Decoder<'de> {
         }
     }
 
-    /// Passes over one value, and returns its bytes.
+    /// Skips one value, and returns its bytes.
     fn skip(&mut self) -> Read<&'de [u8]> {
         let (start, mut values_left) = (self.rest, 1_usize);
         while values_left > 0 {
@@ -266,7 +265,7 @@ impl<'de> Decoder<'de> {
         Ok(Token::Somes(somes))
     }
 
-    /// Continues only on a large stack. On a normal one, the value has to be read again.
+    /// Succeeds only on a large stack. On a normal stack, the value has to be decoded again.
     fn want_large_stack(&mut self) -> Read<()> {
         if self.stack == Stack::Large {
             return Ok(());
@@ -281,7 +280,7 @@ impl<'de> Decoder<'de> {
         if !self.depth.enter(level) {
             return Err(DecodeFailed::custom(TOO_DEEP));
         }
-        // The guard leaves the level, so that the value is written where it is returned.
+        // The guard exits the level on drop, so that the value can be built directly in the return slot.
         let inside = Inside { decoder: self, level };
         if inside.decoder.depth.is_time_to_look() {
             depth::with_room(|| read(inside.decoder))
@@ -290,7 +289,7 @@ impl<'de> Decoder<'de> {
         }
     }
 
-    /// Reads the elements of a sequence or the entries of a map. The visitor must take all of them.
+    /// Reads the elements of a sequence or the entries of a map. The visitor must consume all of them.
     #[inline]
     fn elements<T>(
         &mut self,
@@ -307,7 +306,7 @@ impl<'de> Decoder<'de> {
         })
     }
 
-    /// Reads a value of any type, also into serde's buffers, from which a value is made later.
+    /// Reads a value of any type, including into serde's buffers, from which a value is built later.
     fn any<V: Visitor<'de>>(&mut self, token: Token<'de>, visitor: V) -> Read<V::Value> {
         if self.depth.is_deep() {
             self.want_large_stack()?;
@@ -321,7 +320,8 @@ impl<'de> Decoder<'de> {
         }
     }
 
-    /// Takes the next value if it is fewer than 256 bytes. That is quicker than a [`Token`].
+    /// Consumes the next value if it is a byte string shorter than 256 bytes. This is faster than a
+    /// [`Token`].
     #[inline]
     fn short_bytes(&mut self) -> Option<&'de [u8]> {
         let [marker, length, rest @ ..] = self.rest else { return None };
@@ -341,7 +341,7 @@ impl<'de> Decoder<'de> {
         }
     }
 
-    /// Takes the start of an array of fewer than 16 elements, as the arguments of a call are.
+    /// Consumes the header of an array of fewer than 16 elements, such as a call's arguments.
     #[inline]
     fn short_array(&mut self) -> Option<usize> {
         let [marker @ FIXARRAY..=FIXARRAY_LAST, rest @ ..] = self.rest else { return None };
@@ -374,7 +374,7 @@ struct RemainingElements<'a, 'de> {
     left: usize,
 }
 
-/// A level of a value that the decoder has entered, until this is dropped.
+/// A guard for one level of nesting. Dropping it exits the level.
 struct Inside<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     level: Level,
@@ -587,7 +587,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// Derived code also accepts a variant that was written by hand as a number.
+    /// Derived code also accepts a variant that a manual `Serialize` wrote as a number.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,

@@ -1,8 +1,7 @@
 //! Limits how deeply a value may be nested, and provides the stack to read and write it.
 //!
-//! serde's code calls itself for each level of a value. Neither a peer nor the program may overflow
-//! the stack that way. So levels are counted, and a thread that runs short of stack continues on a
-//! new one.
+//! serde recurses for each level of a value, and neither a peer nor the program may overflow the stack that
+//! way. So levels are counted, and a thread that runs short of stack switches to a new stack.
 
 /// Maximum nesting of sequences, maps and structs. Deeper values fail to encode or decode.
 const CONTAINERS_MAX: u16 = 1024;
@@ -11,19 +10,19 @@ const CONTAINERS_MAX: u16 = 1024;
 pub(super) const WRAPPERS_MAX: u16 = 4096;
 /// The stack is checked once per this number of levels.
 pub(super) const LOOK_EVERY: u16 = 8;
-/// The stack that these levels may use, in bytes: several times what they use without optimisation.
+/// Stack in bytes reserved for the levels between two checks: several times their use in unoptimized builds.
 const STACK_LEFT_MIN: usize = 256 * 1024;
 /// The size of an additional stack in bytes.
 const STACK: usize = 2 * 1024 * 1024;
 
-/// On a normal stack: the maximum depth of containers that may hold serde's buffers, and of `Some`s without a
-/// value in them. `flatten`, `untagged` and `tag` make such buffers, and their content is read without a
-/// check of the stack. Deeper values are decoded on a stack of [`LARGE_STACK`] bytes.
+/// Maximum depth, on a normal stack, of containers that may hold serde's buffers, and of valueless `Some`s in
+/// them. `flatten`, `untagged` and `tag` create such buffers, whose content is read without stack checks.
+/// Deeper values are decoded on a stack of [`LARGE_STACK`] bytes.
 pub(super) const BUFFERED_MAX: u16 = 32;
-/// The size in bytes of a stack on which their number is not limited. Unused stack costs nothing.
+/// Size in bytes of the stack on which [`BUFFERED_MAX`] does not apply. Unused stack takes no memory.
 const LARGE_STACK: usize = 64 * 1024 * 1024;
 
-/// Why a value is not read or written.
+/// The error message for a value that is nested too deeply.
 pub(super) const TOO_DEEP: &str =
     "the value is nested too deeply: at most 1024 sequences, maps and structs may be within each other";
 

@@ -28,7 +28,7 @@ const NIL: u8 = 0xc0;
 /// The marker of an extension with two bytes.
 const FIXEXT_2: u8 = 0xd5;
 
-/// Bytes to which values are appended. The encoder owns them, so that they need not move for each value.
+/// A MessagePack encoder. It owns its output buffer, so that the buffer need not move for each value.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     out: ByteBuf,
@@ -117,7 +117,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Writes the start of 256 bytes or more.
+    /// Writes the header of a byte string of 256 bytes or more.
     fn long_bytes(&mut self, bytes: usize) -> Written {
         let Ok(_) = encode::write_bin_len(&mut self.out, length(bytes)?);
         Ok(())
@@ -165,7 +165,7 @@ impl Encoder {
         }
     }
 
-    /// Writes what goes before the bytes from `start` on.
+    /// Inserts the output of `write` at position `start`.
     fn put_before(&mut self, start: usize, write: impl FnOnce(&mut Self) -> Written) -> Written {
         let end = self.out.as_slice().len();
         write(self)?;
@@ -182,13 +182,13 @@ fn length(length: usize) -> Result<u32, EncodeError> {
     u32::try_from(length).map_err(|_too_long| EncodeError("the value is longer than 4 GiB".into()))
 }
 
-/// Whoever wrote `Serialize` by hand has said another length.
+/// The error for a `Serialize` implementation that declared the wrong length.
 #[cold]
 fn miscounted(said: usize, count: usize) -> EncodeError {
     EncodeError(format!("its type says that there are {said} elements, and gives {count}").into())
 }
 
-/// The elements of a sequence that may turn out to be one of `u8`.
+/// A sequence being written, which may turn out to contain only `u8`.
 #[derive(Debug)]
 pub(crate) struct Sequence<'a> {
     to: &'a mut Encoder,
@@ -270,7 +270,7 @@ impl<'a> Sequence<'a> {
         self.to.inner(value)
     }
 
-    /// An element is not a `u8`: writes the earlier elements again in the general form.
+    /// Rewrites the earlier elements in the general form, after an element that is not a `u8`.
     #[cold]
     fn are_not_octets(&mut self, first: usize) -> Written {
         let octets = self.to.out.as_mut_vec().split_off(first);
@@ -313,7 +313,7 @@ impl<'a> Fields<'a> {
         let before = self.to.wide.take();
         self.to.inner(value)?;
         self.to.wide = match (before, self.to.wide) {
-            // An integer that is not part of another type always arrives.
+            // A bare integer, outside any other type, can always be decoded.
             (Some(before), Some(_)) if ["i128", "u128"].contains(&type_name::<T>()) => Some(before),
             (_, Some(_)) => Some(type_name::<T>()),
             (before, None) => before,
@@ -347,8 +347,8 @@ impl<'a> Serializer for &'a mut Encoder {
     type SerializeStruct = Fields<'a>;
     type SerializeStructVariant = Fields<'a>;
 
-    /// serde's own buffers for `untagged`, `tag` and `flatten` always count as human-readable. So
-    /// everything else does, too.
+    /// serde's buffers for `untagged`, `tag` and `flatten` always claim to be human-readable, so the encoder
+    /// must match.
     #[inline]
     fn is_human_readable(&self) -> bool {
         self.form == MessagePackForm::Exact && !self.is_arguments

@@ -1,12 +1,12 @@
-//! JSON as text, which keeps every digit.
+//! Unparsed JSON, which preserves every digit.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// JSON as text. Its numbers are never parsed, so integers of any length and all digits of a float
-/// stay as they are. A [`serde_json::Value`] cannot hold these.
+/// An unparsed JSON value. Unlike [`serde_json::Value`], it preserves integers of any length and all digits
+/// of a float.
 ///
 /// ```
 /// let id: qmesh::Json = r#"{"id":340282366920938463463374607431768211455}"#.parse()?;
@@ -19,7 +19,7 @@ use serde_json::value::{RawValue, to_raw_value};
 pub struct Json(#[schemars(with = "serde_json::Value")] Box<RawValue>);
 
 impl Json {
-    /// The text.
+    /// Returns the JSON as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.get()
@@ -45,7 +45,7 @@ impl FromStr for Json {
 }
 
 impl PartialEq for Json {
-    /// Whether the texts are the same.
+    /// Compares the strings, not the parsed values.
     fn eq(&self, other: &Self) -> bool {
         self.as_str() == other.as_str()
     }

@@ -14,8 +14,8 @@ use crate::codec::{
     unreadable::{DecodeFailed, Read},
 };
 
-/// The maximum number of options and newtypes around a `u8`. It stops a type that asks for them without end.
-/// Beyond it, decoding fails.
+/// Maximum options and newtypes around a `u8`, which stops infinitely recursive types. Beyond it, decoding
+/// fails.
 const WRAPPERS_MAX: u8 = 32;
 
 /// One element. The type that reads it may be newer and accept more than a number.

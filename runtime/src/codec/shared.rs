@@ -1,5 +1,5 @@
-//! Large values of type `Bytes`, which travel without a copy: the sender hands their memory to the
-//! transport, and the receiver gets the memory into which they were read.
+//! Zero-copy transfer of large `Bytes` values. The sender passes their memory to the transport, and the
+//! receiver gets the buffer into which they were read.
 //!
 //! serde can only copy bytes. So this works where `Bytes` is the whole value, and not within other types.
 
@@ -14,25 +14,26 @@ use crate::codec::Codec;
 /// keep the whole buffer of its channel alive for as long as the program keeps the value.
 const SHARED_BYTES_MIN: usize = 64 * 1024;
 
-/// What MessagePack has in front of bytes of that size: a marker, and the length.
+/// The MessagePack header of a large byte string: a marker and the length.
 type Head = [u8; 5];
 
 impl Codec {
-    /// The value's memory, if its encoding is [`head_of_shared`](Self::head_of_shared) and then that memory.
+    /// Returns the value's memory, if it encodes as [`head_of_shared`](Self::head_of_shared) followed by that
+    /// memory.
     #[inline]
     pub(crate) fn shareable<T: 'static>(self, value: &T) -> Option<&Bytes> {
         let bytes = (value as &dyn Any).downcast_ref::<Bytes>()?;
         (bytes.len() >= SHARED_BYTES_MIN && self.form().is_some()).then_some(bytes)
     }
 
-    /// The bytes in front of a [shareable](Self::shareable) value. No limit allows a value of 4 GiB.
+    /// Returns the header of a [shareable](Self::shareable) value. Message limits keep values below 4 GiB.
     pub(crate) fn head_of_shared(content: &[u8]) -> Head {
         let [a, b, c, d] = u32::try_from(content.len()).unwrap_or(u32::MAX).to_be_bytes();
         [Marker::Bin32.to_u8(), a, b, c, d]
     }
 
-    /// The value that `encoded` holds, as a part of `memory`, in which `encoded` lies. `None` if the value
-    /// has to be decoded.
+    /// Returns the value in `encoded` as a slice of `memory`, which contains `encoded`. Returns `None` if the
+    /// value has to be decoded.
     #[inline]
     pub(crate) fn share<T: 'static>(self, memory: &Bytes, encoded: &[u8]) -> Option<T> {
         let mut value = None::<T>;

@@ -1,4 +1,4 @@
-//! What the codecs keep of every kind of value, and what they refuse.
+//! Tests which values the codecs preserve, and which they reject.
 
 use std::{
     collections::BTreeMap,
@@ -86,7 +86,7 @@ proptest! {
         }
     }
 
-    /// Nodes of older versions write and read by rmp-serde.
+    /// Older nodes encode and decode with rmp-serde.
     #[test]
     fn plain_messagepack_is_what_older_nodes_write_and_read(
         (numbers, floats) in (collection::vec(num::i64::ANY, 0..20), (num::f32::ANY, num::f64::ANY)),
@@ -130,7 +130,7 @@ fn garbage_is_refused_by_name() {
     assert_eq!(Codec::from_name("xml"), None);
 }
 
-/// Nothing is lost and nothing changes.
+/// Asserts that the value round-trips unchanged.
 #[track_caller]
 fn arrives<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
     let bytes = Codec::Exact.encode_value(&value).unwrap();
@@ -140,7 +140,7 @@ fn arrives<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value:
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Limit(Option<u32>);
 
-/// A number that is how many `Some`s there are.
+/// A number encoded as a count of nested `Some`s.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Peano(Option<Box<Self>>);
 
@@ -152,7 +152,7 @@ fn an_option_around_nothing_is_no_none() {
     arrives([None, Some(Limit(None)), Some(Limit(Some(1)))]);
     arrives([None, Some(serde_json::Value::Null), Some(serde_json::json!([null, 1.5]))]);
     arrives([None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
-    // Two bytes, as the extension has.
+    // Two bytes, the same length as the extension.
     arrives([None, Some([0_u8, 1])]);
     arrives((0..1000).fold(Peano(None), |below, _| Peano(Some(Box::new(below)))));
 }
@@ -231,7 +231,7 @@ fn all_numbers_and_keys_arrive() {
     arrives((1_u8, 2_u8, "not a number".to_owned()));
 }
 
-/// Bytes as serde has them, which few types say that they are.
+/// A serde byte string, which few types serialize as.
 #[derive(Debug, PartialEq)]
 struct Raw(Vec<u8>);
 
@@ -277,7 +277,7 @@ fn a_sequence_of_bytes_costs_a_byte_for_each_and_may_become_bytes() {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Id(u8);
 
-/// A number that was written by hand, and is read by derived code.
+/// A variant serialized manually as a number, and deserialized by derived code.
 #[derive(Debug, PartialEq, Deserialize)]
 enum ByHand {
     Zero,
@@ -332,7 +332,7 @@ enum DeepTagged {
     Group { items: Vec<Self> },
 }
 
-/// Runs on a stack as threads of tokio have them, after a value was made on a large one.
+/// Builds a value on a large stack, and then runs the test on a stack of tokio's default size.
 fn on_a_usual_stack<T>(make: impl FnOnce() -> T + Send, is_right: bool)
 where
     T: Serialize + DeserializeOwned + Sync,
@@ -380,7 +380,7 @@ fn deep_values_arrive_or_are_an_error_and_never_end_the_process() {
     };
     on_a_usual_stack(groups(300), true);
     on_a_usual_stack(groups(50_000), false);
-    // Arrays that never end, from a peer.
+    // Endlessly nested arrays from a peer.
     for codec in [Codec::Exact, Codec::MessagePack] {
         assert!(codec.decode::<serde_json::Value>(&[0x91; 100_000]).is_err());
         assert!(codec.decode::<de::IgnoredAny>(&[0x91; 100_000]).is_err());
@@ -405,7 +405,7 @@ const MANY_SOMES: [u8; 4] = [0xd5, 1, 0x10, 0];
 
 #[test]
 fn a_few_bytes_neither_take_much_memory_nor_end_the_process() {
-    // What a usual stack may have left where a message is read.
+    // The stack that may be left on a normal thread when a message is decoded.
     let used = thread::Builder::new().stack_size(512 << 10).spawn(|| {
         let open: Open = Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();
         assert!(open.extra["x"].is_null());

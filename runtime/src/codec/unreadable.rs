@@ -1,9 +1,9 @@
-//! The decoder's error, which has no size.
+//! The decoder's zero-sized error type.
 //!
-//! serde passes each value up through several `Result`s. If the error shares bytes with the value, the
-//! compiler moves the value in odd pieces at each level, and the processor waits for each of these moves:
-//! that was half of the time for an array of 64 bytes. So the error's text stays with the thread until
-//! the decoder has ended.
+//! serde passes each value up through several `Result`s. If the error overlaps the value in memory, the
+//! compiler moves the value in odd-sized pieces at each level, and the CPU stalls on each move. That took
+//! half of the decoding time for a 64-byte array. So the error message is kept in a thread-local until the
+//! decoder finishes.
 
 use std::{cell::RefCell, fmt};
 
@@ -15,7 +15,7 @@ use crate::codec::BadArguments;
 pub(super) type Read<T> = Result<T, DecodeFailed>;
 
 thread_local! {
-    /// Why the latest error was made. Of several errors, serde returns the latest one.
+    /// The message of the most recent error, which is the one that serde returns.
     static LATEST: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
@@ -28,7 +28,7 @@ const TEXT_BYTES_MAX: usize = 4096;
 pub(super) struct DecodeFailed(());
 
 impl DecodeFailed {
-    /// The error with its text.
+    /// Returns the error with its message.
     #[cold]
     pub(super) fn explained(self) -> BadArguments {
         BadArguments(self.to_string().into())
@@ -42,7 +42,7 @@ impl de::Error for DecodeFailed {
     fn custom<T: fmt::Display>(detail: T) -> Self {
         let mut text = detail.to_string();
         if text.len() > TEXT_BYTES_MAX {
-            // The end says what was expected.
+            // Keep the end too, because it states what was expected.
             let half = TEXT_BYTES_MAX / 2 - '…'.len_utf8();
             text.replace_range(
                 text.floor_char_boundary(half)..text.ceil_char_boundary(text.len() - half),
@@ -50,7 +50,7 @@ impl de::Error for DecodeFailed {
             );
             text.shrink_to_fit();
         }
-        // Fails while the thread ends. The error has no text then.
+        // Fails during thread exit, in which case the error has no message.
         let _ending = LATEST.try_with(|latest| latest.replace(text));
         Self(())
     }

@@ -1,4 +1,4 @@
-//! The loop that announces the new address of a host whose address has changed.
+//! Watches for changes of the host's address, and announces the new address.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
 /// How often the interfaces are listed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The addresses that a node has announced at its start, and the interfaces of that time.
+/// The addresses that a node announced at startup, and the interfaces at that time.
 #[derive(Clone, Debug)]
 pub(crate) struct FirstAddresses {
     pub(crate) announced: Vec<Address>,

@@ -1,4 +1,4 @@
-//! The callbacks of a node: services that are in no directory, and that only their references reach.
+//! A node's callbacks: services that are not in the directory, and are reachable only by reference.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
 /// Maximum callbacks per node, including closed ones with calls in flight. Further ones fail with
 /// `CallbackError::TooMany`. A peer that calls all of them uses half of its session's channels.
 const CALLBACKS_MAX: usize = 2048;
-/// How often a callback that has ended is checked for calls that still run.
+/// Interval at which a closed callback is checked for calls in flight.
 const IDLE_CHECK: Duration = Duration::from_millis(10);
 
 /// The callbacks of a node.
@@ -30,23 +30,23 @@ pub(crate) struct Callbacks(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Includes the callbacks that have ended, while their last calls run.
+    /// Includes closed callbacks that still have calls in flight.
     running: BTreeMap<CallbackId, Arc<RunningCallback>>,
     started: u64,
 }
 
 #[derive(Debug)]
 struct RunningCallback {
-    /// The place in the order of starts. People see this number instead of the id.
+    /// The sequence number, in start order. It is displayed instead of the id.
     number: u64,
     endpoint: Arc<dyn Endpoint>,
-    /// Set when the callback takes no more calls.
+    /// Set when the callback stops accepting calls.
     ended: Cancel,
     /// Set when the callback has left the table.
     removed: Cancel,
 }
 
-/// Ends a callback when it is dropped.
+/// Closes a callback when dropped.
 #[derive(Debug)]
 pub(crate) struct CallbackGuard {
     pub(crate) id: CallbackId,
@@ -54,20 +54,20 @@ pub(crate) struct CallbackGuard {
     callback: Arc<RunningCallback>,
 }
 
-/// Why a node does not start a callback.
+/// The error returned when a node cannot start a callback.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallbackError {
-    /// The node has as many callbacks as it may have.
+    /// The node has reached its callback limit.
     #[error("the node has {CALLBACKS_MAX} callbacks, which is its limit: drop those that are not needed")]
     TooMany,
     /// The server has [entities](crate::Server::per_key).
     #[error("a callback has one state: make its server with `new`, not with `per_key`")]
     Entities,
-    /// The node shuts down, or has ended.
+    /// The node is shutting down or has stopped.
     #[error("the node stops")]
     Stopping,
-    /// A setting of the server is wrong, or its factory has failed.
+    /// A server setting is invalid, or the server's factory failed.
     #[error("the callback does not start: {0}")]
     Start(String),
 }
@@ -79,7 +79,7 @@ impl NodeInner {
     /// [`CallbackError`]. Nothing runs.
     ///
     /// # Cancel safety
-    /// Cancel safe: the callback ends.
+    /// Cancel safe: the callback is closed.
     pub(crate) async fn start_callback(
         self: &Arc<Self>,
         mut server: Box<dyn AnyServer>,
@@ -105,7 +105,7 @@ impl NodeInner {
             look: Some(probe(endpoint)),
         };
         let (node, (to_starter, started)) = (Arc::clone(self), oneshot::channel());
-        // In a task, since a guard may be dropped where nothing can be awaited or spawned.
+        // Clean up in a task, because a guard may be dropped where nothing can be awaited or spawned.
         task::spawn_in(self.tasks(), async move {
             // Fails if the start was cancelled, which has dropped the guard.
             drop(to_starter.send(node.supervisor().start(spec).await));
@@ -127,7 +127,7 @@ impl NodeInner {
             return Err(CallbackError::Entities);
         }
         let mut table = self.callbacks.0.lock();
-        // Asked under the lock, so that a shutdown finds every callback that was let in.
+        // Checked under the lock, so that a shutdown sees every admitted callback.
         if self.has_ended() || self.is_draining() {
             return Err(CallbackError::Stopping);
         }
@@ -146,7 +146,7 @@ impl NodeInner {
         Ok(callback)
     }
 
-    /// Waits until the callback has ended, and its last calls have. Then stops its actor.
+    /// Waits until the callback is closed and its calls have finished, and then stops its actor.
     async fn remove_after_end(&self, id: CallbackId, callback: &RunningCallback) {
         callback.ended.cancelled().await;
         self.tree().wake_followers();
@@ -161,7 +161,7 @@ impl NodeInner {
         callback.removed.cancel();
     }
 
-    /// The endpoint of a callback of this name that takes calls.
+    /// Returns the endpoint of the named callback, if it accepts calls.
     pub(crate) fn callback(&self, service: &str, id: CallbackId) -> Option<Arc<dyn Endpoint>> {
         self.living_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
     }
@@ -176,7 +176,7 @@ impl NodeInner {
         callback.filter(|callback| !callback.ended.is_cancelled() && callback.endpoint.name() == service)
     }
 
-    /// The endpoints of all services by name, and then those of the callbacks in the order of their starts.
+    /// Returns the endpoints of all services by name, followed by the callbacks in start order.
     pub(crate) fn endpoints_with_callbacks(&self) -> Vec<Arc<dyn Endpoint>> {
         let mut callbacks: Vec<_> = self.callbacks.0.lock().running.values().cloned().collect();
         callbacks.sort_unstable_by_key(|callback| callback.number);
@@ -185,14 +185,14 @@ impl NodeInner {
         endpoints
     }
 
-    /// The failure of a call of a callback that this node does not have.
+    /// The failure for a call to a callback that this node does not have.
     pub(crate) fn callback_gone(&self) -> Failure {
         Failure::not_executed(Reason::Stale, format!("the callback on {} has ended", self.name()))
     }
 }
 
 impl Callbacks {
-    /// Forgets all callbacks, when the node has ended.
+    /// Removes all callbacks after the node has stopped.
     pub(super) fn clear(&self) {
         let running = std::mem::take(&mut self.0.lock().running);
         running.values().for_each(|callback| callback.removed.cancel());
@@ -213,7 +213,7 @@ impl RunningCallback {
 }
 
 impl CallbackGuard {
-    /// Ends the callback, and waits until its last calls have ended.
+    /// Closes the callback, and waits for its calls to finish.
     pub(crate) async fn close(self) {
         let callback = Arc::clone(&self.callback);
         drop(self);

@@ -1,5 +1,5 @@
-//! A node's folder in the data directory, `<data directory>/nodes/<name>/`. It tells the next start
-//! of the node about this one, and other processes on the host where the node is.
+//! A node's own directory, `<data directory>/nodes/<name>/`. It holds state for the node's next start, and
+//! the node's addresses for other processes on the host.
 
 use std::{
     fs::{self, File},
@@ -9,14 +9,14 @@ use std::{
 
 use qmesh_transport::Address;
 
-/// A node's own folder, locked while the node runs.
+/// A node's own directory, locked while the node runs.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     folder: PathBuf,
     lock: File,
 }
 
-/// Why a node cannot use its folder.
+/// The error returned when a node cannot use its data directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
@@ -42,7 +42,7 @@ impl DataDir {
     pub(crate) fn open(root: &Path, name: &str) -> Result<Self, DataDirError> {
         let folder = root.join("nodes").join(name);
         fs::create_dir_all(&folder).map_err(|source| DataDirError::Io { path: folder.clone(), source })?;
-        // A file of its own: the identity locks `lock` while it reads or makes the node's key.
+        // Use a separate file, because the identity locks `lock` while it reads or generates the node's key.
         let path = folder.join("running");
         let lock = File::options().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(|source| DataDirError::Io { path: path.clone(), source })?;
@@ -55,7 +55,7 @@ impl DataDir {
         }
     }
 
-    /// The node's own folder.
+    /// The node's own directory.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
@@ -65,12 +65,12 @@ impl DataDir {
         self.folder.ancestors().nth(2).unwrap_or(&self.folder)
     }
 
-    /// Whether the host has joined a mesh by an invitation, which leaves the addresses of the inviter.
+    /// Whether the host joined a mesh by invitation, which stores the inviter's addresses.
     pub(crate) fn has_joined(&self) -> bool {
         self.root().join("seeds").exists()
     }
 
-    /// The incarnation of this start: higher than that of the last start, even if the clock went
+    /// Returns the incarnation for this start. It is higher than the previous one, even if the clock went
     /// back.
     pub(crate) fn next_incarnation(&self, now_ms: u64) -> Result<u64, DataDirError> {
         let path = self.folder.join("incarnation");
@@ -90,16 +90,16 @@ impl DataDir {
         self.write("address", &lines.join("\n"))
     }
 
-    /// Releases the folder when the node has ended, so that the node can start again while handles
-    /// of this one still exist.
+    /// Releases the directory after the node has stopped, so that it can restart while old handles still
+    /// exist.
     pub(crate) fn release(&self) {
-        // If the file stays, others dial an address that does not answer. The lock ends with its
-        // file at the latest.
+        // If removal fails, others merely dial a dead address. The lock is released at the latest when its
+        // file is closed.
         drop(fs::remove_file(self.folder.join("address")));
         drop(self.lock.unlock());
     }
 
-    /// Replaces a file as a whole: readers see the old content or the new, never a part of it.
+    /// Replaces a file atomically.
     fn write(&self, file: &str, content: &str) -> Result<(), DataDirError> {
         let path = self.folder.join(file);
         let beside = self.folder.join(format!("{file}.new"));

@@ -1,4 +1,4 @@
-//! Keeps the list of dead nodes in step with the directory.
+//! Keeps the list of dead nodes in sync with the directory.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::{
     time::duration::millis,
 };
 
-/// Gossip notices a death within about the idle timeout of sessions, or within this time if that is longer.
+/// Lower bound on the estimated failure detection time, which is otherwise the sessions' idle timeout.
 const DETECTION_MIN: Duration = Duration::from_secs(3);
 
 impl NodeInner {
-    /// Notes what a change of the directory means for the dead nodes.
+    /// Updates the dead nodes after a directory change.
     pub(super) fn track_deaths(&self, change: &Change) {
         let dead = &self.diagnostics().dead_nodes;
         match change {
-            // A node that drains is meant to end, even if its last record is lost.
+            // A draining node was stopping on purpose, even if its last record was lost.
             Change::Died(record) if record.state != NodeState::Draining => self.record_death(record),
             Change::Died(record) | Change::Left(record) => dead.lock().record_departure(Departure {
                 name: record.name.clone(),
@@ -40,7 +40,7 @@ impl NodeInner {
         let mut node =
             NodeInfo { state, connected: false, path: None, round_trip_us: None, ..self.node_info(record) };
         node.blocked.clear();
-        // A replacement may start before the death is noticed. An incarnation is the time of a start.
+        // A replacement may start before the death is detected. An incarnation number is a start time.
         let idle_timeout = self.config().quic.idle_timeout;
         let died_ms = self.clock().now_ms().saturating_sub(millis(idle_timeout.max(DETECTION_MIN)));
         let new_from_ms = died_ms.max(record.incarnation.saturating_add(millis(idle_timeout)));
@@ -68,7 +68,7 @@ impl NodeInner {
         was_known
     }
 
-    /// Whether this node or a live member that it has met issues certificates.
+    /// Whether this node, or a live member that it has contacted, issues certificates.
     fn knows_issuer(&self) -> bool {
         let snapshot = self.snapshot();
         self.issuer().is_some()

@@ -1,5 +1,5 @@
-//! Problems that a node remembers for `qmesh doctor`: nodes that fell silent, peers that
-//! were refused, and services that were called but that nobody offers.
+//! Problems that a node tracks for `qmesh doctor`: dead nodes, refused peers, and called services that no
+//! node offers.
 
 pub(crate) mod dead_nodes;
 mod failed_calls;
@@ -22,8 +22,8 @@ pub(crate) enum Novelty {
 }
 
 impl Novelty {
-    /// Whether to report the problem. If the other side of the same refusal was reported already,
-    /// only a new reason is worth another event.
+    /// Whether to report the problem. If the other side of the same refusal was already reported, only a new
+    /// reason justifies another event.
     pub(crate) fn is_news(self, is_reported_elsewhere: bool) -> bool {
         match self {
             Self::First => !is_reported_elsewhere,

@@ -1,4 +1,4 @@
-//! The epochs of a node: a hybrid logical clock in microseconds since 1970, whose last bits tell nodes apart.
+//! Generates epochs from a hybrid logical clock, in microseconds since 1970. The low bits distinguish nodes.
 //!
 //! Earlier versions stored plain microseconds. The scale is the same, so either version can follow the other.
 
@@ -6,15 +6,17 @@ use std::collections::BTreeSet;
 
 use qmesh_transport::NodeId;
 
-/// Each node has one remainder of this number. It is above the size of the largest mesh.
+/// Each node issues epochs with its own remainder modulo this number, which exceeds the size of the largest
+/// mesh.
 const SLOTS: u64 = 2048;
-/// No clock comes near this value, so that a peer that names a higher one cannot use the numbers up.
+/// Cap on epochs received from peers, so that a peer cannot exhaust the range. No real clock comes near it.
 const LAST_EPOCH: u64 = 1 << 60;
 
 #[derive(Debug)]
 pub(super) struct Epochs {
     own: NodeId,
-    /// The nodes that have served keys. Silent ones stay, since they may live beyond a partition.
+    /// The nodes that have served keys. Unresponsive nodes are retained, because they may be alive across a
+    /// partition.
     nodes: BTreeSet<NodeId>,
     slot: u64,
     issued: u64,
@@ -26,7 +28,7 @@ impl Epochs {
         Self { own, nodes: BTreeSet::from([own]), slot: preferred_slot(own), issued: 0, heard: 0 }
     }
 
-    /// Notes nodes that serve keys. Nodes that know the same nodes have different slots.
+    /// Records nodes that serve keys. Nodes with the same set of known nodes get different slots.
     pub(super) fn meet(&mut self, nodes: &[NodeId]) {
         if nodes.iter().all(|node| self.nodes.contains(node)) {
             return;
@@ -42,7 +44,7 @@ impl Epochs {
         }
     }
 
-    /// Notes an epoch of another node. Later epochs of this node are higher.
+    /// Records another node's epoch. This node's later epochs are higher.
     pub(super) fn observe(&mut self, epoch: u64) {
         // Peers echo the epochs of this node, which must not push the clock ahead.
         if epoch > self.issued {
@@ -54,7 +56,8 @@ impl Epochs {
         self.issued.max(self.heard)
     }
 
-    /// An epoch above `after`. Different keys may get the same one: otherwise many activations would outrun the time.
+    /// Returns an epoch above `after`. Different keys may get the same epoch, because otherwise a burst of
+    /// activations would outrun the clock.
     pub(super) fn next(&mut self, now_ms: u64, after: u64) -> u64 {
         let now = now_ms.saturating_mul(1000).min(LAST_EPOCH);
         let least = now.max(self.issued).max(self.heard.max(after) + 1);

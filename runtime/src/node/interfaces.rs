@@ -1,4 +1,4 @@
-//! The network interfaces of the host, as far as other hosts can reach them.
+//! The host's network interfaces that other hosts can reach.
 
 use std::{
     io,
@@ -18,15 +18,15 @@ struct Assigned {
 }
 
 impl Interfaces {
-    /// Asks the system.
+    /// Queries the operating system.
     pub(crate) fn list() -> io::Result<Self> {
         let all = if_addrs::get_if_addrs()?.into_iter();
         let usable = all.filter(|one| one.is_oper_up() && !one.is_loopback() && !one.is_link_local());
         Ok(Self(usable.map(|one| Assigned { ip: one.ip(), interface: one.name }).collect()))
     }
 
-    /// The addresses at which others reach a socket on a wildcard: one for each IP family that it serves.
-    /// None unless exactly one interface has such addresses.
+    /// Returns the addresses at which other hosts reach a wildcard socket, one per IP family that it serves.
+    /// The result is empty unless exactly one interface has such addresses.
     pub(crate) fn for_wildcard(&self, wildcard: &Address) -> Vec<Address> {
         let serves_ipv6 = wildcard.socket().is_some_and(|socket| socket.is_ipv6());
         let served = || self.0.iter().filter(|one| serves_ipv6 || one.ip.is_ipv4());
@@ -42,12 +42,12 @@ impl Interfaces {
         self.find(address).is_some()
     }
 
-    /// What has become of an address of the interfaces `before`, if the host has lost it: the present address
-    /// of its interface, or else the only one of the host.
+    /// Returns the replacement for an address that the host had in `before` but has lost: the current address
+    /// of the same interface, or else the host's only address.
     pub(crate) fn successor(&self, address: &Address, before: &Self) -> Option<Address> {
         let lost = before.find(address).filter(|_| !self.has(address))?;
         let alike = || self.0.iter().filter(|one| one.ip.is_ipv4() == lost.ip.is_ipv4());
-        // Another interface that was there all along, such as a bridge, leads to another network.
+        // An interface that already existed, such as a bridge, leads to a different network.
         let is_new = |one: &&Assigned| before.0.iter().all(|old| old.ip != one.ip);
         let only = || alike().next().filter(is_new).filter(|_| alike().count() == 1);
         alike().find(|one| one.interface == lost.interface).or_else(only).map(|one| with_ip(address, one.ip))
@@ -63,7 +63,7 @@ fn with_ip(address: &Address, ip: IpAddr) -> Address {
     at(address, &ip.to_string(), address.socket().as_ref().map_or(0, SocketAddr::port))
 }
 
-/// The same address at another host and port.
+/// Returns the address with its host and port replaced.
 pub(crate) fn at(address: &Address, host: &str, port: u16) -> Address {
     let host = host.to_owned();
     match address.clone() {

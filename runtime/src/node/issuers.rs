@@ -1,7 +1,7 @@
 //! Sessions with the members that issue certificates.
 //!
-//! A member says in its hello whether it has an authority. In a large mesh a node has sessions with few
-//! members. So it remembers those that have said so, and meets others while it knows none.
+//! A member's hello states whether it has a CA. In a large mesh a node has sessions with only a few members,
+//! so it remembers the issuers that it has seen, and contacts other members while it knows none.
 
 pub(crate) mod known;
 
@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use self::known::Issuing;
 use crate::{node::NodeInner, wire::link::Link};
 
-/// How long a session with a member may take to begin.
+/// Timeout for establishing a session with a member.
 const MEETING_TIME: Duration = Duration::from_secs(2);
-/// How often a node meets members to find one with an authority.
+/// Minimum interval between searches for a member with a CA.
 const MEETING_EVERY: Duration = Duration::from_secs(10);
 
 /// A session with a member that issues certificates.
@@ -31,15 +31,15 @@ impl NodeInner {
         self.issuers.remember(link.session().peer().id(), issuing(link));
     }
 
-    /// Begins sessions with the members among those that it has met that issue certificates as wanted.
+    /// Opens sessions with the known issuers that match `is_wanted`.
     pub(crate) async fn meet_again(&self, is_wanted: impl Fn(&Issuing) -> bool) {
         let snapshot = self.snapshot();
         let known = self.issuers.list(is_wanted).into_iter();
         self.meet(known.filter(|id| snapshot.node(*id).is_some())).await;
     }
 
-    /// Begins sessions with some members that this node has not met lately: first with the one of that
-    /// name. Strangers can cause this, so it does nothing if it was called a moment ago.
+    /// Opens sessions with some members that were not contacted recently, starting with `name`.
+    /// Unauthenticated peers can trigger this, so it is rate limited.
     pub(crate) async fn meet_others(&self, name: Option<&str>, count: usize) {
         if !self.issuers.may_meet_others(MEETING_EVERY) {
             return;
@@ -57,7 +57,7 @@ impl NodeInner {
     async fn meet(&self, members: impl Iterator<Item = NodeId>) {
         let end = Instant::now() + MEETING_TIME;
         let peers: Vec<_> = members.map(|id| self.peer(id)).collect();
-        // Whoever does not answer is no issuer for now. Its connection reports why.
+        // An unreachable member is not counted as an issuer for now. Its connection reports the cause.
         drop(join_all(peers.iter().map(|peer| peer.link(self, end))).await);
     }
 

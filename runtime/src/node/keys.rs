@@ -1,4 +1,5 @@
-//! What a node does for the keys of its services: it knows their owners, issues epochs, and carries questions.
+//! A node's support for keyed services: it computes key owners, issues epochs, and carries queries about
+//! keys.
 
 mod questions;
 
@@ -18,19 +19,19 @@ use crate::{
     wire::{key_messages::Topic, link::SessionId},
 };
 
-/// How many gossip intervals a node that has found another one waits for the rest of the directory.
+/// Gossip intervals to wait for the rest of the directory after finding a first peer.
 const INTERVALS_TO_LEARN: u32 = 2;
-/// How many gossip intervals a node looks for others before it takes itself for the only one.
+/// Gossip intervals to look for peers before a node assumes that it is alone.
 const INTERVALS_ALONE: u32 = 5;
 
 impl NodeInner {
-    /// Which instance of a service owns which key.
+    /// Returns the assignment of a service's keys to its instances.
     pub(crate) fn key_owners(&self, snapshot: &Snapshot, service: &str) -> Owners {
         let candidates = snapshot.endpoints(service).iter().filter_map(|record| candidate(record, service));
         Owners::new(candidates, self.service(service).map(|_served_here| self.id()))
     }
 
-    /// Whether this node has listened for so long that a node of which it has not heard counts as dead.
+    /// Whether this node has been running long enough to treat any node that it has not heard of as dead.
     pub(crate) fn has_heard_all(&self) -> bool {
         self.since().elapsed() >= self.config().gossip.silence_min && self.time_to_learn().is_zero()
     }
@@ -45,7 +46,7 @@ impl NodeInner {
         });
     }
 
-    /// Whether the directory may still lack nodes, and for how long.
+    /// Returns how much longer the directory may be incomplete.
     fn time_to_learn(&self) -> Duration {
         let interval = self.config().gossip.interval;
         match self.links().iter().map(|link| link.age()).max() {

@@ -23,7 +23,7 @@ use crate::{
     time::{duration::millis, wall_clock::unix_secs},
 };
 
-/// A metric, and how its values are read from a node.
+/// A metric, with the function that reads its values from a node.
 struct Observed {
     metric: Metric,
     read: fn(&NodeInner) -> Vec<Reading>,

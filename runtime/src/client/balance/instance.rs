@@ -1,4 +1,4 @@
-//! What a node knows of one instance of a service, and of all its instances together.
+//! Balancer statistics for one instance of a service, and for the service as a whole.
 
 use std::sync::{
     Arc,
@@ -36,21 +36,21 @@ pub(super) struct InstanceId {
     incarnation: u64,
 }
 
-/// This node's calls of an instance.
+/// Statistics of this node's calls to an instance.
 #[derive(Debug)]
 pub(super) struct Activity {
     pub(super) in_flight: u32,
     pub(super) methods: [Latency; METHOD_SLOTS],
 }
 
-/// What the instances of a service share.
+/// Health state shared by the instances of a service.
 #[derive(Debug)]
 pub(super) struct ServiceHealth {
     name: Arc<str>,
     outliers: Mutex<Outliers<InstanceId>>,
     /// Whether `outliers` has an entry. Calls of a healthy service do not take its lock.
     has_failures: AtomicBool,
-    /// For each method, the latency of the instance that answered last. 0 before any answer.
+    /// Per method, the latency of the instance that replied most recently. 0 before the first reply.
     pub(super) usual_us: [AtomicU32; METHOD_SLOTS],
     events: Arc<EventLog>,
     pub(super) random: Arc<Random>,
@@ -106,7 +106,7 @@ impl Instance {
         self.id.incarnation == record.incarnation
     }
 
-    /// Gives the end of an attempt to the outlier detection.
+    /// Reports the result of an attempt to outlier detection.
     #[cold]
     pub(super) fn observe(&self, failure: Option<String>, is_probe: bool) {
         let seen = Observation { failure, is_probe, jitter: self.service.random.share(0.5..1.0) };

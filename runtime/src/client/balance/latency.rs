@@ -1,38 +1,41 @@
-//! How one instance has answered one method: its latency, and whether it has stalled. Pure.
+//! Latency tracking and stall detection for one method at one instance. Pure.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Methods are measured apart, by a hash of their names, since routes number them differently.
+/// Number of per-method slots. A method's slot is a hash of its name, because method indices differ between
+/// routes.
 pub(super) const METHOD_SLOTS: usize = 32;
-/// An instance has stalled if calls wait and it has answered none for this many usual latencies...
+/// An instance has stalled if it has pending calls and has not replied for this multiple of the usual
+/// latency.
 const STALL_LATENCIES: u32 = 10;
-/// ...and for at least this long.
+/// Minimum time without a reply before an instance counts as stalled.
 pub(crate) const STALL_MIN: Duration = Duration::from_millis(250);
-/// New calls avoid a stalled instance if this many wait there. Fewer may just be long calls.
+/// Minimum pending calls for a stalled instance to be avoided. Fewer may just be long calls.
 const STALLED_CALLS_MIN: u32 = 3;
-/// An instance counts as slow only after this many answers. The first ones pay for cold caches.
+/// Minimum replies before an instance can count as slow. The first calls hit cold caches.
 const SAMPLES_MIN: u8 = 3;
-/// An instance that has lost this many comparisons gets a call, which updates what is known of it.
+/// After losing this many comparisons, an instance gets a call to refresh its statistics.
 const LOSSES_MAX: u8 = 64;
-/// This many of the service's own errors in a row lose every comparison. Quick errors would attract calls otherwise.
+/// After this many consecutive service errors, an instance loses every comparison. Otherwise fast errors
+/// would attract calls.
 const ERRORS_MAX: u8 = 8;
-/// A method with a lower latency is quick.
+/// A method with a latency below this is *quick*.
 const QUICK_US: u32 = 1000;
-/// Of this many quick calls, one reads the clock at its end.
+/// Only one in this many quick calls reads the clock when it completes.
 const QUICK_CALLS_PER_SAMPLE: u8 = 8;
 
-/// Where a method is measured.
+/// The index of a method's statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MethodSlot(u8);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Latency {
-    /// A moving average over the answers with a value. 0 without any.
+    /// Moving average over successful replies. 0 if there were none.
     pub(super) average_us: u32,
     pub(super) in_flight: u32,
-    /// When the last sampled answer came, or when a call began while none was in flight.
+    /// The time of the last sampled reply, or of a call that started while none was in flight.
     pub(super) progress: Instant,
     samples: u8,
     calls: u8,
@@ -53,7 +56,7 @@ impl MethodSlot {
     }
 }
 
-/// How long an instance may answer nothing, if calls usually take this long.
+/// Returns the stall threshold for calls with this usual latency.
 pub(super) fn stall_time(usual_us: u32) -> Duration {
     (Duration::from_micros(usual_us.into()) * STALL_LATENCIES).max(STALL_MIN)
 }
@@ -77,7 +80,7 @@ impl Latency {
         }
     }
 
-    /// Counts an attempt. Returns whether its time is to be [sampled](Self::sample).
+    /// Counts an attempt. Returns whether its latency should be [sampled](Self::sample).
     #[inline]
     pub(super) const fn begin(&mut self, now: Instant) -> bool {
         if self.in_flight == 0 {
@@ -109,7 +112,7 @@ impl Latency {
         };
     }
 
-    /// Notes that another instance got a call instead.
+    /// Records that another instance won a comparison.
     pub(super) const fn note_loss(&mut self) {
         self.losses = self.losses.saturating_add(1);
     }
@@ -127,7 +130,7 @@ impl Latency {
         self.errors_in_a_row >= ERRORS_MAX
     }
 
-    /// Whether the latency is more than twice `other_us`, and a margin.
+    /// Whether the latency exceeds twice `other_us` plus the margin.
     #[inline]
     pub(super) const fn is_slower_than(&self, other_us: u32, margin_us: u32) -> bool {
         self.samples >= SAMPLES_MIN && self.average_us > other_us.saturating_mul(2).saturating_add(margin_us)

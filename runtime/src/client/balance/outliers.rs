@@ -7,24 +7,25 @@
 //!    ^------------- 3 probes in a row succeed ------------------------'
 //! ```
 //!
-//! Failures alone do not show that an instance is at fault: the requests may be bad, or a shared database may be
-//! down. So a suspect only yields its calls to the others, and gets a probe after every few of them. That is an
-//! experiment with the same traffic at the same time, and a likelihood-ratio test decides it. If all instances are
-//! suspects, they rank the same, and all get calls.
+//! Failures alone do not prove that an instance is at fault: the requests may be bad, or a shared database
+//! may be down. So a suspect is only deprioritized, and gets a probe after every few calls to other
+//! instances. This is a controlled experiment with the same traffic at the same time, and a likelihood-ratio
+//! test decides whether to eject. If all instances are suspects, they rank equally and all get calls.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-/// This many failures in a row make a suspect.
+/// An instance becomes a suspect after this many consecutive failures.
 const FAILURES_IN_A_ROW: u32 = 5;
-/// So do failures of half of this many attempts.
+/// An instance also becomes a suspect if half of the attempts in a window of this size fail.
 const WINDOW: u32 = 20;
-/// Attempts that end at other instances between two probes, at least.
+/// Minimum attempts completed at other instances between two probes.
 const ATTEMPTS_PER_PROBE: u32 = 8;
 /// This many successful probes in a row restore an instance.
 const PROBES_TO_PASS: u32 = 3;
-/// The log-likelihood ratio that ejects. Chance reaches it about once in a million experiments.
+/// The log-likelihood ratio at which an instance is ejected. About one in a million experiments reaches it by
+/// chance.
 const EVIDENCE_MIN: f64 = 14.0;
 /// Initial backoff between probes of an ejected instance. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -33,13 +34,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// An instance is healthy again when this much time has passed without a failure.
 const MEMORY: Duration = Duration::from_secs(60);
 
-/// The instances, by `K`, that have failed lately.
+/// Failure histories of the instances that have failed recently, keyed by `K`.
 #[derive(Debug)]
 pub(super) struct Outliers<K>(BTreeMap<K, History>);
 
 #[derive(Debug)]
 struct History {
-    /// A bit for each of the last attempts, the newest lowest: 1 for a failure.
+    /// One bit per recent attempt, set for a failure. The lowest bit is the newest.
     failures: u32,
     last_failure: Instant,
     reason: String,
@@ -50,13 +51,13 @@ struct History {
 #[derive(Debug)]
 struct Probation {
     since: Instant,
-    /// The probes beside which a healthy instance has answered.
+    /// Probes during which a healthy instance also replied.
     probes: Tally,
-    /// The attempts at healthy instances meanwhile.
+    /// The control group: attempts at healthy instances over the same period.
     control: Tally,
-    /// The attempts at other instances since the last probe began.
+    /// Attempts at other instances since the last probe started.
     round: Round,
-    /// The probes in a row that succeeded.
+    /// Consecutive successful probes.
     passed: u32,
     /// The round before the probe that is in flight.
     in_flight: Option<Round>,
@@ -90,23 +91,23 @@ pub(super) enum Health {
     Ejected,
 }
 
-/// An attempt that has ended.
+/// The result of a completed attempt.
 #[derive(Debug)]
 pub(super) struct Observation {
     pub(super) failure: Option<String>,
     pub(super) is_probe: bool,
-    /// Shortens a backoff: 0.5 to 1.
+    /// Backoff multiplier, from 0.5 to 1.
     pub(super) jitter: f64,
 }
 
-/// What an operator should learn.
+/// A state change to report to the operator.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Transition {
     Ejected { reason: String },
     Restored,
 }
 
-/// Since when an instance is avoided, and why.
+/// The time and reason of an ejection.
 pub(super) struct Ejected<'a> {
     pub(super) since: Instant,
     pub(super) reason: &'a str,
@@ -117,7 +118,7 @@ impl<K: Copy + Ord> Outliers<K> {
         Self(BTreeMap::new())
     }
 
-    /// Whether successes change nothing.
+    /// Whether no instance is tracked, in which case successes need not be reported.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -144,19 +145,19 @@ impl<K: Copy + Ord> Outliers<K> {
         let Some(Probation { round, passed, backoff, in_flight: None, .. }) = self.probation(instance) else {
             return false;
         };
-        // If the others fail too, a probe costs nothing.
+        // If the other instances are failing too, a probe does no harm.
         let is_time = backoff.is_none_or(|backoff| backoff.until <= now)
             || round.failures_in_a_row >= FAILURES_IN_A_ROW;
         *passed > 0 || (is_time && round.attempts >= ATTEMPTS_PER_PROBE)
     }
 
-    /// Notes that an attempt begins. Returns whether it is a probe.
+    /// Records the start of an attempt. Returns whether it is a probe.
     pub(super) fn begin(&mut self, instance: K) -> bool {
         let idle = self.probation_mut(instance).filter(|probation| probation.in_flight.is_none());
         idle.map(|probation| probation.in_flight = Some(std::mem::take(&mut probation.round))).is_some()
     }
 
-    /// Notes that a probe has ended without saying anything about the instance.
+    /// Records that a probe was inconclusive.
     pub(super) fn cancel_probe(&mut self, instance: K) {
         if let Some(probation) = self.probation_mut(instance) {
             probation.in_flight = None;
@@ -269,7 +270,8 @@ mod tests {
     use super::*;
     use crate::random::Random;
 
-    /// Makes a call each millisecond to instances that fail at these rates. Returns which of them were ejected.
+    /// Simulates one call per millisecond to instances with these failure rates. Returns the ejected
+    /// instances.
     fn ejected_of(rates: &[f64], calls: u64) -> Vec<usize> {
         let (mut outliers, random, start) = (Outliers::new(), Random::seeded(7), Instant::now());
         let mut ejected = Vec::new();

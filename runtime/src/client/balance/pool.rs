@@ -1,12 +1,13 @@
 //! Chooses among several instances of a service.
 //!
 //! 1. An avoided instance gets the call if its probe is due.
-//! 2. The healthiest instances remain; of these, the caller's zone; of these, the near ones.
-//! 3. One of them is drawn by weight.
-//! 4. An instance of the same weight may take its place: the caller's own, or a second random one that is less
-//!    busy (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001). So load never changes the
-//!    share of a weight.
-//! 5. If calls queue there, or it is slow, the call spills over to a farther instance.
+//! 2. The candidates are narrowed to the healthiest instances, then to the caller's zone, then to near
+//!    instances.
+//! 3. One candidate is drawn at random, by weight.
+//! 4. An instance of the same weight may replace it: the local instance, or a second random one that is less
+//!    busy (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001). Load therefore
+//!    never shifts traffic between different weights.
+//! 5. If that instance is slow or has queued calls, the call spills over to a farther instance.
 
 use std::sync::Arc;
 
@@ -22,20 +23,21 @@ use super::{
 };
 use crate::{client::PeerEndpoint, service::Endpoint};
 
-/// An instance is near if its round trip is at most twice the shortest one, and this margin.
+/// An instance is near if its round-trip time is at most twice the shortest, plus this margin.
 const NEAR_MARGIN_US: u32 = 10_000;
-/// An instance is slower than its equal if it has more than twice its latency, and this margin.
+/// An instance is slower than another of equal rank if its latency exceeds twice the other's, plus this
+/// margin.
 const SLOW_MARGIN_US: u32 = 2_000;
-/// A call leaves its node or its zone only to save more than this time.
+/// Minimum expected saving for a call to leave its node or zone.
 const SPILL_MARGIN_US: u32 = 50_000;
-/// The round trips are read from the sessions once in this many picks.
+/// Number of picks between two reads of the sessions' round-trip times.
 const PICKS_PER_MEASUREMENT: u32 = 64;
 
 /// Two or more instances of a service.
 #[derive(Debug)]
 pub(crate) struct Pool {
     members: Vec<Member>,
-    /// The place of the instance on this node.
+    /// The index of the local instance.
     own: Option<usize>,
     has_equal_weights: bool,
     service: Arc<ServiceHealth>,
@@ -56,14 +58,14 @@ pub(crate) enum MemberEndpoint {
     Peer(Arc<PeerEndpoint>),
 }
 
-/// A rank for each member. Each pick computes the tiers again.
+/// The rank of each member. Tiers are recomputed for each pick.
 #[derive(Debug)]
 struct Ranking {
     ranks: Vec<Rank>,
     picks: u32,
 }
 
-/// The lowest is the best.
+/// A member's rank. Lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     tier: Tier,
@@ -82,28 +84,28 @@ pub(crate) enum Tier {
     NoSession,
     /// The instance has weight 0.
     Spare,
-    /// The call has failed there. This tier and the next one get no call.
+    /// The call has already failed at this instance. This tier and the next get no calls.
     Tried,
     Lost,
 }
 
-/// What an instance is picked for.
+/// The parameters of a pick.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PickRequest<'a> {
     pub(crate) excluded: &'a [NodeId],
     pub(crate) skips_own: bool,
-    /// None if no answer will be counted: for one-way sends, pins and references.
+    /// `None` if no reply will be recorded, as for one-way sends, pins and references.
     pub(crate) call: Option<CountedCall>,
 }
 
-/// A member by its place, and the step that chose it.
+/// The index of the chosen member, and the step that chose it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pick {
     pub(crate) place: usize,
     pub(crate) basis: Basis,
 }
 
-/// A member as a pick would see it now.
+/// A member's current ranking.
 #[derive(Debug)]
 pub(crate) struct Standing<'a> {
     pub(crate) member: &'a Member,
@@ -113,7 +115,7 @@ pub(crate) struct Standing<'a> {
     pub(crate) latency_us: u32,
 }
 
-/// What a comparison knows of a member.
+/// A snapshot of a member's statistics, for comparisons.
 #[derive(Clone, Copy)]
 struct Reading {
     place: usize,
@@ -122,7 +124,7 @@ struct Reading {
 }
 
 impl Pool {
-    /// None for fewer than two members.
+    /// Returns `None` for fewer than two members.
     pub(crate) fn new(members: Vec<Member>) -> Option<Self> {
         let [first, _, ..] = members.as_slice() else { return None };
         let rank = |one: &Member| Rank {
@@ -144,13 +146,13 @@ impl Pool {
         &self.members[place].instance
     }
 
-    /// Whether all members have one weight, and none has failed lately.
+    /// Whether all members have the same weight, and none has failed recently.
     #[inline]
     pub(crate) fn is_uniform(&self) -> bool {
         self.has_equal_weights && !self.service.has_failures()
     }
 
-    /// The instance on this node, if [`pick`](Self::pick) would take it without comparing it with any other.
+    /// Returns the local instance, if [`pick`](Self::pick) would choose it without any comparison.
     #[inline]
     pub(crate) fn pick_own(&self, call: CountedCall) -> Option<Pick> {
         let place = self.own.filter(|_| self.is_uniform())?;
@@ -193,7 +195,7 @@ impl Pool {
         }
     }
 
-    /// The same choice at less cost, in the usual case: all instances are remote, healthy, near and of one weight.
+    /// Fast path for the common case: all instances are remote, healthy, near and of equal weight.
     #[inline]
     fn pick_among_equals(&self, ranks: &[Rank], request: &PickRequest<'_>) -> Option<Pick> {
         let call = request.call.filter(|_| self.has_equal_weights && self.own.is_none())?;
@@ -210,7 +212,7 @@ impl Pool {
         (!has_stalled).then(|| self.better_of(first, second, call))
     }
 
-    /// Steps 4 and 5. None if they change nothing.
+    /// Steps 4 and 5. Returns `None` if they do not change the pick.
     fn improve(&self, first: Reading, ranks: &[Rank], best: Rank, call: CountedCall) -> Option<Pick> {
         let is_equal = |place, rank: Rank| {
             place != first.place && rank.is_near(best) && self.weigh_alike(place, first.place)
@@ -243,7 +245,7 @@ impl Pool {
         self.sample(loser, call).unwrap_or(Pick { place: winner.place, basis: Basis::Faster })
     }
 
-    /// Decides whether a call leaves the instance that comes first, for one that is `round_trip_us` away.
+    /// Decides whether a call spills over from the preferred instance to one that is `round_trip_us` away.
     fn spill(&self, near: Reading, far: Reading, round_trip_us: u32, call: CountedCall) -> Option<Pick> {
         let spillover = Pick { place: far.place, basis: Basis::Spillover };
         let has_queue = near.in_flight > far.in_flight
@@ -259,14 +261,15 @@ impl Pool {
             return self.sample(near, call).or(Some(spillover));
         }
         if far.method.average_us == 0 && !far.method.has_only_errors() {
-            // The other instances share the comparisons. Their number must not delay the first measurement.
+            // Comparisons are spread over the other instances. Count extra losses, so that a large pool does
+            // not delay the first measurement.
             let mut activity = self.members[far.place].instance.activity.lock();
             (2..self.members.len()).for_each(|_| activity.methods[call.slot.index()].note_loss());
         }
         self.sample(far, call)
     }
 
-    /// Gives the loser of a comparison the call all the same, now and then.
+    /// Occasionally picks the loser of a comparison, to sample its latency.
     fn sample(&self, loser: Reading, call: CountedCall) -> Option<Pick> {
         self.members[loser.place].instance.activity.lock().methods[call.slot.index()].note_loss();
         loser.method.is_sample_due().then_some(Pick { place: loser.place, basis: Basis::Sample })
@@ -329,7 +332,7 @@ impl Pool {
         });
     }
 
-    /// All members, the best first.
+    /// Returns all members, best first.
     pub(crate) fn standings(&self, request: &PickRequest<'_>) -> Vec<Standing<'_>> {
         let mut ranking = self.ranking.lock();
         self.rank(&mut ranking, request);
@@ -351,7 +354,7 @@ impl Pool {
 }
 
 impl Member {
-    /// The tier, apart from how the instance answers.
+    /// Returns the tier, ignoring the instance's health.
     #[inline]
     fn reach(&self, request: &PickRequest<'_>) -> Tier {
         match &self.endpoint {
@@ -382,7 +385,7 @@ impl Rank {
 }
 
 impl Reading {
-    /// Whether it answers only with errors, or is so much slower that its fewer calls in flight do not make up for it.
+    /// Whether this instance returns only errors, or is slow enough to outweigh having fewer calls in flight.
     #[inline]
     fn is_worse_than(&self, other: &Self) -> bool {
         let cost = |one: &Self| u64::from(one.method.average_us) * (u64::from(one.in_flight) + 1);

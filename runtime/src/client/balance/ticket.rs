@@ -1,4 +1,4 @@
-//! Counts one attempt at an instance, from the choice to its end, and decides what that end says about the instance.
+//! Tracks one attempt from pick to completion, and decides whether its result counts against the instance.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -18,11 +18,12 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// A call that has the time waits this long for its first attempt alone. A second one doubles the work, so it needs more
+/// Minimum delay before hedging, if the deadline allows it. A hedge doubles the work, so it needs more
 /// evidence than avoiding a stalled instance does.
 const HEDGE_MIN: Duration = Duration::from_millis(500);
 
-/// An attempt in flight. Dropping it counts as a failure if the instance has stalled, and else not at all.
+/// An attempt in flight. Dropping it counts as a failure if the instance has stalled, and is ignored
+/// otherwise.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     instance: Arc<Instance>,
@@ -35,14 +36,14 @@ pub(crate) struct Ticket {
     has_ended: bool,
 }
 
-/// A call whose answer the balancer counts.
+/// A call whose result the balancer records.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CountedCall {
     pub(crate) slot: MethodSlot,
     pub(crate) now: Instant,
 }
 
-/// Why an instance was chosen.
+/// The reason an instance was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Basis {
     Probe,
@@ -53,11 +54,11 @@ pub(crate) enum Basis {
     Spillover,
     /// The call updates the latency of an instance that was avoided.
     Sample,
-    /// The call follows another one that was made at the same moment.
+    /// The call joins a batch with another call issued at the same moment.
     Batch,
 }
 
-/// What a handler has answered.
+/// The kind of a handler's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AnswerKind {
     Value,
@@ -66,7 +67,7 @@ pub(crate) enum AnswerKind {
 }
 
 impl AnswerKind {
-    /// The code, if the answer blames the server.
+    /// Returns the code, if it indicates a server fault.
     pub(crate) fn server_fault(self) -> Option<Code> {
         match self {
             Self::Value => None,
@@ -97,7 +98,7 @@ impl Ticket {
         }
     }
 
-    /// For a call with streams, whose time depends on the caller.
+    /// Skips the latency sample. The duration of a call with streams depends on the caller.
     pub(crate) const fn skip_sample(&mut self) {
         self.is_sampled = false;
     }
@@ -110,19 +111,20 @@ impl Ticket {
         self.is_probe
     }
 
-    /// Whether the method usually takes less than a millisecond, and no instance of the service has failed lately.
+    /// Whether the method usually takes less than a millisecond, and no instance of the service has failed
+    /// recently.
     pub(crate) fn is_quick_and_healthy(&self) -> bool {
         self.is_quick && !self.instance.service.has_failures()
     }
 
-    /// A time that is not later than [`hedge_at`](Self::hedge_at), and cheaper to find.
+    /// Returns a cheap lower bound on [`hedge_at`](Self::hedge_at).
     #[inline]
     pub(crate) fn first_check(&self, deadline: Instant) -> Instant {
         self.began + self.half_time(deadline).min(HEDGE_MIN)
     }
 
-    /// When the call gets a second attempt, unless the instance answers some call of the method before. That leaves
-    /// another instance half of the call's time, if the call is late by then.
+    /// Returns when to hedge the call, unless the instance first replies to any call of the method. If the
+    /// call is late by then, the hedge still gets half of the call's timeout.
     pub(crate) fn hedge_at(&self, deadline: Instant) -> Instant {
         let method = self.instance.activity.lock().methods[self.slot.index()];
         let half = self.half_time(deadline);
@@ -207,7 +209,7 @@ impl Ticket {
         }
     }
 
-    /// Without a reason, the instance is not to blame.
+    /// A `reason` of `None` means that the instance is not at fault.
     fn count_failure(&self, reason: Option<String>) {
         if reason.is_some() {
             self.instance.observe(reason, self.is_probe);

@@ -1,4 +1,4 @@
-//! The client of a service whose contract the program does not know.
+//! A client for a service whose contract is unknown at compile time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use crate::{
     service::stream_form,
 };
 
-/// Calls the methods of a service by their names, with JSON in place of types: for gateways and
-/// tools that know no contract. [`Node::dynamic`](crate::Node::dynamic) makes it.
+/// A client that calls methods by name with JSON values, for gateways and tools without a compiled contract.
+/// Created by [`Node::dynamic`](crate::Node::dynamic).
 ///
-/// Arguments are a JSON object with a field for each parameter that is no stream.
+/// Arguments are a JSON object with one field per non-stream parameter.
 ///
 /// ```
 /// # use qmesh::{DynamicError, Node};
@@ -46,19 +46,19 @@ pub struct DynamicClient {
     node: Arc<NodeInner>,
     service: Arc<str>,
     selection: Selection,
-    /// The routes to all endpoints, whose channels the clients for one node or key share.
+    /// Routes to all endpoints. Clients for one node or key share their channels.
     whole: Arc<MethodRoutes>,
     /// The routes to the selected endpoints, if some are selected.
     selected: Arc<MethodRoutes>,
 }
 
-/// A call by name: set its options, then await it, or ask for its stream by
-/// [`items`](Self::items). Nothing happens before that.
+/// A call by method name. Set its options, then await it, or get its stream with [`items`](Self::items). It
+/// does nothing until then.
 ///
-/// The service says whether the call may be retried if its outcome is unknown.
+/// The service declares whether the call may be retried after an unknown outcome.
 ///
 /// # Cancel safety
-/// Dropping the call, or the stream in its answer, cancels the call and cuts its streams.
+/// Dropping the call, or the stream it returns, cancels the call and resets its streams.
 #[derive(Debug)]
 #[must_use = "a call does nothing until it is awaited"]
 pub struct DynamicCall {
@@ -76,20 +76,21 @@ impl DynamicClient {
         Self { node, service: service.into(), selection, whole, selected }
     }
 
-    /// A client whose calls go to the instance on one node alone, as with
+    /// Returns a client that calls only the instance on `node`, like
     /// [`ServiceClient::at`](crate::ServiceClient::at).
     #[must_use]
     pub fn at(&self, node: &str) -> Self {
         Self { selection: Selection::named(node), selected: Arc::default(), ..self.clone() }
     }
 
-    /// A client whose calls are for a key, as with [`ServiceClient::by_key`](crate::ServiceClient::by_key).
+    /// Returns a client whose calls are routed by `key`, like
+    /// [`ServiceClient::by_key`](crate::ServiceClient::by_key).
     #[must_use]
     pub fn by_key(&self, key: &str) -> Self {
         Self { selection: Selection::Key(CallKey::new(key)), selected: Arc::default(), ..self.clone() }
     }
 
-    /// A call of the method of this name, as in the trait or in `CamelCase`.
+    /// Creates a call of `method`, spelled as in the trait or in `CamelCase`.
     pub fn call(&self, method: &str, arguments: &impl Serialize) -> DynamicCall {
         let arguments = Json::of(arguments).map_err(|error| {
             Failure::not_sent(Reason::BadArguments, format!("the arguments have no form in JSON: {error}"))
@@ -121,9 +122,8 @@ impl DynamicCall {
     }
 
     setters! { "call":
-        /// How long the call may take (default: the node's
-        /// [`call_timeout`](crate::Config::call_timeout), 10 s). If the caller sends a stream, the
-        /// time counts from the end of that stream. A stream in the answer has no time limit.
+        /// Sets the timeout (default: the node's [`call_timeout`](crate::Config::call_timeout), 10 s). If the
+        /// caller sends a stream, the timeout starts when that stream ends. A returned stream has no timeout.
         timeout,
         fail_fast,
         retries,
@@ -131,13 +131,13 @@ impl DynamicCall {
         idle_timeout,
     }
 
-    /// The stream that the method takes.
+    /// Sets the method's input stream.
     pub fn upload(mut self, items: Receiver<Value>) -> Self {
         self.upload = Some(items);
         self
     }
 
-    /// Makes the call, and returns the stream with which the service answers.
+    /// Performs the call, and returns the service's response stream.
     ///
     /// # Errors
     /// The service's own error as JSON, or the failure of the call.
@@ -173,7 +173,8 @@ impl DynamicCall {
     }
 }
 
-/// The method was checked before the call, so this does not happen.
+/// The error for a reply of the wrong shape. It should be unreachable, because the method is checked before
+/// the call.
 fn other_form() -> DynamicError {
     let detail = "the service ran, but its answer has another form than its method says";
     CallError::Failed(Failure::unknown(Reason::BadReply, detail))

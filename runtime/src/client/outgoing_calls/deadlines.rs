@@ -1,8 +1,8 @@
-//! Ends the calls of a channel after their deadlines.
+//! Times out the calls of a channel.
 //!
-//! Calls have no timers of their own. The channel checks their deadlines at ticks, which are 5 ms apart, and
-//! sleeps until the first tick after the earliest deadline. A timer for every tick would cost a lone call about a
-//! microsecond on a virtual machine, because the kernel sets the hardware's timer anew for each short sleep.
+//! Calls have no individual timers. The channel checks deadlines on 5 ms ticks, and sleeps until the first
+//! tick after the earliest deadline. A timer for every tick would add about a microsecond to a lone call on a
+//! virtual machine, because the kernel reprograms the hardware timer for each short sleep.
 
 use std::{future::pending, sync::atomic::Ordering::Relaxed, task::Waker, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::config::deadline_after;
 const TICK: Duration = Duration::from_millis(5);
 
 impl ChannelCaller {
-    /// Ends calls after their deadline. Returns when a retired channel is idle.
+    /// Fails calls whose deadline has passed. Returns when a retired channel is idle.
     pub(super) async fn watch_deadlines(&self) {
         let mut checked_at = Instant::now();
         loop {
@@ -40,7 +40,7 @@ impl ChannelCaller {
     /// Fails the late calls. Returns the time of the check.
     async fn end_late_calls(&self) -> Instant {
         if self.turns.is_pausing() {
-            // Replies that were read have their turn first.
+            // Deliver replies that were already read first.
             yield_now().await;
         }
         let (now, mut has_timeouts) = (Instant::now(), false);
@@ -58,7 +58,8 @@ impl ChannelCaller {
     }
 }
 
-/// The first tick after `checked_at` that is not before the deadline. So all calls are checked once a tick at most.
+/// Returns the first tick after `checked_at` that is not before the deadline, so calls are checked at most
+/// once per tick.
 fn first_tick(checked_at: Instant, deadline: Instant) -> Instant {
     let wait = deadline.saturating_duration_since(checked_at).max(TICK);
     let nanos = wait.as_nanos().next_multiple_of(TICK.as_nanos());
@@ -110,7 +111,7 @@ mod tests {
             assert_eq!([end_of(short).await, end_of(middle).await, end_of(long).await], [125, 600, 10_000]);
             assert_eq!(end_of(start(&caller, 50)).await, 10_050, "after a time without calls");
         };
-        // With a waker of its own, the watch only goes on when something has woken it.
+        // With its own waker, the watcher is polled only when something wakes it.
         let watching = pin!(caller.watch_deadlines());
         tokio::select! {
             () = when_woken(watching) => panic!("the channel is not retired"),

@@ -1,4 +1,4 @@
-//! The calling end of a channel, without a channel.
+//! Tests the caller's end of a channel without I/O.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ impl ChannelCaller {
         self.outbox.take().await.expect("something was queued")
     }
 
-    /// Takes in frames of the service.
+    /// Feeds in frames from the service.
     pub(crate) fn told(&self, mut chunk: Chunk) -> Result<(), FrameError> {
         while chunk.kind().is_some() {
             self.receive_turn(&mut chunk, &mut Vec::new())?;
@@ -65,7 +65,7 @@ fn replies(ids: impl IntoIterator<Item = u64>) -> Chunk {
     Chunk::of(bytes.freeze())
 }
 
-/// How many of `count` calls end in the first turn, if one read has all their replies.
+/// Returns how many of `count` calls complete in the first turn, if one read contains all their replies.
 fn first_turn(caller: &Arc<ChannelCaller>, count: u64) -> usize {
     let mut calls = Vec::from_iter((0..count).map(|_| start(caller).unwrap()));
     let mut chunk = replies(0..count);

@@ -1,4 +1,4 @@
-//! A call by name, with streams or without, from its record to its answer.
+//! Performs and records a call by name, with or without streams.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,14 +24,14 @@ use crate::{
     task,
 };
 
-/// What is sent, and what is expected.
+/// The inputs and the expected output of a call with streams.
 pub(crate) struct StreamingCall<T: 'static> {
     pub(crate) arguments: Bytes,
     pub(crate) upload: Option<Receiver<T>>,
     /// Whether the caller expects a stream.
     pub(crate) wants_items: bool,
     pub(crate) idle_timeout: Option<Duration>,
-    /// How the items of both streams become bytes.
+    /// The encoding of the items of both streams.
     pub(crate) form: StreamForm<T>,
 }
 
@@ -42,7 +42,7 @@ struct Shape {
     items: bool,
 }
 
-/// Calls the only method of a route, or sends to it one way.
+/// Calls the only method of a route, or performs a one-way send to it.
 pub(crate) async fn call(
     node: &Arc<NodeInner>,
     route: &Arc<Route>,
@@ -61,7 +61,7 @@ pub(crate) async fn call(
     record.end(answer, |reply| reply)
 }
 
-/// Calls the only method of a route, which has streams. The streams go on in tasks of the node.
+/// Calls the only method of a route, which has streams. The streams continue in the node's tasks.
 pub(crate) async fn call_with_streams<T: Send + 'static>(
     node: &Arc<NodeInner>,
     route: &Arc<Route>,
@@ -171,10 +171,10 @@ async fn call_there<T: Send + 'static>(
     calling.await.map_err(|failure| failure.at(remote.name()))
 }
 
-/// Checks that the caller gives and expects the streams that the method has.
+/// Checks that the caller supplies and expects exactly the streams that the method has.
 ///
 /// # Errors
-/// It does not: *not sent*.
+/// The streams do not match: *not sent*.
 fn check<T>(method: &str, shape: Shape, streams: &NamedStreams<T>) -> Result<(), Failure> {
     let wrong = match (shape, streams.upload.is_some(), streams.has_items) {
         (Shape { upload: true, .. }, false, _) => "takes a stream: give it one by `upload`",

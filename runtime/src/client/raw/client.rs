@@ -1,4 +1,4 @@
-//! The client that calls a service with bytes, for a caller from outside of the mesh.
+//! A client that calls a service with encoded bytes on behalf of an external client.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,8 +28,8 @@ use crate::{
     wire::{self, frame::status},
 };
 
-/// Calls the methods of a service by their names, with bytes in one codec, for one caller: the policies of
-/// the service judge that caller. [`NodeRef::raw`](crate::NodeRef::raw) makes it.
+/// A client that calls methods by name with encoded bytes, on behalf of one caller. The service's policies
+/// apply to that caller. Created by [`NodeRef::raw`](crate::NodeRef::raw).
 ///
 /// ```
 /// # async fn call(node: &qmesh::NodeRef, caller: &qmesh::Caller) -> Result<(), qmesh::raw::RawError> {
@@ -48,40 +48,41 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct RawClient(Arc<Shared>);
 
-/// What all clones of a client share.
+/// State shared by all clones of a client.
 #[derive(Debug)]
 struct Shared {
     node: Arc<NodeInner>,
     service: Arc<str>,
     codec: Codec,
     caller: Caller,
-    /// Where all calls go, and their key, if the client was made from a reference.
+    /// The target and key of all calls, if the client was created from a reference.
     target: Option<Target>,
     key: Option<String>,
     routes: MethodRoutes,
 }
 
-/// A call of a [`RawClient`].
+/// A request for a [`RawClient`].
 #[derive(Debug, Default)]
 pub struct RawRequest {
     /// The name of the method, as in the trait or in `CamelCase`.
     pub method: Arc<str>,
     /// The arguments without the stream, in the client's codec.
     pub arguments: Bytes,
-    /// The stream that the method takes, if it takes one.
+    /// The method's input stream, if it has one.
     pub upload: Option<Receiver<Bytes>>,
     /// Whether the method returns a stream.
     pub download: bool,
-    /// How long the answer may take (default: the node's [`call_timeout`](crate::Config::call_timeout)).
-    /// With an upload, the time counts from the end of the upload. A stream in the answer has no limit.
+    /// Timeout for the reply (default: the node's [`call_timeout`](crate::Config::call_timeout)). With an
+    /// upload, it starts when the upload ends. A returned stream has no timeout.
     pub timeout: Option<Duration>,
-    /// What the handler reads as [`Metadata`](crate::Metadata). Of equal keys, the last one counts.
+    /// Entries that the handler reads as [`Metadata`](crate::Metadata). For duplicate keys, the last value
+    /// wins.
     pub metadata: Vec<(String, String)>,
-    /// The header `traceparent` of the trace that the call belongs to. An invalid value begins a new trace.
+    /// The `traceparent` header of the call's trace. An invalid value starts a new trace.
     pub traceparent: Option<String>,
-    /// The header `tracestate` of that trace.
+    /// The `tracestate` header of that trace.
     pub tracestate: Option<String>,
-    /// The key that the call is [for](crate::ServiceClient::by_key).
+    /// The call's [routing key](crate::ServiceClient::by_key).
     pub key: Option<String>,
 }
 
@@ -91,7 +92,7 @@ impl RawClient {
         Self(Arc::new(Shared { node, service, codec, caller, target: None, key: None, routes }))
     }
 
-    /// A client of what the reference means.
+    /// Creates a client for the target of a reference.
     pub(crate) fn referred(
         node: Arc<NodeInner>,
         reference: &Reference,
@@ -103,15 +104,15 @@ impl RawClient {
         Self(Arc::new(Shared { node, service, codec, caller, target, key, routes }))
     }
 
-    /// Calls a method. A one-way method is answered once the send has left. The service says whether a call
-    /// without streams may be retried if its outcome is unknown.
+    /// Calls a method. A one-way method returns once the send has left this node. The service declares
+    /// whether a call without streams may be retried after an unknown outcome.
     ///
     /// # Errors
     /// The service's own error, or the failure of the call. The call is *not sent* if `upload` and
     /// `download` do not fit the method.
     ///
     /// # Cancel safety
-    /// Dropping the future, or the stream in its answer, cancels the call and cuts its streams.
+    /// Dropping the future, or the stream it returns, cancels the call and resets its streams.
     pub async fn call(&self, request: RawRequest) -> Result<RawAnswer, RawError> {
         let route = self.route(&request.method, request.key.as_deref());
         let RawRequest { arguments, upload, download, timeout, metadata, traceparent, tracestate, .. } =
@@ -129,7 +130,7 @@ impl RawClient {
             let form = StreamForm::VERBATIM;
             let streams =
                 StreamingCall { arguments, upload, wants_items: download, idle_timeout: None, form };
-            // Boxed: the future is large, and would make that of every call as large.
+            // Boxed, because this large future would otherwise inflate the future of every call.
             Box::pin(call_with_streams(node, &route, streams, options)).await?
         } else {
             Answered { reply: call(node, &route, arguments, options).await?, items: None }
@@ -148,7 +149,7 @@ impl RawClient {
     }
 }
 
-/// Takes the notes out of a reply.
+/// Splits the response metadata from a reply.
 fn read(Answered { reply, items }: Answered<Bytes>, route: &Route) -> Result<RawAnswer, RawError> {
     let RawReply { status, mut body } = reply;
     let Notes { text, code, metadata } = if status & status::NOTED == 0 {
@@ -164,7 +165,7 @@ fn read(Answered { reply, items }: Answered<Bytes>, route: &Route) -> Result<Raw
     Err(OwnError { value: body, text, code, metadata }.into())
 }
 
-/// The text of an error that came without one.
+/// Renders the message of an error that arrived without one.
 fn as_json(codec: Codec, error: &[u8]) -> String {
     if codec == Codec::Json {
         return String::from_utf8_lossy(error).into_owned();

@@ -1,4 +1,4 @@
-//! The routes of calls by name. Each leads to one method, whose signature the caller does not know.
+//! Routes for calls by name. Each leads to one method, whose signature the caller does not know.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ const METHODS_MAX: usize = 256;
 pub(crate) struct MethodRoutes(DashMap<String, Arc<Route>>);
 
 impl MethodRoutes {
-    /// The route for a method, which is made if there is none.
+    /// Returns the route for a method, creating it if needed.
     pub(crate) fn get_or(&self, method: &str, make: impl FnOnce() -> Arc<Route>) -> Arc<Route> {
         if let Some(route) = self.0.get(method) {
             return Arc::clone(&route);
@@ -35,7 +35,7 @@ impl MethodRoutes {
     }
 }
 
-/// The terms of a call of the first method that the channel asks for.
+/// Returns the terms for a call of the channel's first method.
 ///
 /// # Errors
 /// The call cannot be made: *not sent*.
@@ -44,7 +44,7 @@ pub(crate) fn terms_by_name(node: &NodeInner, timeout: Duration) -> Result<CallT
     options.call_terms(0, node.config(), Instant::now())
 }
 
-/// The attempts of a call in JSON, which this node makes for itself or for a command line (`guest`).
+/// Creates the retry state for a JSON call on behalf of this node or a control client (`guest`).
 pub(crate) fn attempts_by_name(
     node: &Arc<NodeInner>,
     guest: Option<Caller>,
@@ -55,7 +55,7 @@ pub(crate) fn attempts_by_name(
     CallAttempts::new(Arc::clone(node), route(node, guest, service, None, Codec::Json, methods), terms)
 }
 
-/// A new route for calls of one method, which this node makes for itself or for `guest`.
+/// Creates a route for calls of one method, on behalf of this node or `guest`.
 pub(crate) fn route_to_method(
     node: &NodeInner,
     guest: Option<Caller>,
@@ -79,7 +79,7 @@ fn route(
     let spec = RouteSpec {
         service: service.into(),
         codec,
-        // Without a contract, the service alone says which methods are idempotent.
+        // Without a contract, only the service decides which methods are idempotent.
         idempotent: vec![true; methods.len()],
         methods,
         guest,
@@ -89,8 +89,8 @@ fn route(
     Arc::new(Route::new(spec, config.retries_per_second, config.retry_share))
 }
 
-/// The name as Rust writes it: other systems write `Say` for `say`. A name that begins with a small
-/// letter, such as `getUser`, stays as it is.
+/// Converts a method name to Rust's spelling, since other systems write `Say` for `say`. A name that starts
+/// with a lowercase letter, such as `getUser`, is unchanged.
 fn in_snake_case(method: &str) -> Cow<'_, str> {
     if method.starts_with(|c: char| c.is_ascii_uppercase()) {
         method.to_snake_case().into()

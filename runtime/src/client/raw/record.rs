@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// Records a call from its begin to its end.
+/// Records a call from start to finish.
 pub(super) struct CallRecord<'a> {
     node: &'a NodeInner,
     route: &'a Route,
@@ -28,13 +28,13 @@ pub(super) struct BegunRecord<'a> {
     pub(super) options: CallOptions,
 }
 
-/// The service and the method of a route for one method.
+/// Returns the service and method names of a single-method route.
 pub(crate) fn names(route: &Route) -> MethodName<'_> {
     let method = route.spec.methods.first().map_or("", |method| &method.name);
     MethodName { service: &route.spec.service, method }
 }
 
-/// The arguments as a tap shows them.
+/// Renders the arguments for a tap.
 fn shown(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
     if codec != Codec::Json {
         return Err(format!("they came as {}, and the caller knows no contract", codec.name()));
@@ -45,8 +45,8 @@ fn shown(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
 }
 
 impl<'a> CallRecord<'a> {
-    /// Begins the record, and returns the options with the trace of the call. The trace in `options`
-    /// is that of whoever asks for the call.
+    /// Starts the record, and returns the options with the call's trace. The trace passed in `options` is the
+    /// requester's.
     pub(super) fn begin(
         node: &'a NodeInner,
         route: &'a Route,
@@ -70,8 +70,8 @@ impl<'a> CallRecord<'a> {
         BegunRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
     }
 
-    /// Ends the record. `reply` finds the reply in the answer. Returns the answer; a
-    /// failure names the method.
+    /// Finishes the record, and passes the result through, adding the method to a failure. `reply` extracts
+    /// the reply from the result.
     pub(super) fn end<T>(
         self,
         answer: Result<T, Failure>,

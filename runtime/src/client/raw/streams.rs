@@ -1,5 +1,4 @@
-//! The streams of a call by name, from its begin to its answer. Command lines and programs without a
-//! contract make such calls.
+//! Drives the streams of a call by name, as used by control clients and programs without a contract.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,31 +33,31 @@ pub(crate) struct Answered<T> {
     pub(crate) items: Option<Receiver<T>>,
 }
 
-/// The streams of a call that is about to begin, and its time limits.
+/// The streams and timeouts of a call that is about to start.
 pub(crate) struct NamedStreams<T: 'static> {
     pub(crate) codec: Codec,
-    /// How the items of both streams become bytes.
+    /// The encoding of the items of both streams.
     pub(crate) form: StreamForm<T>,
     /// The stream that the caller sends, if the method takes one.
     pub(crate) upload: Option<Receiver<T>>,
     /// Whether the method returns a stream.
     pub(crate) has_items: bool,
     pub(crate) deadline: Instant,
-    /// The deadline of the call that the handler serves, if a handler makes this call.
+    /// The deadline of the enclosing call, if a handler makes this call.
     pub(crate) handler_deadline: Option<Instant>,
-    /// How long the answer may take from the end of the caller's stream.
+    /// Timeout for the reply, measured from the end of the caller's stream.
     pub(crate) timeout: Duration,
     pub(crate) idle: Option<IdleClock>,
 }
 
-/// A call that begins when `running` is first polled.
+/// A call that starts when `running` is first polled.
 pub(crate) struct NamedStreamCall<T> {
-    /// Moves the streams for as long as it is polled.
+    /// Drives the streams for as long as it is polled.
     pub(crate) running: BoxFuture<'static, ()>,
     pub(crate) answer: ComingAnswer<T>,
 }
 
-/// The answer for which the caller waits.
+/// A pending reply.
 pub(crate) struct ComingAnswer<T> {
     reply_timeout: ReplyTimeout,
     reply: oneshot::Receiver<AttemptResult>,
@@ -66,7 +65,7 @@ pub(crate) struct ComingAnswer<T> {
     items: Option<Receiver<T>>,
 }
 
-/// The ends of the streams at which items are bytes, and what the caller keeps.
+/// The encoded ends of the streams, and the parts that the caller keeps.
 struct Ends<T> {
     outgoing: Option<Box<dyn Outgoing>>,
     incoming: Option<Incoming>,
@@ -75,7 +74,7 @@ struct Ends<T> {
 }
 
 impl<T: Send + 'static> NamedStreams<T> {
-    /// The call by a channel of its own.
+    /// Prepares the call on a dedicated channel.
     ///
     /// # Errors
     /// The arguments are too large: *not sent*.
@@ -94,10 +93,10 @@ impl<T: Send + 'static> NamedStreams<T> {
         Ok(NamedStreamCall { running: Box::pin(caller.run(begin)), answer })
     }
 
-    /// The call to a service on this node.
+    /// Prepares the call to a local service.
     ///
     /// # Errors
-    /// The service does not take the call: *not sent* or *not executed*.
+    /// The service rejects the call: *not sent* or *not executed*.
     pub(crate) async fn at_endpoint(
         self,
         endpoint: Arc<dyn Endpoint>,
@@ -131,7 +130,7 @@ impl<T: Send + 'static> NamedStreams<T> {
     }
 }
 
-/// Moves the streams of a call that a service of this node has taken, and passes its answer `to` the caller.
+/// Drives the streams of a call that a local service has accepted, and sends its reply through `to`.
 pub(crate) async fn run_here(
     service: LocalStreams,
     outgoing: Option<Box<dyn Outgoing>>,
@@ -145,7 +144,7 @@ pub(crate) async fn run_here(
             pipe::pass(from, upload, withdrawal.begun()).await;
         }
     };
-    // Returns whether the call goes on, so that its stream has to be sent to the end.
+    // Returns whether the call continues, in which case its upload must be completed.
     let receiving = async {
         let Settled { result, retries_spent } = tokio::select! {
             biased;

@@ -13,15 +13,14 @@ use crate::{
     time::duration::millis,
 };
 
-/// How many dead nodes are remembered: the latest.
+/// Maximum dead nodes to track. The oldest is evicted.
 const DEAD_NODES_MAX: usize = 64;
 /// Maximum departed or forgotten nodes to track, and separately restarted nodes. The oldest is evicted.
 const DEPARTURES_MAX: usize = 16;
-/// How long the restart of a seed may take before its silence is a finding.
+/// Time allowed for a seed to restart before its absence becomes a finding.
 const RESTART_TIME: Duration = Duration::from_mins(2);
 
-/// The dead nodes and the departures, each with the time at which this node learned of it. The latest is
-/// the last.
+/// Dead and departed nodes, oldest first, each with the time at which this node learned of it.
 #[derive(Debug, Default)]
 pub(crate) struct DeadNodes {
     dead: VecDeque<(Instant, DeadNode)>,
@@ -30,14 +29,14 @@ pub(crate) struct DeadNodes {
     returned: VecDeque<String>,
 }
 
-/// A dead node, with all that another node needs to remember it, too.
+/// A dead node, with everything that another node needs to track it too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeadNode {
     pub(crate) node: NodeInfo,
     /// Whether it issued certificates.
     issued: bool,
-    /// The nodes that do not replace it, by the hashes of their names: those that were there before it died,
-    /// and the replacements of others.
+    /// Name hashes of the nodes that cannot replace it: those that predate its death, and those that replaced
+    /// other nodes.
     others: Vec<u64>,
 }
 
@@ -56,7 +55,7 @@ impl DeadNodes {
         self.add(DeadNode { node, issued, others });
     }
 
-    /// Adds a dead node, unless this node knows of a later end of it.
+    /// Adds a dead node, unless a later death or departure of that node is known.
     pub(crate) fn add(&mut self, new: DeadNode) {
         let NodeInfo { name, incarnation, .. } = &new.node;
         let has_departed = |left: &Departure| left.name == *name && left.incarnation >= *incarnation;
@@ -66,20 +65,20 @@ impl DeadNodes {
         }
     }
 
-    /// Records that a node has left in order.
+    /// Records that a node has left gracefully.
     pub(crate) fn record_departure(&mut self, departure: Departure) {
         self.departures.retain(|(_, earlier)| earlier.name != departure.name);
         push(&mut self.departures, (Instant::now(), departure), DEPARTURES_MAX);
     }
 
-    /// Records that a member has restarted, so that it is not taken for a new node.
+    /// Records that a member has restarted, so that it is not mistaken for a new node.
     pub(crate) fn record_return(&mut self, name: &str) {
         self.returned.retain(|earlier| earlier != name);
         push(&mut self.returned, name.to_owned(), DEPARTURES_MAX);
     }
 
-    /// Forgets the dead node that this live one is, or replaces. `has_issuer` tells whether the mesh can issue
-    /// certificates: if not, nothing replaces a node that could.
+    /// Removes the dead node that this live node is or replaces. `has_issuer` returns whether the mesh can
+    /// issue certificates; if it cannot, a dead issuer is never considered replaced.
     pub(crate) fn note_alive(&mut self, record: &NodeRecord, own: NodeId, has_issuer: impl Fn() -> bool) {
         // A node that was forgotten behind a partition may die later.
         self.departures
@@ -87,8 +86,8 @@ impl DeadNodes {
         let is_replaced = |dead: &DeadNode| dead.is_replaced_by(record) && (!dead.issued || has_issuer());
         let same = self.dead.iter().position(|(_, dead)| dead.node.name == record.name);
         if let Some(at) = same.or_else(|| self.dead.iter().position(|(_, dead)| is_replaced(dead))) {
-            // The departure convinces nodes that noticed the death only after the replacement had joined. A
-            // node cannot tell whether it is new itself, or has restarted.
+            // The departure informs nodes that detected the death only after the replacement had joined. A
+            // node cannot tell whether it is itself new or restarted, so it records none for itself.
             if let Some((_, dead)) = self.dead.remove(at).filter(|_| same.is_none() && record.id != own) {
                 self.record_departure(dead.into_departure());
             }
@@ -108,7 +107,7 @@ impl DeadNodes {
         true
     }
 
-    /// The dead nodes, with the time for which each is silent by now.
+    /// Returns the dead nodes, each with how long it has been unresponsive.
     pub(crate) fn list(&self) -> Vec<DeadNode> {
         let aged = |(since, dead): &(Instant, DeadNode)| {
             let mut dead = dead.clone();
@@ -131,8 +130,8 @@ impl DeadNode {
         Departure { name: self.node.name, incarnation: self.node.incarnation, addresses: Vec::new() }
     }
 
-    /// Whether a node is new, and serves all that this one served. Nodes without services are told apart by
-    /// their names: `gateway-2` replaces `gateway`, and `load` does not.
+    /// Whether `record` is a new node that offers all of this node's services. Nodes without services are
+    /// matched by name: `gateway-2` replaces `gateway`, but `load` does not.
     fn is_replaced_by(&self, record: &NodeRecord) -> bool {
         let is_served = |name: &String| record.services.iter().any(|service| service.name == *name);
         let is_alike = match &self.node.services[..] {
@@ -143,7 +142,7 @@ impl DeadNode {
     }
 }
 
-/// A name without the part that tells replicas apart.
+/// Strips the replica suffix from a name.
 fn stem(name: &str) -> &str {
     name.rsplit_once('-').map_or(name, |(stem, _)| stem)
 }

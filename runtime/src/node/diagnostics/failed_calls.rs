@@ -1,4 +1,4 @@
-//! Calls of this node that failed lately, after all their retries.
+//! This node's calls that failed recently, after all retries.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,7 +30,8 @@ struct Failures {
 }
 
 impl FailedCalls {
-    /// Records a failure of a typed client. Its method and codec come from the program, so they are no typing errors.
+    /// Records a failure of a typed client. Its method and codec come from the program, so they cannot be a
+    /// user's typo.
     pub(crate) fn record_typed(&self, service: &str, failure: &Failure) {
         if matches!(failure.reason(), Reason::UnknownMethod | Reason::UnknownCodec | Reason::Refused) {
             self.add(service, failure.endpoint(), events::why(failure.detail()));
@@ -39,7 +40,7 @@ impl FailedCalls {
         }
     }
 
-    /// Records a failure, unless the caller has caused it. Services that no node offers have a list of their own.
+    /// Records a failure, unless the caller caused it. Services that no node offers are tracked separately.
     pub(crate) fn record(&self, service: &str, failure: &Failure) {
         let is_of_caller = matches!(
             failure.reason(),
@@ -58,7 +59,7 @@ impl FailedCalls {
         }
     }
 
-    /// Records the service's own error, if its code blames the server.
+    /// Records a service error, if its code indicates a server fault.
     pub(crate) fn record_error(&self, service: &str, code: Option<Code>) {
         if let Some(code) = code.filter(|code| code.is_server_fault()) {
             self.add(service, None, code.as_reason());

@@ -11,20 +11,18 @@ use crate::{
     report::RefusedInfo,
 };
 
-/// How many refused peers are remembered. A further one replaces the one that was quiet for
-/// longest.
+/// Maximum refused peers to track. The least recently seen is evicted.
 const REFUSED_PEERS_MAX: usize = 64;
-/// A peer that was quiet for this long has given up.
+/// A peer that has not dialled for this long is considered to have stopped trying.
 const RECENT: Duration = Duration::from_mins(1);
-/// A command line tries once, a node tries again and again: after this many attempts it is a node.
+/// Attempts after which a peer is assumed to be a node. A control client tries only once.
 const ATTEMPTS_OF_A_NODE: u64 = 3;
 
-/// The peers that were refused recently, by the address that they came from. A peer that dials by TCP
-/// comes from another port each time, so its host alone counts.
+/// Recently refused peers, by source address. A TCP peer uses a new port each time, so only its host is used.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedPeers(Mutex<BTreeMap<Address, RefusedPeer>>);
 
-/// What stays the same when a peer dials again.
+/// Returns the part of an address that is stable across redials.
 fn origin(address: &Address) -> Address {
     match address {
         Address::Tcp { host, .. } | Address::Ws { host, .. } | Address::Wss { host, .. } => {
@@ -63,7 +61,7 @@ impl RefusedPeers {
         Novelty::First
     }
 
-    /// Whether a peer from this address was refused lately.
+    /// Whether a peer from this address was refused recently.
     pub(crate) fn has_refused(&self, address: &str) -> bool {
         let Ok(address) = address.parse::<Address>() else { return false };
         self.0.lock().get(&origin(&address)).is_some_and(|peer| peer.last.elapsed() < RECENT)
@@ -74,7 +72,7 @@ impl RefusedPeers {
         self.0.lock().remove(&origin(address));
     }
 
-    /// The nodes that still try, and are refused each time.
+    /// Returns the nodes that keep trying and are refused each time.
     pub(crate) fn list(&self) -> Vec<RefusedInfo> {
         let peers = self.0.lock();
         let is_shut_out =

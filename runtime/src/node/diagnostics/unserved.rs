@@ -13,11 +13,11 @@ const LISTED_FOR: Duration = Duration::from_mins(1);
 /// Maximum services without endpoints to track. The rest are omitted.
 const SERVICES_MAX: usize = 64;
 
-/// The services of which calls have found no endpoint.
+/// The services for which calls have found no endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct UnservedCalls(Mutex<BTreeMap<String, MissedService>>);
 
-/// A service of which calls have found no endpoint.
+/// A service for which calls have found no endpoint.
 #[derive(Debug)]
 struct MissedService {
     last: Instant,
@@ -42,8 +42,8 @@ impl UnservedCalls {
         }
     }
 
-    /// The services that calls have recently missed, each with the services that called it. Some of
-    /// them may have an endpoint by now.
+    /// Returns the services that recently had no endpoint, each with the services that called it. Some may
+    /// have an endpoint by now.
     pub(crate) fn list(&self) -> BTreeMap<String, Vec<String>> {
         let missed = self.0.lock();
         let recent = missed.iter().filter(|(_, known)| known.last.elapsed() < LISTED_FOR);

@@ -1,4 +1,4 @@
-//! What a node remembers of the members that issue certificates.
+//! Tracks the members that issue certificates.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,15 +13,15 @@ const KNOWN_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct Issuing {
     pub(crate) name: String,
-    /// The key with which it signs them. Older versions do not say.
+    /// The signing key. Older versions do not report it.
     pub(crate) signer: Option<NodeId>,
 }
 
-/// The members with an authority that a node has met, and when.
+/// The members with a CA that a node has contacted, and when.
 #[derive(Debug, Default)]
 pub(crate) struct KnownIssuers {
     met: Mutex<BTreeMap<NodeId, (Instant, Issuing)>>,
-    /// When the node has last met others to find one.
+    /// The time of the last search for an issuer.
     last_meeting: Mutex<Option<Instant>>,
 }
 
@@ -38,13 +38,13 @@ impl KnownIssuers {
         met.insert(id, (Instant::now(), issuing));
     }
 
-    /// The members that issue certificates as wanted.
+    /// Returns the issuers that match `is_wanted`.
     pub(crate) fn list(&self, is_wanted: impl Fn(&Issuing) -> bool) -> Vec<NodeId> {
         let met = self.met.lock();
         met.iter().filter(|(_, (_, issuing))| is_wanted(issuing)).map(|(id, _)| *id).collect()
     }
 
-    /// Whether the last time that this was true is long enough ago.
+    /// Rate-limits searches: returns `true` at most once per `pause`.
     pub(crate) fn may_meet_others(&self, pause: Duration) -> bool {
         let (now, mut last) = (Instant::now(), self.last_meeting.lock());
         let may = last.is_none_or(|last| now.saturating_duration_since(last) >= pause);

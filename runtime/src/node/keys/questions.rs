@@ -1,5 +1,5 @@
-//! Carries questions about keys: on a channel for each, so that a question that is given up ends with its channel.
-//! Without a session with the asked node, a question goes through other nodes.
+//! Carries queries about keys. Each query has its own channel, so closing the channel cancels it. If there is
+//! no session with the destination, other nodes forward the query.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,9 +21,9 @@ use crate::{
     },
 };
 
-/// How long one attempt to reach another instance may take.
+/// Timeout for one attempt to reach another instance.
 const REACH_MAX: Duration = Duration::from_secs(1);
-/// The pause before the next attempt. The directory drops an instance that is gone.
+/// Delay between attempts. The directory eventually drops an instance that is gone.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum nodes that forward a key query. Beyond it, the query is retried on another route.
 const FORWARDS_MAX: usize = 3;
@@ -34,18 +34,19 @@ const TAKEOVERS_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of a list of waiting calls. A larger one counts as no reply.
 const WAITERS_BYTES_MAX: usize = 16 << 10;
 
-/// Asks a node until it answers.
+/// Queries a node, retrying until it replies.
 pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, topic: Topic) -> Answered {
     loop {
         match send(&node, to, &[], &topic).await {
             Ok(answered) => return answered,
-            // It may have restarted, or is gone.
+            // The node may have restarted or left.
             Err(_failure) => sleep(PAUSE).await,
         }
     }
 }
 
-/// Sends a question once: to the asked node, or else to a random peer that has not had it.
+/// Sends a query once: to its destination if possible, or else to a random peer that has not yet forwarded
+/// it.
 async fn send(node: &NodeInner, to: NodeId, path: &[NodeId], topic: &Topic) -> Result<Answered, Failure> {
     let (link, is_direct) = match node.peer(to).link(node, Instant::now() + REACH_MAX).await {
         Ok(link) => (link, true),
@@ -81,7 +82,7 @@ fn forwarder(node: &NodeInner, path: &[NodeId]) -> Option<Arc<Link>> {
 
 async fn claim_on(link: &Link, claim: &Claim) -> Result<Yielded, Failure> {
     if !link.knows.keys {
-        // It is of a version that serves calls for keys as any other calls.
+        // The peer runs an older version, which treats keyed calls like any others.
         return Ok(Yielded { is_clear: true, epoch: 0 });
     }
     let answer = exchange(link, framed::encode(kind::CLAIM, claim), kind::YIELDED, ANSWER_BYTES_MAX).await?;
@@ -102,13 +103,13 @@ fn lost(why: impl std::fmt::Display) -> Failure {
     Failure::unknown(Reason::ConnectionLost, why.to_string())
 }
 
-/// Answers the claim of a peer, when the key is free here.
+/// Replies to a peer's claim once this node has released the key.
 pub(crate) fn answer_claim(node: &Arc<NodeInner>, peer: NodeId, claim: Claim, writer: ChannelWriter) -> Work {
     let node = Arc::clone(node);
     reply(writer, async move { Ok(framed::encode(kind::YIELDED, &yield_key(&node, peer, claim).await)) })
 }
 
-/// Answers or forwards the question that a peer has sent.
+/// Answers or forwards a peer's query.
 pub(crate) fn answer(
     node: &Arc<NodeInner>,
     peer: NodeId,
@@ -157,7 +158,7 @@ async fn yield_key(node: &NodeInner, to: NodeId, claim: Claim) -> Yielded {
     Yielded { is_clear, epoch: node.epochs.lock().latest() }
 }
 
-/// Writes the answer. After a failure the channel ends without one, and the asker tries again.
+/// Writes the reply. On failure the channel closes without one, and the requester retries.
 fn reply(
     mut writer: ChannelWriter,
     answer: impl Future<Output = Result<Bytes, Failure>> + Send + 'static,
@@ -166,16 +167,16 @@ fn reply(
         let answer = tokio::select! {
             biased;
             answer = answer => answer,
-            // The peer has given up.
+            // The peer cancelled the query.
             _ = writer.stopped() => return Ok(()),
         };
-        // Routine while a partition lasts, and the asker reports it if no path works.
+        // Expected during a partition. The requester reports it if no path works.
         let Ok(answer) = answer.inspect_err(|failure| {
             tracing::debug!(target: "qmesh::runtime", %failure, "a question about a key has no answer");
         }) else {
             return Ok(());
         };
-        // Fails if the peer has given up, or is gone.
+        // Fails if the peer has cancelled the query or is gone.
         if writer.write_all(answer).await.is_ok() {
             drop(writer.finish());
         }
