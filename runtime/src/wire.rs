@@ -1,5 +1,4 @@
-//! The bytes of a channel: frames, the buffers in front of the transport, and the messages that
-//! open and control channels.
+//! The wire format of a channel: frames, transport buffers, and the messages that open and control channels.
 
 pub(crate) mod channel_end;
 pub(crate) mod control;
@@ -27,8 +26,8 @@ pub(crate) mod unread;
 
 use crate::config::Limits;
 
-/// When more bytes than this wait to be written on a channel, one-way sends wait, and a service reads no
-/// further calls from the channel. `try_send` fails.
+/// Backpressure threshold for a channel's unwritten bytes. Above it, one-way sends wait, `try_send` fails,
+/// and a service stops reading calls from the channel.
 pub(crate) const HIGH_WATER: usize = 256 * 1024;
 
 /// The largest payload of a frame that a caller sends.
@@ -36,5 +35,5 @@ pub(crate) const fn request_bytes_max(limits: &Limits) -> usize {
     limits.message_bytes_max + FRAME_OVERHEAD + head::bytes_max(limits)
 }
 
-/// Bytes in the payload of a frame beside the head of a call and its arguments or answer.
+/// Allowance for the bytes in a frame's payload other than the call's head and its arguments or reply.
 pub(crate) const FRAME_OVERHEAD: usize = 64;

@@ -1,5 +1,5 @@
-//! The loop that keeps one connection for each peer. It starts and stops the actors of connections,
-//! as the directory and incoming sessions require.
+//! The peer loop, which maintains one connection per peer. It starts and stops connection actors in response
+//! to the directory and to incoming sessions.
 
 pub(crate) mod accept;
 pub(crate) mod admissions;
@@ -52,15 +52,15 @@ pub(crate) enum PeerEvent {
     SessionRequested(NodeId),
     /// A peer has dialled this node, or a seed was dialled.
     SessionGreeted(GreetedSession),
-    /// The peer has left, or is in no directory and no longer heard of.
+    /// The peer has left, or is absent from the directory and has not been heard from.
     Unused(NodeId),
-    /// Neither node needs the session that has ended.
+    /// The session was closed because neither node needs it.
     AtRest(NodeId),
 }
 
 /// Capacity of the peer loop's queue. When it is full, events are dropped and their senders retry.
 pub(crate) const EVENTS: usize = 1024;
-/// How often the loop looks for members without a session.
+/// Interval between checks for members without a session.
 const SWEEP: Duration = Duration::from_secs(1);
 
 /// The nodes that this node knows, with and without a session.
@@ -68,7 +68,7 @@ const SWEEP: Duration = Duration::from_secs(1);
 pub(crate) struct Peers(DashMap<NodeId, Arc<Peer>>);
 
 impl Peers {
-    /// Closes the sessions that were not taken over yet, when the node has ended.
+    /// Closes the sessions that still await adoption, after the node has stopped.
     pub(super) fn close_waiting_sessions(&self) {
         for peer in &self.0 {
             peer.close_waiting_sessions();
@@ -88,7 +88,7 @@ impl NodeInner {
         self.peers.0.get(&id).map(|peer| Arc::clone(&peer))
     }
 
-    /// Removes the peers that are in no directory and have no session.
+    /// Removes the peers that are not in the directory and have no session.
     pub(crate) fn remove_unused_peers(&self) {
         let snapshot = self.snapshot();
         self.peers.0.retain(|id, peer| snapshot.node(*id).is_some() || peer.is_in_use());
@@ -166,7 +166,7 @@ async fn handle_event(node: &Arc<NodeInner>, event: PeerEvent) {
             match node.snapshot().node(id) {
                 Some(record) => {
                     start_connection(node, &peer, &record.name).await;
-                    // A connection that was stopped meanwhile has dropped the request.
+                    // If the connection was stopped in the meantime, it dropped the request.
                     peer.repeat_request();
                 }
                 // Its addresses are not known.
@@ -197,8 +197,8 @@ async fn handle_event(node: &Arc<NodeInner>, event: PeerEvent) {
     }
 }
 
-/// Whether the connection of a peer has neither a session nor channels. Channels that still run have
-/// to report how they end.
+/// Whether a peer's connection has neither a session nor channels. Running channels still have to report
+/// their results.
 fn is_idle(node: &NodeInner, peer: &Peer) -> bool {
     let has_channels = |own: &SupervisorRef| node.tree().has_below(own.path(), ActorKind::Channel);
     peer.current().is_none() && !peer.supervisor.lock().as_ref().is_some_and(has_channels)
@@ -282,7 +282,7 @@ fn apply_change(node: &Arc<NodeInner>, change: Change) {
             let peer = node.peer(record.id);
             peer.has_left.store(false, Relaxed);
             peer.allow_calls();
-            // A session may have come first, and waits to learn of a cheaper path.
+            // A session may predate the record, and be waiting for addresses for a path upgrade.
             peer.addresses_changed.notify_one();
         }
         Change::Updated { before, after } => {

@@ -1,4 +1,4 @@
-//! The loop that renews the node's certificate. The key stays, and with it the node's id and its
+//! The loop that renews the node's certificate. The key is unchanged, so the node keeps its id and its
 //! sessions.
 
 use std::{
@@ -16,15 +16,15 @@ use crate::{
     time::wall_clock::unix_secs,
 };
 
-/// How often the loop looks for a newer certificate. An authority on this host issues one after half
-/// of the lifetime of the old one, and so does the mesh; files are read again.
+/// Interval between checks for a newer certificate. A CA on this host or in the mesh issues one after half of
+/// the current certificate's lifetime. Certificate files are reread.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// How long a node that has just started looks for one that can issue certificates, before it warns.
+/// Time after startup to find a node that can issue certificates, before logging a warning.
 const FIRST_WAIT: Duration = Duration::from_secs(60);
-/// How often a node whose certificate has expired asks its seeds for a new one. It is also the pause after
-/// a failed renewal; each further failure doubles that pause, up to [`CHECK_INTERVAL`].
+/// Interval at which a node with an expired certificate asks its seeds for a new one. It is also the initial
+/// backoff after a failed renewal, which doubles up to [`CHECK_INTERVAL`].
 const ASK_AGAIN: Duration = Duration::from_secs(10);
-/// How long before its end the node warns of a certificate that was not renewed.
+/// Time before expiry at which the node warns about a certificate that was not renewed.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), String> {
@@ -85,7 +85,7 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
 }
 
 impl NodeInner {
-    /// Uses what the mesh has answered, if it has.
+    /// Applies the mesh's response, if there is one.
     fn use_renewed(&self, answered: Option<Result<Credentials, String>>) -> Result<(), String> {
         match answered {
             Some(Ok(newer)) => self.use_newer(newer),
@@ -100,7 +100,8 @@ impl NodeInner {
     /// Uses these credentials from now on, if they are newer than the current ones.
     fn use_newer(&self, credentials: Credentials) -> Result<(), String> {
         let is_later = credentials.expires_at() > self.current_credentials().expires_at();
-        // Peers refuse a certificate that has not begun, as one is that a clock in the future has made.
+        // Peers refuse a certificate that is not yet valid, such as one issued by a host whose clock is
+        // ahead.
         if is_later && credentials.begins_at() <= self.date() {
             self.renew(&credentials)?;
             let expires = unix_secs(credentials.expires_at());
@@ -133,7 +134,7 @@ impl NodeInner {
         let (own, mut refused) = (self.current_credentials(), None);
         for address in refusing.iter().filter_map(|seed| seed.parse().ok()) {
             for socket in &sockets {
-                // Its error is that of the seed, which is reported already.
+                // The seed's error has already been reported.
                 let Ok(answered) = socket.ask_for_renewal(&address).await else { continue };
                 let checked = answered.and_then(|certificate| {
                     let checked = own.check_issued(&certificate, &own.renewal_request(), self.date());
@@ -148,7 +149,7 @@ impl NodeInner {
         refused
     }
 
-    /// Keeps the authority on this host alive, if it is below the mesh's: what it issues ends with it.
+    /// Renews this host's delegated CA, if it has one. Certificates that it issues expire with it.
     async fn extend_authority(self: &Arc<Self>) {
         let Some(authority) = self.issuer().map(|issuer| issuer.authority().current()) else { return };
         let Some(certificate) = authority.due_for_extension(self.date()) else { return };

@@ -1,11 +1,11 @@
-//! Revoked certificates: what follows from a new list, and how lists spread.
+//! Applies certificate revocation lists, and spreads them through the mesh.
 //!
-//! Each node tells its peers the numbers of its lists, when a session begins and when a list was
-//! replaced. A node that has an older list asks one of the peers that have the newer one. So a list
-//! reaches all nodes within a few round trips, by whichever sessions there are.
+//! Each node announces its lists' sequence numbers to its peers when a session starts and when a list
+//! changes. A node with an older list fetches the newer one from a peer. A list therefore reaches all nodes
+//! within a few round trips, over the existing sessions.
 //!
-//! Peers may tell of lists that they do not have. So all that tell of one are asked, one shortly after the
-//! other, until one has given it, and those that have failed come last.
+//! A peer may announce a list that it does not have. So all announcing peers are queried, with staggered
+//! starts, until one returns the list. Peers that have failed before are queried last.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -42,10 +42,10 @@ const TOLD_MAX: usize = 32;
 /// Maximum owners of revoked certificates listed in an event. The rest are counted.
 const OWNERS_MAX: usize = 8;
 
-/// The end of the sessions of a peer whose certificate was revoked.
+/// The close reason for sessions of a peer whose certificate was revoked.
 const REVOKED: &str = "the certificate of this peer was revoked";
 
-/// Asks peers for newer lists, as they tell of them.
+/// Fetches newer lists as peers announce them.
 pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
     let mut told = node.lists_told.follow();
     let mut questions = FuturesUnordered::<BoxFuture<'_, Answered>>::new();
@@ -54,7 +54,7 @@ pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
         let mut links = node.links();
         links.retain(|link| node.lacks_list_of(link));
         if links.is_empty() {
-            // Another peer has given the list.
+            // Another peer has returned the list.
             (questions, asked) = (FuturesUnordered::new(), Vec::new());
             told.changed().await;
             continue;
@@ -86,14 +86,14 @@ pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
     }
 }
 
-/// What a peer has answered to the question for its lists.
+/// A peer's response to a request for its lists.
 struct Answered {
     link: Arc<Link>,
     lists: Result<Vec<String>, Failure>,
 }
 
 impl NodeInner {
-    /// The lists of revoked certificates that this node believes.
+    /// The revocation lists that this node trusts.
     pub(crate) fn revocations(&self) -> &Revocations {
         self.credentials().revocations()
     }
@@ -114,15 +114,15 @@ impl NodeInner {
         self.check_own_certificate();
     }
 
-    /// Believes a list from now on, if it is newer than the one that is known: ends the sessions of
-    /// revoked peers, removes their records, and tells all other peers.
+    /// Adopts a list if it is newer than the current one: closes the sessions of revoked peers, removes their
+    /// records, and notifies all other peers.
     ///
     /// # Errors
-    /// None of this node's authorities has signed the list.
+    /// The list is not signed by any CA that this node trusts.
     pub(crate) fn take_list(&self, text: &str) -> Result<(), RevocationError> {
         let list = self.credentials().read_revocations(text)?;
         let Some(news) = self.revocations().replace(&list) else { return Ok(()) };
-        // The records go first, so that nobody dials the revoked nodes again.
+        // Remove the records first, so that nothing redials the revoked nodes.
         self.gopher_map().recheck();
         if !news.is_empty() {
             self.events().tell(MeshEvent::Revoked { owners: owners(&news) });
@@ -138,8 +138,8 @@ impl NodeInner {
         Ok(())
     }
 
-    /// Stores a list. If the key of its authority is on this host, returns the list that revokes what all
-    /// copies of the authority have revoked.
+    /// Stores a list. If its CA's key is on this host, returns a merged list of the revocations from all
+    /// copies of that CA.
     fn store_list(&self, list: &RevocationList) -> Option<RevocationList> {
         let failed = |error: &dyn std::fmt::Display| {
             tracing::error!(target: "qmesh::runtime", %error, "a list of revoked certificates was not stored");
@@ -162,7 +162,7 @@ impl NodeInner {
         }
     }
 
-    /// Tells a peer the numbers of this node's lists.
+    /// Announces the sequence numbers of this node's lists to a peer.
     pub(crate) fn tell_lists(&self, link: &Link) {
         let lists = self.revocations().lists();
         let newest: BTreeMap<_, _> = lists.iter().map(|list| (list.authority(), list.number())).collect();
@@ -177,7 +177,7 @@ impl NodeInner {
         }
     }
 
-    /// Takes the numbers of a peer's lists.
+    /// Handles a peer's announcement of its lists.
     pub(crate) fn hear_lists(&self, link: &Link, told: messages::Revocations) {
         let authorities = self.credentials().authority_ids();
         let list = |ListNumber { authority, number, is_older }: ListNumber| {
@@ -190,13 +190,13 @@ impl NodeInner {
         }
     }
 
-    /// Whether the peer has told of a list that this node should have.
+    /// Whether the peer has announced a list that this node should have.
     fn lacks_list_of(&self, link: &Link) -> bool {
         let told = link.told_lists.lock();
         told.lists.iter().any(|told| self.revocations().lack(told.authority, told.number, told.is_older))
     }
 
-    /// Takes the lists of a peer, and notes if they are not what it has told.
+    /// Applies a peer's lists, and records a failure if they do not match its announcement.
     fn take_answer(&self, Answered { link, lists }: Answered) {
         let peer = link.session().peer().name();
         let has_answered = lists.is_ok();
@@ -222,8 +222,7 @@ impl NodeInner {
         }
     }
 
-    /// Resolves when the certificate of the peer is revoked, after the session was closed. Returns
-    /// why it has ended.
+    /// Waits until the peer's certificate is revoked, and then closes the session. Returns the reason.
     pub(crate) async fn end_if_revoked(&self, link: &Link) -> String {
         let mut replaced = self.lists_replaced.follow();
         while !self.revocations().revoke(link.session().peer()) {

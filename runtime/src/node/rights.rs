@@ -1,4 +1,4 @@
-//! Asks the policies again, which may have changed their minds while the node runs.
+//! Re-evaluates authorization policies, whose decisions may change while the node runs.
 
 use crate::{
     call::Method,
@@ -7,26 +7,26 @@ use crate::{
 };
 
 impl NodeInner {
-    /// Asks the policies again about all open channels, and about this node's own calls.
+    /// Re-evaluates the policies for all open channels, and for this node's own calls.
     pub(crate) fn reauthorize(&self) {
         for endpoint in self.endpoints_with_callbacks() {
             endpoint.reauthorize();
         }
     }
 
-    /// The rules in front of all services.
+    /// The rules that apply to all services.
     pub(crate) fn rules(&self) -> &NodeRules {
         &self.parts.rules
     }
 
-    /// Replaces one set of the rules in front of all services, also for open channels.
+    /// Replaces one set of node-wide rules. The change also applies to open channels.
     pub(crate) fn replace_rules(&self, of: RulesOf, rules: &[Rules]) {
         self.warn_of_idle_denials(rules);
         self.rules().replace(of, rules);
         self.reauthorize();
     }
 
-    /// Warns of rules that seem to mean a service of this node, but match none of its methods.
+    /// Warns about rules that appear to target a local service, but match none of its methods.
     pub(crate) fn warn_of_idle_denials(&self, rules: &[Rules]) {
         let endpoints = self.endpoints();
         let names = |methods: &[Method]| methods.iter().map(|method| method.name).collect();

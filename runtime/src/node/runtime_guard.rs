@@ -1,4 +1,4 @@
-//! Ends a node with the tokio runtime in which it was started.
+//! Stops a node when the tokio runtime in which it was started shuts down.
 
 use std::{
     future::pending,
@@ -7,10 +7,10 @@ use std::{
 
 use crate::{node::NodeInner, task};
 
-/// Ends the node when the runtime drops it, which drops all its tasks.
+/// Stops the node when dropped. A runtime drops all its tasks, including this guard, on shutdown.
 struct RuntimeGuard(Weak<NodeInner>);
 
-/// Ends the node with the current runtime.
+/// Ties the node's lifetime to the current runtime.
 pub(crate) fn watch(node: &Arc<NodeInner>) {
     let guard = RuntimeGuard(Arc::downgrade(node));
     task::spawn_in(node.tasks(), async move {

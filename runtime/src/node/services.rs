@@ -1,5 +1,5 @@
-//! The services that run on a node: how they start, when the directory offers them, and how they
-//! are removed after too many failures.
+//! A node's local services: starting them, announcing them in the directory, and removing them after too many
+//! failures.
 
 use std::{
     any::Any,
@@ -31,9 +31,10 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Services {
     offers: DashMap<String, OfferedService>,
-    /// The services that failed too often. `&self` calls of their last runs may go on, and hold keys.
+    /// Services that failed too often. `&self` calls from their last runs may still be in flight and hold
+    /// keys.
     given_up: DashMap<String, Arc<dyn Endpoint>>,
-    /// How often the services have changed, which outdates the routes of clients.
+    /// Incremented whenever the services change, which invalidates the clients' routes.
     version: AtomicU64,
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct Services {
 struct OfferedService {
     endpoint: Arc<dyn Endpoint>,
     record: ServiceRecord,
-    /// The service without which this companion takes no calls.
+    /// The main service, without which this companion accepts no calls.
     main: Option<Arc<str>>,
 }
 
@@ -61,7 +62,7 @@ impl Services {
 }
 
 impl NodeInner {
-    /// The endpoint of a service that takes calls.
+    /// Returns the endpoint of a service that accepts calls.
     pub(crate) fn service(&self, name: &str) -> Option<Arc<dyn Endpoint>> {
         let offer = self.services.offers.get(name).filter(|offer| offer.endpoint.is_ready())?;
         let (endpoint, main) = (Arc::clone(&offer.endpoint), offer.main.clone());
@@ -70,7 +71,7 @@ impl NodeInner {
         main.is_none_or(|main| self.service(&main).is_some()).then_some(endpoint)
     }
 
-    /// The endpoint of a service that may hold keys, whether it takes calls or not.
+    /// Returns the endpoint of a service that may hold keys, whether or not it accepts calls.
     pub(super) fn endpoint_with_keys(&self, name: &str) -> Option<Arc<dyn Endpoint>> {
         let offered = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         offered.or_else(|| self.services.given_up.get(name).map(|endpoint| Arc::clone(&endpoint)))
@@ -88,12 +89,12 @@ impl NodeInner {
         records
     }
 
-    /// Sets whether a service takes calls.
+    /// Sets whether a service accepts calls.
     ///
     /// # Errors
-    /// The directory cannot be updated. The service takes no calls.
+    /// The directory cannot be updated. The service accepts no calls.
     pub(crate) fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), AnnounceError> {
-        // A callback is in no directory. Its calls wait in its queue until it is ready.
+        // A callback is not in the directory. Its calls are queued until it is ready.
         if service.ready.swap(ready, AcqRel) == ready || service.callback.is_some() {
             return Ok(());
         }
@@ -190,7 +191,7 @@ impl NodeInner {
         if self.services.offers.remove_if(name, |_, offer| Arc::ptr_eq(&offer.endpoint, endpoint)).is_none() {
             return;
         }
-        // Callers leave their channels, since another service may get the name.
+        // Close the callers' channels, because another service may reuse the name.
         let detail = format!("{} no longer serves {name}", self.name());
         endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
         self.services_changed();
@@ -200,13 +201,13 @@ impl NodeInner {
         self.parts.supervisor.stop(&format!("service/{name}")).await;
     }
 
-    /// Wakes calls that wait for an endpoint, and outdates the routes of clients.
+    /// Wakes calls that are waiting for an endpoint, and invalidates the clients' routes.
     pub(super) fn services_changed(&self) {
         self.outdate_routes();
         self.notify_change();
     }
 
-    /// Outdates the routes of clients, so that the next call of each asks for missing sessions.
+    /// Invalidates the clients' routes, so that the next call on each requests any missing sessions.
     pub(super) fn outdate_routes(&self) {
         self.services.version.fetch_add(1, Relaxed);
     }
@@ -216,7 +217,7 @@ impl NodeInner {
     fn remove_failed_service(&self, name: &str, reason: &str) {
         let endpoint = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         let Some(endpoint) = endpoint else { return };
-        // First, so that a claim of its keys finds it at any time.
+        // Insert before removing, so that a claim for its keys always finds it.
         self.services.given_up.insert(name.to_owned(), Arc::clone(&endpoint));
         self.services.offers.remove(name);
         endpoint.close(&format!("{name} failed too often on {} and was given up: {reason}", self.name()));

@@ -1,4 +1,4 @@
-//! The end of a node: in order, at once, or with the tokio runtime in which it was started.
+//! Stops a node: gracefully, immediately, or because its tokio runtime has shut down.
 
 use std::{
     sync::{
@@ -22,19 +22,19 @@ use crate::{
     wire::{control, messages::control::Kind as ControlKind},
 };
 
-/// How far the shutdown of a node has come.
+/// The progress of a node's shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct ShutdownProgress {
     has_ended: AtomicBool,
-    /// Cancelled when the runtime of the node has ended before the node.
+    /// Cancelled if the node's runtime shuts down before the node does.
     stranded: Cancel,
-    /// Whether the node has ended in order. Locked while it does.
+    /// Whether the node has shut down gracefully. Locked during the shutdown.
     in_order: tokio::sync::Mutex<bool>,
-    /// What services could not finish.
+    /// Work that services could not finish.
     unfinished: parking_lot::Mutex<Vec<String>>,
 }
 
-/// Why the node has ended without a shutdown.
+/// The error message for a node that stopped because its runtime shut down.
 const STRANDED: &str = "the tokio runtime in which this node was started has ended; a node needs its \
                         runtime for as long as it is used, and each `#[tokio::test]` has a runtime of its own";
 
@@ -43,8 +43,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum items listed in the report of a slow drain. The rest are counted.
 const TOLD_MAX: usize = 5;
 
-/// How long the node waits until its peers have seen the end of its sessions. Living peers need
-/// three round trips. An unanswered dial to a dead peer would take three seconds.
+/// Time to wait for peers to see the sessions close. Live peers need three round trips. Without this limit, a
+/// pending dial to a dead peer would take three seconds.
 const GOODBYE: Duration = Duration::from_millis(500);
 
 /// Time for `stopping` hooks when the drain timeout has already expired. After it, they are dropped.
@@ -53,11 +53,10 @@ const LAST_JOBS: Duration = Duration::from_secs(2);
 /// Time for aborted streams to notify their callers at the end of a drain, before the session closes.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// How often a draining node checks whether it is idle. Notifications instead would cost time in
-/// every call that the node ever serves.
+/// Interval at which a draining node checks whether it is idle. Notifications would add overhead to every
+/// call that the node serves.
 const IDLE_CHECK: Duration = Duration::from_millis(10);
-/// How many checks in a row have to find the node idle: peers may have sent calls before they heard
-/// of the drain.
+/// Consecutive idle checks required, because peers may have sent calls before they learned of the drain.
 const IDLE_CHECKS: u32 = 5;
 
 impl NodeInner {
@@ -71,7 +70,7 @@ impl NodeInner {
         self.end.has_ended.load(Relaxed)
     }
 
-    /// Keeps the first few notes.
+    /// Records unfinished work. Only the first few entries are kept.
     pub(crate) fn note_unfinished(&self, what: String) {
         let mut unfinished = self.end.unfinished.lock();
         if unfinished.len() < TOLD_MAX {
@@ -83,7 +82,7 @@ impl NodeInner {
         self.end.unfinished.lock().clone()
     }
 
-    /// How long a drain lets the last job of a service run at least.
+    /// The minimum time that a drain allows for a service's `stopping` hook.
     pub(crate) fn time_to_stop(&self) -> Duration {
         self.config().drain_timeout.max(LAST_JOBS)
     }
@@ -111,7 +110,7 @@ impl NodeInner {
         }
         tokio::select! {
             biased;
-            // The runtime has ended, and nothing is left that could finish.
+            // The runtime has shut down, so nothing can finish.
             () = self.end.stranded.cancelled() => {}
             () = self.leave_mesh() => {}
         }
@@ -127,12 +126,11 @@ impl NodeInner {
         self.parts.supervisor.end().await;
         let sockets = self.sockets();
         sockets.close();
-        // Living peers have seen the end by then.
+        // Live peers have seen the close by then.
         let _elapsed = timeout(GOODBYE, sockets.wait_idle()).await;
     }
 
-    /// Ends the node after its tokio runtime has ended, and with it everything that the node ran
-    /// there.
+    /// Stops the node after its tokio runtime, and all of the node's tasks, have shut down.
     pub(crate) fn end_with_runtime(&self) {
         if self.has_ended() {
             return;
@@ -162,7 +160,7 @@ impl NodeInner {
         let mut idle_checks = 0;
         while idle_checks < IDLE_CHECKS && Instant::now() < end {
             let now = Instant::now();
-            // One-way sends have no caller that would wait for them, so the node does.
+            // No caller waits for one-way sends, so the node has to.
             let is_busy = endpoints.iter().any(|endpoint| endpoint.depth() > 0)
                 || self.drain().is_busy(now)
                 || self.all_links().iter().any(|link| link.is_sending());
@@ -184,7 +182,7 @@ impl NodeInner {
         for endpoint in endpoints {
             endpoint.close(&format!("{} has stopped", self.name()));
         }
-        // The last answers may still be on their way out.
+        // The last replies may still be in the outboxes.
         sleep(IDLE_CHECK).await;
     }
 
@@ -218,7 +216,7 @@ impl NodeInner {
         sockets.protocols.close();
     }
 
-    /// Ends the node at once, without waiting for anything.
+    /// Stops the node immediately, without waiting for anything.
     pub(crate) fn end_now(&self) {
         self.end.has_ended.store(true, Relaxed);
         for listener in self.sockets().listeners {
@@ -233,7 +231,7 @@ impl NodeInner {
         if let Some(data_dir) = &self.parts.data_dir {
             data_dir.release();
         }
-        // Breaks the circle of references: services hold the node, and the node holds the services.
+        // Break the reference cycle between the node and its services.
         self.services.clear();
         self.callbacks.clear();
         self.routes().clear();
@@ -243,7 +241,7 @@ impl NodeInner {
         self.events().end();
     }
 
-    /// The calls and sends that are under way on this node, for tests.
+    /// Lists the calls and sends in flight on this node, for tests.
     #[cfg(feature = "testing")]
     pub(crate) fn busy(&self) -> Vec<String> {
         let held = self.endpoints_with_callbacks().into_iter().filter_map(|endpoint| {
@@ -258,7 +256,8 @@ impl NodeInner {
     }
 }
 
-/// Runs the last jobs of all services. Those of entities may activate entities of a service that had finished.
+/// Runs the `stopping` hooks of all services. An entity's hook may activate entities of a service that had
+/// already finished.
 async fn run_last_jobs(endpoints: &[Arc<dyn Endpoint>]) {
     join_all(endpoints.iter().map(|endpoint| endpoint.finish())).await;
     let has_entities = |endpoint: &Arc<dyn Endpoint>| {

@@ -1,5 +1,5 @@
-//! The sockets of a node: where it listens, and how it dials. The node releases them when it ends,
-//! even if handles or clients of it still exist, so that another node can use the addresses.
+//! A node's listening and dialling sockets. The node releases them when it stops, even if its handles or
+//! clients still exist, so that another node can reuse the addresses.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -18,9 +18,9 @@ use crate::{config::Config, wire::path_kind::PathKind};
 pub(crate) struct Sockets {
     pub(crate) listeners: Vec<Arc<dyn Listener>>,
     pub(crate) dialers: Vec<Arc<dyn Dialer>>,
-    /// All sockets of the operating system, for what concerns no single session.
+    /// All operating system sockets, for operations that are not specific to one session.
     pub(crate) bound: Vec<Socket>,
-    /// What programs speak on the sockets for byte streams.
+    /// Custom protocols served on the byte-stream sockets.
     pub(crate) protocols: Protocols,
 }
 
@@ -35,8 +35,7 @@ pub(crate) enum Socket {
 }
 
 impl Sockets {
-    /// Listens on a socket. Its dialer is used for QUIC alone: one socket dials
-    /// byte streams for all of them.
+    /// Listens on a socket. Its dialer is used only for QUIC, because a single socket dials all byte streams.
     pub(crate) fn add(&mut self, socket: Socket) {
         self.listeners.push(socket.listener());
         match &socket {
@@ -48,8 +47,8 @@ impl Sockets {
         self.bound.push(socket);
     }
 
-    /// Adds what is missing to dial all schemes but `memory`: a node that listens on TCP alone can dial
-    /// QUIC all the same.
+    /// Adds the dialers needed for all schemes except `memory`, so that a node that listens only on TCP can
+    /// still dial QUIC.
     pub(crate) fn dial_all_schemes(
         &mut self,
         credentials: &Credentials,
@@ -66,7 +65,7 @@ impl Sockets {
         Ok(())
     }
 
-    /// Dials an address: the first of the sockets that reaches the address gives the session.
+    /// Dials an address from each socket in turn, and returns the first session.
     pub(crate) async fn dial(
         &self,
         address: &Address,
@@ -77,7 +76,7 @@ impl Sockets {
             match dialer.dial(address, expected).await {
                 Ok(session) => return Ok(session),
                 Err(DialError::Scheme(_)) => {}
-                // Another socket reaches the address, and its problem says more.
+                // Another socket has a route to the address, and its error is more informative.
                 Err(DialError::NoRoute { .. }) if problem.is_some() => {}
                 Err(error) => problem = Some(error),
             }
@@ -96,8 +95,8 @@ impl Sockets {
         }
     }
 
-    /// Connects to a program that speaks `protocol` at a node: by the cheapest of the node's addresses
-    /// that works. There is no error if none of them is that of a byte stream.
+    /// Connects to a custom `protocol` at a node, using the cheapest address that works. The error is `None`
+    /// if the node has no byte-stream address.
     pub(crate) async fn visit(
         &self,
         addresses: &[Address],
@@ -121,7 +120,7 @@ impl Sockets {
         Err(problem)
     }
 
-    /// Says where the console is to those who come to these sockets with a browser.
+    /// Sets the console URL shown to browsers that connect to these sockets.
     #[cfg(feature = "console")]
     pub(crate) fn show_console(&self, url: Option<&str>) {
         for socket in &self.bound {
@@ -150,7 +149,7 @@ impl Sockets {
 }
 
 impl Socket {
-    /// Listens on an address of any scheme but `memory`.
+    /// Listens on an address of any scheme except `memory`.
     pub(crate) fn bind(
         address: &Address,
         credentials: Credentials,
@@ -193,7 +192,7 @@ impl Socket {
         }
     }
 
-    /// Asks the node at `address` for a new certificate in place of the node's own, which has expired.
+    /// Asks the node at `address` to replace this node's expired certificate.
     pub(crate) async fn ask_for_renewal(
         &self,
         address: &Address,

@@ -45,7 +45,7 @@ use crate::{
     wire::rank::LostDials,
 };
 
-/// What the builder gives a node.
+/// The components that the builder passes to a node.
 pub(crate) struct Parts {
     pub(crate) credentials: Credentials,
     pub(crate) config: Config,
@@ -57,7 +57,7 @@ pub(crate) struct Parts {
     /// Whether the host has joined a mesh by an invitation.
     pub(crate) has_joined: bool,
     pub(crate) data_dir: Option<DataDir>,
-    /// The authority in the data directory, if there is one: this node issues certificates for others.
+    /// The CA in the data directory, if any, with which this node issues certificates.
     pub(crate) issuer: Option<Issuer>,
     /// Where the lists of revoked certificates are stored, if anywhere.
     pub(crate) revocations_dir: Option<PathBuf>,
@@ -66,7 +66,7 @@ pub(crate) struct Parts {
     pub(crate) events: Arc<EventLog>,
     pub(crate) peer_events: mpsc::Sender<PeerEvent>,
     pub(crate) shards: Shards,
-    /// The policies in front of all services.
+    /// The policies that apply to all services.
     pub(crate) policies: Vec<Policy>,
     /// The rules among the policies, which can be replaced.
     pub(crate) rules: Arc<NodeRules>,
@@ -76,14 +76,14 @@ pub(crate) struct Parts {
     /// The routes of the node's clients.
     pub(crate) routes: Box<dyn KeptRoutes>,
     pub(crate) control: &'static dyn ControlHandler,
-    /// Whether the node can find no others and listens on no address: a node for a test.
+    /// Whether the node has no discovery and no listeners, as in a unit test.
     pub(crate) is_alone: bool,
 }
 
-/// The routes of a node's clients. They end with the node, so the node keeps them; their type
-/// belongs to the clients.
+/// The routes of a node's clients. The node owns them because they share its lifetime, but their type is
+/// defined in `client`.
 pub(crate) trait KeptRoutes: Send + Sync {
-    /// How many retries are left to the service that has the fewest, if this node calls any.
+    /// The smallest remaining retry budget among the services that this node calls, if any.
     #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "a metric alone asks"))]
     fn retries_left(&self) -> Option<u64>;
     /// Whether calls have begun within this time on a route that leads to the peer.
@@ -109,7 +109,7 @@ pub(crate) struct NodeInner {
     pub(super) end: ShutdownProgress,
     pub(super) admissions: Admissions,
     pub(super) issuers: KnownIssuers,
-    /// How many command lines have connected.
+    /// The number of control clients that have connected.
     pub(super) guests: AtomicU64,
     /// How many sessions this node has dialled.
     pub(super) dials: AtomicU64,
@@ -120,18 +120,18 @@ pub(crate) struct NodeInner {
     pub(super) rendezvous: SeenMessages,
     pub(super) relay_usage: Arc<RelayUsage>,
     silent_seeds: SilentSeeds,
-    /// Since when the node misses all its peers.
+    /// The time since which the node has been isolated.
     pub(super) alone_since: Mutex<Option<Instant>>,
     diagnostics: Diagnostics,
     since: Instant,
     /// The renewed certificate, once there is one.
     pub(super) renewed: Mutex<Option<Credentials>>,
-    /// A list of revoked certificates was replaced.
+    /// Notified when a revocation list is replaced.
     pub(super) lists_replaced: Arc<Changes>,
-    /// A peer has told of a newer list of revoked certificates.
+    /// Notified when a peer announces a newer revocation list.
     pub(super) lists_told: Arc<Changes>,
     tasks: Arc<Tasks>,
-    /// Tasks of the program that end with the node.
+    /// Application tasks that stop with the node.
     entrusted: Entrusted,
     pub(crate) process: Process,
 }
@@ -257,7 +257,7 @@ impl NodeInner {
         &self.entrusted
     }
 
-    /// Spawns a task of the program that ends with the node.
+    /// Spawns an application task that stops with the node.
     pub(crate) fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -283,7 +283,7 @@ impl NodeInner {
         &self.drain
     }
 
-    /// The version of all that routes are built from: the directory, and this node's services.
+    /// The combined version of the inputs to routes: the directory and this node's services.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         (self.directory().version() << 16) ^ self.services.version()
@@ -304,7 +304,7 @@ impl NodeInner {
         Caller::proven(self.parts.credentials.peer_identity())
     }
 
-    /// Answers questions about the mesh, and asks them.
+    /// The handler that serves and sends queries about the mesh.
     pub(crate) fn control(&self) -> &'static dyn ControlHandler {
         self.parts.control
     }
@@ -314,7 +314,7 @@ impl NodeInner {
         &*self.parts.routes
     }
 
-    /// The policies in front of every service.
+    /// The policies that apply to every service.
     pub(crate) fn policies(&self) -> &[Policy] {
         &self.parts.policies
     }
@@ -328,7 +328,7 @@ impl NodeInner {
         self.parts.data_dir.as_ref().map(DataDir::root)
     }
 
-    /// The node's own folder in the data directory.
+    /// The node's own directory within the data directory.
     pub(crate) fn folder(&self) -> Option<&Path> {
         self.parts.data_dir.as_ref().map(DataDir::folder)
     }
@@ -338,7 +338,7 @@ impl NodeInner {
         self.parts.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.publish(addresses))
     }
 
-    /// The authority with which this node issues certificates for others, if it has one.
+    /// The CA with which this node issues certificates, if it has one.
     pub(crate) const fn issuer(&self) -> Option<&Issuer> {
         self.parts.issuer.as_ref()
     }

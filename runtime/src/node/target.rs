@@ -1,4 +1,4 @@
-//! The endpoint that a reference means, and what a node knows of that endpoint's life.
+//! The target of a reference, and the liveness of the incarnation that it refers to.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     wire::link::Link,
 };
 
-/// Where a reference leads, beside the name of its service.
+/// The destination of a reference, apart from the service name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Target {
     pub(crate) node: NodeId,
@@ -22,14 +22,14 @@ pub(crate) struct Target {
     pub(crate) callback: Option<CallbackId>,
 }
 
-/// What the directory says of the life that a target means.
+/// The state of a target's incarnation, according to the directory.
 #[derive(Debug)]
 pub(crate) enum TargetLife {
-    /// The life goes on. This is its record.
+    /// The incarnation is alive, and has this record.
     Activations(Arc<NodeRecord>),
-    /// Gossip has not told of this life yet.
+    /// Gossip has not reported this incarnation yet.
     Unheard,
-    /// The life is over, or ends.
+    /// The incarnation has stopped or is stopping.
     Over(EndReason),
 }
 
@@ -43,7 +43,7 @@ impl Target {
         Self { node, incarnation: reference.incarnation, callback }
     }
 
-    /// The present life of this node.
+    /// Returns a target in this node's current incarnation.
     pub(crate) fn here(node: &NodeInner, callback: Option<CallbackId>) -> Self {
         Self { node: node.id(), incarnation: node.incarnation(), callback }
     }
@@ -63,7 +63,7 @@ impl Target {
         }
     }
 
-    /// What is known of the life. A node that drains takes no new calls from other nodes, and never will again.
+    /// Returns the state of the target's incarnation. A draining node never accepts new remote calls again.
     pub(crate) fn life(&self, node: &NodeInner, snapshot: &Snapshot) -> TargetLife {
         let is_own = self.node == node.id();
         if is_own && self.incarnation != node.incarnation() {
@@ -86,7 +86,7 @@ impl Target {
         }
     }
 
-    /// The endpoint, if it is on this node and takes calls.
+    /// Returns the endpoint, if it is local and accepts calls.
     pub(crate) fn local(&self, node: &NodeInner, service: &str) -> Option<Arc<dyn Endpoint>> {
         if *self != Self::here(node, self.callback) {
             return None;
@@ -102,7 +102,7 @@ impl Target {
         if self.incarnation != node.incarnation() {
             return Err(stale(&EndReason::Replaced));
         }
-        // Asked first: a service that gets ready between the two questions is found by the second.
+        // Check this first, so that the lookup below finds a service that becomes ready in between.
         let was_warming = node.is_warming(service);
         self.local(node, service).ok_or_else(|| match self.callback {
             Some(_) => node.callback_gone(),
@@ -113,10 +113,11 @@ impl Target {
         })
     }
 
-    /// Checks that a session is one with the life that is meant. A node of an older version would not check that.
+    /// Checks that a session is with the target's incarnation. An older peer would not check this itself.
     ///
     /// # Errors
-    /// The session is with a later life: *not executed*. It is with an earlier life: *not sent*.
+    /// *Not executed* if the session is with a later incarnation, and *not sent* if it is with an earlier
+    /// one.
     pub(crate) fn check_session(&self, link: &Link) -> Result<(), Failure> {
         if link.incarnation() > self.incarnation {
             return Err(stale(&EndReason::Replaced));
@@ -124,14 +125,14 @@ impl Target {
         if link.incarnation() < self.incarnation {
             return Err(Failure::not_sent(
                 Reason::Unreachable,
-                "the session is with an earlier life of the node",
+                "the session is with an earlier incarnation of the node",
             ));
         }
         Ok(())
     }
 }
 
-/// The failure of a call by a reference whose endpoint has ended.
+/// The failure for a call by a reference whose endpoint has stopped.
 pub(crate) fn stale(why: &EndReason) -> Failure {
     Failure::not_executed(Reason::Stale, format!("the reference is stale: {why}"))
 }

@@ -1,4 +1,4 @@
-//! What a monitor watches: all instances of a service, or one of them.
+//! The target of a monitor: all instances of a service, or one of them.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use qmesh_discovery::NodeRecord;
 
 use crate::{call::Cancel, contract::CallbackId, report::Monitored};
 
-/// What a monitor watches.
+/// The target of a monitor.
 #[derive(Debug)]
 pub(crate) struct Watched {
     pub(crate) service: Arc<str>,
@@ -16,12 +16,12 @@ pub(crate) struct Watched {
     pub(crate) key: Option<Arc<str>>,
     /// The callback on that node, which is watched instead of a service.
     pub(crate) callback: Option<CallbackId>,
-    /// Set when the end cannot be missed any more.
+    /// Set once the watch is established, so that a stop can no longer be missed.
     pub(crate) watches: Arc<Cancel>,
 }
 
 impl Watched {
-    /// The same for people.
+    /// Returns the human-readable form.
     pub(crate) fn shown(&self) -> Monitored {
         let node = self.instance.as_ref().map(|record| record.name.clone());
         let key = self.key.as_ref().map(ToString::to_string);
@@ -29,7 +29,7 @@ impl Watched {
     }
 }
 
-/// Whether the node of this record runs the service. A node that drains still does.
+/// Whether the node of this record runs the service. A draining node still counts.
 pub(crate) fn offers(record: &NodeRecord, service: &str) -> bool {
     record.services.iter().any(|offered| offered.name == service)
 }

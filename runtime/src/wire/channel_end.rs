@@ -1,5 +1,4 @@
-//! Converts the end of a channel to the failure of the calls on it. Their outcome is always
-//! *unknown*.
+//! Maps a channel's close reason to the failure of its calls. Their outcome is always *unknown*.
 
 use qmesh_transport::{ResetCode, WriteError};
 
@@ -20,8 +19,8 @@ pub(crate) fn from_write_error(error: &WriteError) -> Failure {
     reported.unwrap_or_else(|| connection_lost(error))
 }
 
-/// The failure for a channel that the peer reset with `code`. `None` if the code says no more than
-/// that the channel was lost.
+/// Returns the failure for a channel that the peer reset with `code`, or `None` if the code only means that
+/// the channel was lost.
 pub(crate) fn from_reset(code: ResetCode) -> Option<Failure> {
     match code {
         ResetCode::DRAINED => Some(Failure::unknown(
@@ -39,7 +38,7 @@ pub(crate) fn from_reset(code: ResetCode) -> Option<Failure> {
     }
 }
 
-/// The code for the sender of a stream that this node cuts, for the reason of `why`.
+/// Returns the code with which this node resets a stream because of `why`.
 pub(crate) fn reset_code(why: &Failure) -> ResetCode {
     if why.reason() == Reason::Refused { ResetCode::REFUSED } else { ResetCode::DRAINED }
 }

@@ -1,10 +1,11 @@
 //! Flow control for streams, so that stalled ones cannot fill the window that all channels of a session share.
 //!
-//! The receiver reports what it has consumed on the control channel. The sender may be ahead of that by
+//! The receiver reports its consumed bytes on the control channel. The sender may run ahead of that count by:
 //!
-//! - the stream's *own window*. A stalled receiver moves that much out of the transport, so it costs the
-//!   session nothing, however many streams stall;
-//! - and what it borrows from the *budget*, which is half of the session's window. That fills a long link.
+//! - the stream's *own window*. A stalled receiver moves this much out of the transport, so it uses none of
+//!   the session's window, regardless of how many streams stall;
+//! - plus what it borrows from the shared *budget*, which is half of the session's window. Borrowing lets a
+//!   stream saturate a high-latency link.
 
 mod ledger;
 
@@ -23,7 +24,7 @@ pub(super) const OWN_WINDOW_BYTES: u64 = 256 * 1024;
 /// The flow control of all streams of one session.
 #[derive(Debug)]
 pub(crate) struct SessionCredit {
-    /// Where reports leave.
+    /// The control channel's outbox, which carries the reports.
     pub(super) control: Arc<Outbox>,
     ledger: Mutex<Ledger>,
 }

@@ -1,4 +1,4 @@
-//! Converts a guest, the command line for which a node calls, to and from the wire.
+//! Encodes and decodes the identity of the control client on whose behalf a node calls.
 
 use qmesh_transport::NodeId;
 

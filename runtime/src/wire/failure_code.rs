@@ -1,4 +1,4 @@
-//! The numbers of outcomes and reasons on the wire. A number never changes its meaning.
+//! Wire codes for outcomes and reasons. A code never changes its meaning.
 
 use crate::{
     call::{Failure, Outcome, Reason},
@@ -44,7 +44,8 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
     }
 }
 
-/// The longest detail of a failure in bytes. A longer one is cut: it may quote a whole payload.
+/// Maximum length in bytes of a failure's detail, which may quote a whole payload. Longer details are
+/// truncated.
 const DETAIL_MAX: usize = 1024;
 
 fn cut(detail: &str) -> String {
@@ -60,7 +61,7 @@ pub(crate) fn from_wire(wire: WireFailure) -> Failure {
     let outcome = OUTCOMES.iter().find(|(code, _)| *code == wire.outcome);
     let reason = REASONS.iter().find(|(code, _)| *code == wire.reason);
     let code = Code::from_number(wire.code);
-    // People read the detail in a line of text. The message of a status is the sender's own, and stays.
+    // The detail is displayed on one line. A status message comes from the sender, and is left unchanged.
     let detail = if code.is_some() { wire.detail } else { wire.detail.replace(char::is_control, " ") };
     Failure::new(
         outcome.map_or(Outcome::Unknown, |(_, outcome)| *outcome).max(Outcome::NotExecuted),

@@ -1,4 +1,4 @@
-//! The channels that a peer opens: the first frame says what a channel is for.
+//! Accepts the channels that a peer opens. A channel's first frame states its purpose.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(node: &Arc<NodeInner>, peer: &Arc<Peer>, link: &Arc<Link
     }
 }
 
-/// Reads the first frame of a channel, and starts what it asks for.
+/// Reads the first frame of a channel, and starts the matching handler.
 async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: Channel) {
     let Channel { id, reader, writer } = channel;
     let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
@@ -100,7 +100,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             return report_broken(node, peer, node.accept_relayed(peer, link, frames, writer).await);
         }
         Ok(Ok(Some(RawFrame { kind, .. }))) => FrameError::Unexpected(kind).to_string(),
-        // The peer has closed the channel, or given it up, before its first frame.
+        // The peer closed or reset the channel before its first frame.
         Ok(Ok(None) | Err(FrameError::Read(_))) => return,
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no first frame in time".to_owned(),
@@ -118,8 +118,7 @@ fn report_broken(node: &NodeInner, peer: &Peer, result: Result<(), String>) {
     }
 }
 
-/// Answers the request for a call channel. Returns the work of serving the channel, unless the
-/// request was refused.
+/// Negotiates a call channel. Returns the future that serves the channel, unless the request was refused.
 pub(crate) async fn agree(
     node: &Arc<NodeInner>,
     link: &Arc<Link>,
@@ -136,8 +135,8 @@ pub(crate) async fn agree(
         Ok((endpoint, guest, agreed))
     });
     let takes_news = request.takes_news;
-    // Dropped before the answer is written, since the peer may be slow to read it: a decoded
-    // request may take 25 times its size on the wire.
+    // Drop the request before writing the response, which the peer may be slow to read. A decoded request can
+    // be 25 times its wire size.
     drop(request);
     let (endpoint, guest, Negotiated { codec, rights, orders, opened }) = match negotiated {
         Ok(negotiated) => negotiated,
@@ -167,7 +166,7 @@ pub(crate) async fn agree(
     }))
 }
 
-/// Refuses a call channel, and says why.
+/// Refuses a call channel, and sends the reason.
 pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure: &Failure) {
     // Fails if the peer has closed the channel, or does not read.
     let refused = writer.write_all(framed::encode_refusal(failure));
@@ -176,19 +175,19 @@ pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure
     }
 }
 
-/// The command line for which the peer calls, if it does.
+/// Returns the control client on whose behalf the peer calls, if any.
 fn named_guest(request: &Open) -> Result<Option<Caller>, Failure> {
     let invalid = || Failure::not_executed(Reason::Protocol, "the request names an invalid guest");
     let named = request.guest.clone();
     named.map(|named| delegated_caller::from_wire(named).ok_or_else(invalid)).transpose()
 }
 
-/// The failure of calls and channels that begin while the node drains.
+/// The failure for calls and channels that start while the node is draining.
 pub(crate) fn drains(node: &NodeInner) -> Failure {
     Failure::not_executed(Reason::Unavailable, format!("{} drains", node.name()))
 }
 
-/// What the request means on this node, if the caller calls by a reference.
+/// Returns the request's target on this node, if the call is by reference.
 fn named_target(node: &NodeInner, request: &Open) -> Result<Option<Target>, Failure> {
     let callback = match (request.incarnation, <[u8; 16]>::try_from(&*request.callback)) {
         (_, Err(_)) if request.callback.is_empty() => None,
@@ -198,7 +197,7 @@ fn named_target(node: &NodeInner, request: &Open) -> Result<Option<Target>, Fail
     Ok(request.incarnation.map(|incarnation| Target { node: node.id(), incarnation, callback }))
 }
 
-/// The endpoint that the request asks for, if it takes calls.
+/// Returns the requested endpoint, if it accepts calls.
 fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<dyn crate::service::Endpoint>, Failure> {
     let (service, target) = (&*request.service, named_target(node, request)?);
     if node.is_draining() {

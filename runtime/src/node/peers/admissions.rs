@@ -1,4 +1,4 @@
-//! New hosts that ask for a certificate. They get one answer, and no session.
+//! Handles join requests. A joining host asks for a certificate, and gets one response but no session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,24 +18,24 @@ const NEWCOMERS_BURST: u32 = 64;
 /// Refill interval for [`NEWCOMERS_BURST`].
 const NEWCOMERS_EVERY: Duration = Duration::from_millis(100);
 
-/// What strangers who say that they were invited may cost this node.
+/// Concurrency and rate limits for unauthenticated join requests.
 #[derive(Debug)]
 pub(crate) struct Admissions {
     under_way: Semaphore,
     pace: RateLimit,
 }
 
-/// Why a host gets no certificate.
+/// The reason for denying a certificate.
 #[derive(Debug)]
 pub(crate) struct NoCertificate {
-    /// A sentence for people at that host.
+    /// A human-readable explanation for the joining host.
     pub(crate) why: String,
-    /// Whether asking again may help.
+    /// Whether a retry may succeed.
     pub(crate) may_change: bool,
 }
 
 impl NodeInner {
-    /// Answers a new host: with its certificate, or with the reason why it gets none.
+    /// Responds to a joining host with its certificate, or with the reason for denying one.
     pub(crate) async fn admit(self: &Arc<Self>, newcomer: Newcomer) {
         let admissions = &self.admissions;
         let place = admissions.under_way.try_acquire().ok();

@@ -1,4 +1,4 @@
-//! Notices that a node has lost the rest of its mesh.
+//! Detects that a node is isolated from the rest of its mesh.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use crate::{events::MeshEvent, node::NodeInner};
 /// Maximum missing peers that an isolated node lists. The rest are omitted.
 const NAMED_MAX: usize = 8;
 
-/// A node has no peer outside of its data directory, although its host has joined a mesh, or it knew such
-/// peers and they have not left.
+/// The state of an isolated node. It has no peer outside its data directory, although its host has joined a
+/// mesh or it has known such peers that did not leave.
 #[derive(Clone, Debug)]
 pub(crate) struct Alone {
-    /// For how long.
+    /// How long the node has been isolated.
     pub(crate) time: Duration,
-    /// The names of peers that fell silent.
+    /// The names of unresponsive peers.
     pub(crate) missing: Vec<String>,
 }
 
 impl NodeInner {
-    /// Whether the node has been alone for longer than it takes to find the others.
+    /// Returns the isolation state, if it has lasted longer than discovery normally takes.
     pub(crate) fn alone(&self) -> Option<Alone> {
         let since = (*self.alone_since.lock())?;
         let time = Some(since.elapsed()).filter(|time| *time >= self.config().seed_interval)?;
         Some(Alone { time, missing: self.missing_peers()? })
     }
 
-    /// The peers that fell silent, if the node is alone at this moment.
+    /// Returns the unresponsive peers, if the node is currently isolated.
     fn missing_peers(&self) -> Option<Vec<String>> {
         let known = self.parts.peer_store.known();
         let mut missing = (!known.has_present()).then(|| known.silent_names())?;
@@ -36,7 +36,7 @@ impl NodeInner {
     }
 }
 
-/// Reports when the node is alone, and when that ends, until the node drains.
+/// Reports when the node becomes isolated and when it recovers, until the node drains.
 pub(super) async fn report(node: &NodeInner) {
     let mut changes = node.follow_changes();
     loop {

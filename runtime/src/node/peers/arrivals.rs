@@ -1,4 +1,5 @@
-//! Tells gossip from which peers bytes arrive: such a peer is alive, however late its gossip is.
+//! Reports incoming traffic to the failure detector. A peer that sends any bytes is alive, even if its gossip
+//! is late.
 
 use std::{collections::BTreeMap, convert::Infallible};
 
@@ -6,16 +7,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::NodeInner;
 
-/// How often the sessions are sampled within the shortest silence that counts as death.
+/// Samples per minimum failure detection timeout.
 const SAMPLES_PER_SILENCE: u32 = 4;
 
-/// Samples the counters of all sessions, so that receiving costs nothing more.
+/// Samples the byte counters of all sessions, which avoids any overhead on the receive path.
 pub(crate) async fn report(node: &NodeInner) -> Infallible {
     let gossip = &node.config().gossip;
     let period = gossip.silence_min.max(gossip.interval) / SAMPLES_PER_SILENCE;
     let mut counts = BTreeMap::new();
     loop {
-        // Bytes count from the earlier sample, so they never delay the news of a death.
+        // Bytes are attributed to the earlier sample, so they never delay failure detection.
         let sampled_at = Instant::now();
         sleep(period).await;
         let before = std::mem::take(&mut counts);

@@ -1,4 +1,4 @@
-//! Overlapping attempts to reach one node at several addresses, so that a blocked path costs little.
+//! Staggered dials to several addresses of one node, so that a blocked path adds little delay.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -9,10 +9,10 @@ use futures_util::{
 use qmesh_transport::Address;
 use tokio::time::sleep;
 
-/// How long an address is dialled alone. After that time the next address is dialled as well.
+/// Delay before the next address is dialled in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// What came of dialling several addresses of one node.
+/// The result of dialling several addresses of one node.
 #[derive(Debug)]
 pub(crate) struct Dialled<T, E> {
     /// The first session, if there is one.
@@ -21,11 +21,11 @@ pub(crate) struct Dialled<T, E> {
     pub(crate) missed: Vec<MissedAddress<E>>,
 }
 
-/// An address that gave no session.
+/// An address that did not yield a session.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MissedAddress<E> {
     pub(crate) address: Address,
-    /// None if the address had not answered yet when another one gave the session.
+    /// `None` if the dial was still pending when another address yielded the session.
     pub(crate) error: Option<E>,
 }
 
@@ -35,12 +35,12 @@ pub(crate) trait Answer {
     fn is_refusal(&self) -> bool;
 }
 
-/// Dials the addresses of one node in their order, until one gives a session. The next attempt begins
-/// when one has failed, or after [`HEAD_START`] without an answer.
+/// Dials a node's addresses in order until one yields a session. The next attempt starts when one fails, or
+/// after [`HEAD_START`] without a response.
 ///
-/// A refusal is an answer. So no further address of the same host is dialled after it.
+/// A refusal is final for its host, so no further address of that host is dialled.
 ///
-/// `greet` makes what the caller needs of a new session, such as by an exchange of hellos.
+/// `greet` turns a new session into the caller's result, for example by exchanging hellos.
 pub(crate) async fn dial_first<'a, S, T, E: Answer>(
     addresses: Vec<Address>,
     dial: impl Fn(Address) -> BoxFuture<'a, Result<S, E>>,
@@ -62,7 +62,7 @@ pub(crate) async fn dial_first<'a, S, T, E: Answer>(
             else => return Dialled { session: None, missed },
         };
         under_way.retain(|other| *other != address);
-        // The other attempts rest meanwhile: the peer is to see one hello alone.
+        // The other attempts are suspended during the greeting, so that the peer sees only one hello.
         let greeted = match dialled {
             Ok(session) => greet(address.clone(), session).await,
             Err(error) => Err(error),
@@ -82,17 +82,16 @@ pub(crate) async fn dial_first<'a, S, T, E: Answer>(
     }
 }
 
-/// Whether the node that refuses at `refusing` is also the one at `other`, as far as the addresses
-/// tell.
+/// Whether `refusing` and `other` appear to belong to the same node.
 fn is_same_host(refusing: &Address, other: &Address) -> bool {
-    // A Unix socket may refuse another user, whom other paths do not mind.
+    // A Unix socket may refuse another user, whom other paths would accept.
     let Some((host, _)) = refusing.host_and_port() else { return false };
     other.host_and_port().is_some_and(|(other, _)| other == host)
 }
 
 impl<T, E: Answer> Dialled<T, E> {
-    /// The session, or the error that says most: a refusal, or else that of the first address. None if
-    /// there was no address.
+    /// Returns the session, or the most informative error: a refusal, or else the first address's error. The
+    /// error is `None` if there was no address.
     pub(crate) fn into_result(self) -> Result<T, Option<E>> {
         let Some(session) = self.session else {
             let mut errors: Vec<_> = self.missed.into_iter().filter_map(|missed| missed.error).collect();
@@ -103,8 +102,7 @@ impl<T, E: Answer> Dialled<T, E> {
     }
 }
 
-/// The addresses behind one that a person has typed: where UDP is blocked, the same port is tried by
-/// TCP.
+/// Expands a user-supplied address with a TCP fallback on the same port, in case UDP is blocked.
 pub(crate) fn typed(address: &Address) -> Vec<Address> {
     std::iter::once(address.clone()).chain(address.over_tcp()).collect()
 }
@@ -117,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    /// What an address does when it is dialled.
+    /// The simulated behaviour of an address.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     enum Path {
         Opens(u64),

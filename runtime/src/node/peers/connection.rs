@@ -1,5 +1,5 @@
-//! The loop of a connection: it keeps one session with one peer, dials when a session is requested,
-//! and replaces the session when it is lost.
+//! The connection loop. It maintains one session with one peer, dials on request, and replaces a lost
+//! session.
 
 use std::{
     pin::pin,
@@ -31,37 +31,36 @@ use crate::{
 /// Time for a replaced session to finish its calls before it is closed. There is no limit while it has
 /// streams, or after a path upgrade.
 const RETIREMENT: Duration = Duration::from_secs(5);
-/// How long a replaced session goes on at least: the peer may still open channels on it, until the
-/// peer has replaced it too.
+/// Minimum time that a replaced session stays open. The peer may still open channels on it until it has
+/// switched too.
 const RETIREMENT_MIN: Duration = Duration::from_millis(500);
-/// After a session that was shorter than this, the next dial waits: the same cause may end the next
+/// If a session lasted less than this, the next dial is delayed, because the same cause may end the next
 /// session too.
 const SHORT_LIVED: Duration = Duration::from_secs(1);
-/// When both nodes dial at once, the session of the lower id stays. This is how long that node
-/// waits for its own dial once the other node's session has come in.
+/// When both nodes dial simultaneously, the session dialled by the lower id wins. That node waits this long
+/// for its own dial after the other node's session arrives.
 const OWN_DIAL_GRACE: Duration = Duration::from_millis(300);
-/// A peer that is in no directory, and that nobody has heard of, is removed after this time.
+/// A peer that is not in the directory and has not been heard from is removed after this time.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
-/// How long a connection waits for a next session that is wanted after all, before its actor is
-/// stopped.
+/// Time that an unneeded connection waits for a session request before its actor is stopped.
 const REST_MIN: Duration = Duration::from_secs(5);
 
-/// The reason with which one of two sessions of the same nodes is closed.
+/// The close reason for the loser of two sessions between the same nodes.
 const ANOTHER_STAYS: &str = "the two nodes had two sessions, and keep the other one";
-/// The reason with which a session is closed that was put to rest.
+/// The close reason for an idle session.
 const NOT_NEEDED: &str = "neither node needs it; the next call dials again";
 
-/// How a session ends that takes no new calls.
+/// The parameters for closing a session that accepts no new calls.
 #[derive(Clone, Copy)]
 struct Retired {
-    /// How long calls without streams may go on. Without a limit, their own deadlines end them.
+    /// Time limit for calls without streams. If `None`, only their own deadlines apply.
     calls_max: Option<Duration>,
-    /// What the peer is told at the end.
+    /// The close reason sent to the peer.
     why: &'static str,
 }
 
-/// How a session has ended.
+/// The reason a session ended.
 enum ConnectionEnd {
     Lost(String),
     /// The peer is alive, and has closed this session in favour of another one.
@@ -71,7 +70,7 @@ enum ConnectionEnd {
     AtRest,
 }
 
-/// Ends the session with the loop, even if the loop is stopped or panics.
+/// Closes the session when the loop exits, even if it is stopped or panics.
 struct LoopGuard<'a> {
     node: &'a NodeInner,
     peer: &'a Peer,
@@ -114,8 +113,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
     }
 }
 
-/// Marks the peer as suspect after its session was lost. Not during the shutdown of this node,
-/// which closes the sessions itself.
+/// Marks the peer as suspect after its session was lost, except during this node's shutdown, which closes
+/// sessions deliberately.
 fn suspect(node: &NodeInner, peer: NodeId) {
     if node.has_ended() {
         return;
@@ -154,14 +153,13 @@ async fn wait_for_session(
         if node.snapshot().node(peer.id()).is_some() {
             last_in_directory = Instant::now();
             if !peer.is_usable() && !node.is_draining() {
-                // The session was lost, but the mesh believes the peer alive: dial until it
-                // answers.
+                // The session was lost, but gossip reports the peer alive, so keep dialling.
                 peer.request_session(node);
             } else if !peer.is_kept() && !peer.is_requested() && waits_since.elapsed() >= REST_MIN {
                 node.send_peer_event(PeerEvent::AtRest(peer.id()));
             }
         } else if peer.has_left.load(Relaxed) || last_in_directory.elapsed() >= FORGET_AFTER {
-            // Removed even if gossip still requests sessions, in case the peer comes back.
+            // Remove it even if gossip still requests sessions in case the peer comes back.
             node.send_peer_event(PeerEvent::Unused(peer.id()));
         }
         tokio::select! {
@@ -198,12 +196,12 @@ fn report_dial_failure(node: &NodeInner, peer: &Peer, problem: &DialProblem) {
     node.notify_change();
 }
 
-/// Dials the peer, unless a session from the peer comes in meanwhile.
+/// Dials the peer, or adopts an incoming session from it that arrives first.
 ///
-/// When both nodes dial at once, each would give up its own dial for the other's session, and both
-/// sessions would end. So the node with the lower id, whose session stays, waits for its own dial
-/// for a while. So does a node whose incoming session turns out to be its own dial to the address
-/// of a seed: the peer may have adopted the dial that is under way, as the later one.
+/// If both nodes dialled simultaneously and each abandoned its dial for the other's session, both sessions
+/// would close. So the node with the lower id, whose session wins, waits briefly for its own dial. A node
+/// also waits if the adopted session turns out to be its own dial to a seed address, because the peer may
+/// have preferred the later dial that is still in flight.
 async fn dial_or_adopt(
     node: &Arc<NodeInner>,
     peer: &Peer,
@@ -292,7 +290,7 @@ async fn hold_session(
         }
         ConnectionEnd::Replaced(newer) => {
             tell(MeshEvent::SessionReplaced { peer: name.clone(), why: ANOTHER_STAYS.to_owned() });
-            // A session that only makes way for a cheaper path still works, and finishes all its calls.
+            // A session replaced only by a path upgrade still works, so it may finish all its calls.
             let calls_max = (newer.link.rank().path >= link.rank().path).then_some(RETIREMENT);
             let retired = Retired { calls_max, why: ANOTHER_STAYS };
             retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
@@ -322,8 +320,7 @@ async fn wait_for_replacement(
     }
 }
 
-/// Keeps a session that takes no new calls open in the background until the calls on it have ended, in
-/// both directions.
+/// Keeps a replaced session open in the background until its calls in both directions have finished.
 fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSession, retired: Retired) {
     node.counters().retired_session();
     if peer.retire_session(&replaced.link) {
@@ -346,14 +343,14 @@ fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSess
     });
 }
 
-/// Waits until no calls are under way on a retired session, in either direction. Calls without
-/// streams are waited for until `calls_max` has passed, if there is such a limit.
+/// Waits until a retired session has no calls in flight in either direction. If `calls_max` is set, it limits
+/// the wait for calls without streams.
 async fn wait_until_unused(peer: &Peer, link: &Link, calls_max: Option<Duration>) {
     let calls_end = deadline_after(Instant::now(), calls_max.unwrap_or(Duration::MAX));
     sleep(RETIREMENT_MIN).await;
     loop {
         let mut channel_ended = pin!(peer.channel_ended());
-        // Listen first and look second, or an end between the two would be missed.
+        // Register before checking, so that a channel that closes in between is not missed.
         channel_ended.as_mut().enable();
         let waits_for_calls = link.is_busy() && Instant::now() < calls_end;
         if !waits_for_calls && !link.has_streams() {

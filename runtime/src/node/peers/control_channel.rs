@@ -1,5 +1,4 @@
-//! The control channel of a session: pings, the announcement that a node drains, and the questions
-//! of command lines.
+//! A session's control channel, which carries pings, drain announcements, and queries from control clients.
 
 use std::{fmt, sync::Arc};
 
@@ -23,10 +22,10 @@ use crate::{
     },
 };
 
-/// Answers questions about the mesh, and makes calls for command lines. The builder gives a node
-/// its handler, since the answers need clients, and clients need nodes.
+/// Serves queries about the mesh, and makes calls for control clients. The builder injects the handler to
+/// break a dependency cycle: the handler needs clients, and clients need nodes.
 pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
-    /// Answers a command line.
+    /// Serves a control client.
     fn answer<'a>(
         &'a self,
         node: &'a Arc<NodeInner>,
@@ -34,8 +33,8 @@ pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
         request: Request,
     ) -> BoxFuture<'a, Response>;
 
-    /// Answers another node that asks about this one. Returns the work that is left, or none if the
-    /// peer asks too many questions at a time.
+    /// Serves another node's query about this node. Returns the remaining work, or `None` if the peer has too
+    /// many concurrent queries.
     fn answer_peer<'a>(
         &'a self,
         node: &'a Arc<NodeInner>,
@@ -44,41 +43,40 @@ pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
         writer: ChannelWriter,
     ) -> BoxFuture<'a, Option<Work>>;
 
-    /// Finds the certificate for a host that has no valid one.
+    /// Obtains a certificate for a host that has no valid one.
     fn admit<'a>(
         &'a self,
         node: &'a Arc<NodeInner>,
         request: &'a CertificateRequest,
     ) -> BoxFuture<'a, Result<String, NoCertificate>>;
 
-    /// Asks the mesh for a new certificate of this node. `None` if no node can issue one.
+    /// Requests a new certificate for this node from the mesh. `None` if no node can issue one.
     fn renew<'a>(&'a self, node: &'a Arc<NodeInner>) -> BoxFuture<'a, Option<Result<String, String>>>;
 
-    /// Asks the mesh's authority to extend the one on this host, whose certificate this is as PEM. `None`
-    /// if no node has the mesh's authority.
+    /// Asks the mesh's CA to extend this host's delegated CA, given that CA's certificate as PEM. `None` if
+    /// no node holds the mesh's CA.
     fn extend<'a>(
         &'a self,
         node: &'a Arc<NodeInner>,
         certificate: String,
     ) -> BoxFuture<'a, Option<Result<String, String>>>;
 
-    /// Waits for the end of a service or an instance.
+    /// Waits for a service or an instance to stop.
     fn monitor(&self, node: Arc<NodeInner>, watched: Watched) -> BoxFuture<'static, Ended>;
 
-    /// Asks a peer for its lists of revoked certificates.
+    /// Fetches a peer's revocation lists.
     fn fetch_lists<'a>(&'a self, link: &'a Link) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
 
-    /// Relays the calls with streams of a command line, until its session ends.
+    /// Relays a control client's calls with streams until its session closes.
     fn relay<'a>(&'a self, node: &'a Arc<NodeInner>, link: &'a Arc<Link>) -> BoxFuture<'a, ()>;
 }
 
-/// The largest question or answer in bytes: the arguments or the answer of a call, and the JSON
-/// around them.
+/// Maximum size of a query or response in bytes: a call's arguments or reply, plus the JSON envelope.
 pub(crate) const fn question_bytes_max(limits: &Limits) -> usize {
     limits.message_bytes_max + 64 * 1024
 }
 
-/// Runs the control channel until it ends. Returns why it ended. `peer` is none for a command line,
+/// Runs the control channel until it closes, and returns the reason. `peer` is `None` for a control client,
 /// which is not a member.
 pub(crate) async fn run(
     node: &Arc<NodeInner>,
@@ -88,7 +86,7 @@ pub(crate) async fn run(
     writer: &mut ChannelWriter,
 ) -> String {
     if peer.is_none() {
-        // A question may carry the arguments of a call.
+        // A query may carry the arguments of a call.
         frames.set_limit(question_bytes_max(&node.config().limits));
     } else {
         writer.set_priority(priority::CONTROL);
@@ -154,7 +152,7 @@ async fn read(
             Some(Kind::Rendezvous(message)) => {
                 peer.inspect(|peer| node.hear_rendezvous(peer.id(), message));
             }
-            // Members send questions on their own channels. Other kinds are for newer nodes.
+            // Members send queries on dedicated channels. Unknown kinds come from newer versions.
             Some(Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_)) | None => {}
         }
         link.control.wait_for_room().await;

@@ -1,4 +1,4 @@
-//! Dials nodes from the sockets of this one.
+//! Dials other nodes from this node's sockets.
 
 use std::{
     net::{Ipv6Addr, SocketAddr},
@@ -21,18 +21,18 @@ use crate::{
     wire::path_kind::PathKind,
 };
 
-/// Why an address gave no session.
+/// The reason a dial did not yield a session.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialProblem {
     #[error("it is this node's own address")]
     Itself,
-    /// The node that answers has closed the session in favour of another one.
+    /// The remote node closed the session in favour of another.
     #[error("the two nodes have another session")]
     HasSession,
     /// Nothing answered.
     #[error("{0}")]
     Silent(String),
-    /// The system there has refused the connection at once.
+    /// The remote host refused the connection.
     #[error("{0}")]
     NobodyListens(String),
     /// A node answered, and one side refused the other.
@@ -48,7 +48,7 @@ impl DialProblem {
         Self::Other("it announces no address".to_owned())
     }
 
-    /// Adds why a relay has not helped either.
+    /// Appends the reason why dialling through a relay also failed.
     pub(crate) fn and_relay(mut self, of_relay: Option<Self>) -> Self {
         if let (Self::Silent(why) | Self::NobodyListens(why) | Self::Other(why), Some(more)) =
             (&mut self, of_relay)
@@ -72,8 +72,8 @@ impl NodeInner {
             .await
     }
 
-    /// As [`dial`](Self::dial), but replaces no session on an equal or cheaper path, which may have begun
-    /// meanwhile.
+    /// Like [`dial`](Self::dial), but does not replace a session on an equal or cheaper path that was
+    /// established in the meantime.
     pub(super) async fn dial_unless_connected(
         &self,
         addresses: Vec<Address>,
@@ -97,7 +97,7 @@ impl NodeInner {
         attempts::dial_first(addresses, dial, |_, _| async { Ok(()) }.boxed()).await.session.is_some()
     }
 
-    /// Starts a command that has a node, and exchanges hellos with that node.
+    /// Spawns a command that runs a node, and exchanges hellos with that node.
     #[cfg(all(unix, feature = "stdio"))]
     pub(crate) async fn dial_child(
         &self,
@@ -145,8 +145,8 @@ impl NodeInner {
         })
     }
 
-    /// Whether one of the node's sockets can send to this address. Names of hosts count as
-    /// reachable, since they may have any address.
+    /// Whether any of the node's sockets can send to this address. Host names count as reachable, because
+    /// they may resolve to any address.
     pub(crate) fn can_reach(&self, address: &Address) -> bool {
         let (PathKind::Quic, Some(there)) = (PathKind::of(address), address.socket()) else { return true };
         let bound = self.sockets().listeners.into_iter().map(|listener| listener.local_address());

@@ -1,6 +1,6 @@
-//! Ends of other nodes. In a large mesh, few nodes have a session with a node that ends. They tell their
-//! peers, and each node checks for itself: the system proves the end of a process on the same host at
-//! once, and gossip shortly after the last sign of life.
+//! Spreads reports of lost nodes. In a large mesh, few nodes have a session with a node that dies. They
+//! notify their peers, and each node verifies the report itself. The operating system confirms a process exit
+//! on the same host immediately; otherwise gossip confirms it shortly after the last heartbeat.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,16 +18,16 @@ use crate::{
     },
 };
 
-/// How many ends may be checked at a time. Gossip finds those that are left out.
+/// Maximum reports verified concurrently. Gossip detects the remaining deaths.
 const CHECKS_MAX: usize = 64;
 
-/// Within this time, a second report of the same end is the first one on another way.
+/// Within this window, a second report about the same node is treated as a duplicate.
 const ECHO: Duration = Duration::from_secs(1);
-/// What others report without proof is passed on once in this time. Otherwise a report could go round and
-/// round in a slow mesh.
+/// Minimum interval between forwards of the same unconfirmed report. Without it, a report could circulate
+/// forever in a slow mesh.
 const RUMOUR: Duration = Duration::from_secs(30);
 
-/// The ends that this node was told of.
+/// The reports of lost nodes that this node has received.
 #[derive(Debug)]
 pub(crate) struct EndReports {
     checks: Arc<Semaphore>,
@@ -35,7 +35,7 @@ pub(crate) struct EndReports {
     passed_on: Recent,
 }
 
-/// Runs of known nodes, by id and incarnation, each remembered for a while.
+/// A set of node incarnations whose entries expire.
 #[derive(Debug)]
 struct Recent {
     lasts: Duration,
@@ -43,8 +43,8 @@ struct Recent {
 }
 
 impl NodeInner {
-    /// Reports that the session with a peer was lost. If the peer's process has certainly ended, the
-    /// peer is dead at once.
+    /// Reports that the session with a peer was lost. If the peer's process has provably exited, the peer is
+    /// declared dead immediately.
     pub(crate) fn report_end(self: &Arc<Self>, peer: NodeId) {
         if self.has_ended() {
             return;
@@ -55,14 +55,14 @@ impl NodeInner {
         }
     }
 
-    /// Takes the news that another node has lost its session with a node.
+    /// Handles a peer's report that it lost its session with another node.
     pub(crate) fn hear_end(self: &Arc<Self>, from: NodeId, ended: &messages::Ended) {
         let Some(id) = <[u8; 16]>::try_from(&*ended.node).ok().map(NodeId::from_bytes) else { return };
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(id).filter(|record| record.incarnation == ended.incarnation) else {
             return;
         };
-        // A session of our own says more.
+        // A live session with the node outweighs the report.
         let is_connected = self.known_peer(id).is_some_and(|peer| peer.is_connected());
         if id != self.id() && !is_connected && self.ends.heard.note(record) {
             self.gopher_map().suspect(id);
@@ -88,7 +88,7 @@ impl NodeInner {
     }
 
     fn bury(&self, record: &NodeRecord) {
-        // The node may have started again meanwhile.
+        // The node may have restarted in the meantime.
         if self.snapshot().node(record.id).is_some_and(|now| now.incarnation == record.incarnation) {
             self.gopher_map().bury(record.id);
         }
@@ -115,7 +115,7 @@ impl Default for EndReports {
 }
 
 impl Recent {
-    /// Notes a run of a node. Returns whether it was not noted already.
+    /// Records a node's incarnation. Returns whether it is new.
     fn note(&self, record: &NodeRecord) -> bool {
         let (now, run) = (Instant::now(), (record.id, record.incarnation));
         let mut runs = self.runs.lock();

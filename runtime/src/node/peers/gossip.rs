@@ -1,5 +1,5 @@
-//! Gossip on the sessions of the mesh: one channel in each direction, ahead of calls and streams,
-//! opened by the node that writes on it.
+//! Carries gossip over sessions. Each direction has one channel, opened by its writer and prioritized over
+//! calls and streams.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -35,7 +35,7 @@ impl Carrier for GossipPort {
         let peer = node.peer(to);
         match peer.current() {
             Some(link) => link.gossip.put(message),
-            // Other living nodes hear the message from those with a session.
+            // Other live nodes receive the message from the nodes that have a session with them.
             None if !peer.is_kept() && node.snapshot().node(to).is_some() => {}
             None => peer.request_session(&node),
         }
@@ -85,7 +85,7 @@ pub(crate) async fn write(link: &Link) -> String {
     }
 }
 
-/// The frame of a message.
+/// Encodes a message as a frame.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(frame::HEADER_BYTES + message.len());
     frame::put(&mut framed, kind::GOSSIP, |buffer| buffer.put_slice(message));

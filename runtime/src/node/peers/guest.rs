@@ -1,4 +1,4 @@
-//! The session of a command line, which is a guest of the node and not a member of the mesh.
+//! Serves the session of a control client, which is not a member of the mesh.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl NodeInner {
-    /// Answers a command line for as long as its session lives.
+    /// Serves a control client until its session closes.
     pub(crate) async fn serve_command_line(self: &Arc<Self>, greeted: GreetedSession) {
         let number = self.guests.fetch_add(1, Relaxed) + 1;
         let node = Arc::downgrade(self);

@@ -1,5 +1,6 @@
-//! The handshakes of incoming peers go before new dials. A busy node finishes what others wait for before
-//! it begins more, so that an overloaded mesh does not spend its time on handshakes that come too late.
+//! Prioritizes incoming handshakes over new dials. A busy node finishes the handshakes that peers are waiting
+//! for before it starts more, so that an overloaded mesh does not waste time on handshakes that complete too
+//! late.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -8,18 +9,19 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-/// From this many incoming handshakes on, dials wait.
+/// Dials wait while at least this many incoming handshakes are in flight.
 const BUSY: usize = 4;
-/// How long a dial waits at most. Strangers can begin handshakes, and must not stop this node's dials.
+/// Maximum delay of a dial. Unauthenticated peers can start handshakes, and must not be able to block this
+/// node's dials.
 const GIVE_WAY_MAX: Duration = Duration::from_millis(500);
-/// How often a dial that waits looks again.
+/// Polling interval of a delayed dial.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Counts the handshakes of incoming peers that are under way.
+/// Counts the incoming handshakes in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Handshakes(AtomicUsize);
 
-/// A handshake that counts until this is dropped.
+/// A guard that counts one handshake until it is dropped.
 pub(super) struct Counted<'a>(&'a Handshakes);
 
 impl Handshakes {
@@ -28,7 +30,7 @@ impl Handshakes {
         Counted(self)
     }
 
-    /// Waits while many handshakes are under way.
+    /// Waits while many handshakes are in flight.
     pub(super) async fn give_way(&self) {
         let began = Instant::now();
         while self.0.load(Relaxed) >= BUSY && began.elapsed() < GIVE_WAY_MAX {

@@ -1,8 +1,7 @@
-//! How two nodes introduce themselves: each sends a hello as the first frame on the first channel
-//! of a session.
+//! The hello exchange: each node sends a hello as the first frame on a session's first channel.
 //!
-//! The handshake has proven the identity of the peer. The hello adds the protocol and the features
-//! that the peer speaks, and its incarnation.
+//! The handshake has already authenticated the peer. The hello adds the peer's protocol version, features and
+//! incarnation.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,25 +22,26 @@ use crate::{
     },
 };
 
-/// The largest first frame on a channel, in bytes: a gossip message fits. A larger frame closes the channel.
+/// Maximum size in bytes of a channel's first frame, enough for a gossip message. A larger frame closes the
+/// channel.
 pub(crate) const FIRST_FRAME_MAX: usize = 128 * 1024;
 
 /// The prefix of the feature that names the node's gossip protocol.
 const GOSSIP: &str = "gossip/";
-/// A node with this feature answers questions about itself.
+/// A node with this feature answers queries about itself.
 const QUESTIONS: &str = "questions";
-/// A node with this feature issues certificates for other nodes that ask. With a slash and an id, the
-/// feature names the key that signs them.
+/// A node with this feature issues certificates on request. When followed by a slash and an id, the feature
+/// names the signing key.
 const ISSUES: &str = "issues";
-/// A node with this feature lets keys go when another instance claims them. The number is that of
-/// the hash by which all instances know the owner of a key (`call/key.rs`). A node with a newer hash
-/// names both, and uses the newer one only for services whose instances all have it.
+/// A node with this feature releases keys when another instance claims them. The number is the version of the
+/// hash that assigns keys to owners (`call/key.rs`). A node with a newer hash announces both, and uses the
+/// newer one only for services whose instances all support it.
 const KEYS: &str = "keys/1";
-/// A node with this feature answers and forwards questions about keys.
+/// A node with this feature answers and forwards queries about keys.
 const KEY_QUESTIONS: &str = "keys/asks";
-/// A node with this feature can agree to end a session that neither node needs.
+/// A node with this feature can agree to close an idle session.
 const REST: &str = "rest";
-/// A node with this feature takes relayed sessions, and takes part in hole punching.
+/// A node with this feature accepts relayed sessions, and takes part in hole punching.
 const RELAYED: &str = "relayed";
 
 /// A session whose peer has sent its hello, with the control channel.
@@ -53,24 +53,24 @@ pub(crate) struct GreetedSession {
     pub(crate) writer: ChannelWriter,
 }
 
-/// The hello of this node, or of a command line.
+/// The hello of this node or of a control client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalHello<'a> {
     pub(crate) credentials: &'a Credentials,
-    /// 0 for a command line.
+    /// 0 for a control client.
     pub(crate) incarnation: u64,
-    /// The number of this dial; 0 on the side that was dialled, and for a command line.
+    /// The sequence number of this dial. 0 on the accepting side, and for a control client.
     pub(crate) dial: u64,
     /// The sessions with the peer that this node has lost.
     pub(crate) lost: LostDials,
-    /// None for a command line.
+    /// `None` for a control client.
     pub(crate) gossip: Option<GossipProtocol>,
-    /// The key with which this node can issue certificates of the mesh, if it has an authority.
+    /// The key with which this node signs certificates, if it has a CA.
     pub(crate) issues: Option<NodeId>,
     pub(crate) timeout: Duration,
 }
 
-/// Why two nodes have no session after all. The session is closed.
+/// The reason a hello exchange failed. The session is closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HelloError {
     #[error("the peer did not introduce itself in time")]
@@ -117,9 +117,8 @@ pub(crate) async fn introduce(
 
 /// Introduces this node on a session that the peer has dialled.
 ///
-/// `current` is the incarnation of the peer on the session that this node has already, if it has
-/// one. An older incarnation is refused: two processes with one certificate would replace each
-/// other's sessions for ever.
+/// `current` is the peer's incarnation on the existing session, if any. An older incarnation is refused,
+/// because two processes with the same certificate would otherwise replace each other's sessions forever.
 pub(crate) async fn receive(
     own: LocalHello<'_>,
     session: Arc<dyn Session>,
@@ -171,7 +170,7 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
     }
 }
 
-/// The hello as a message. `refused` says why this node refuses the session, or is empty.
+/// Builds the hello message. `refused` is the reason for refusing the session, or empty.
 pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
     let features = |protocol| {
         [
@@ -201,7 +200,7 @@ pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
 /// Checks that this node can talk to the peer.
 ///
 /// # Errors
-/// Why it cannot.
+/// The reason for the incompatibility.
 fn check(own: LocalHello<'_>, theirs: &Hello) -> Result<(), String> {
     let credentials = own.credentials;
     if theirs.protocol != PROTOCOL {

@@ -1,5 +1,5 @@
-//! Which sessions a node keeps while nobody calls, and how a session that nobody needs is put to
-//! rest: both nodes agree first, so that no call is lost. The next call dials again.
+//! Decides which sessions a node keeps open without calls, and closes other idle sessions. Both nodes agree
+//! before closing, so that no call is lost. The next call dials again.
 
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
@@ -12,19 +12,19 @@ use crate::{
     wire::{control, link::Link, messages::control::Kind, path_kind::PathKind},
 };
 
-/// Up to this many members, each keeps a session with every other. In a larger mesh, a node keeps
-/// those with its neighbours and with relays, and has the others for as long as they are needed.
+/// Maximum size of a fully connected mesh. In a larger mesh, a node keeps sessions with its neighbours and
+/// with relays, and opens others on demand.
 pub(super) const FULL_MESH_MAX: usize = 16;
 /// How long a session may be unused before this node offers to end it. The next call dials again.
 const REST_AFTER: Duration = Duration::from_secs(30);
-/// How often a node looks whether its sessions are used.
+/// Interval between checks for idle sessions.
 const LOOK: Duration = Duration::from_secs(10);
-/// How often a peer is dialled on trial while none of its addresses works.
+/// Interval between test dials to a peer while none of its addresses works.
 const TRIAL: Duration = Duration::from_mins(5);
 
 impl NodeInner {
-    /// Determines anew with which members this node keeps a session, and asks for those that are
-    /// missing. `dials` says whether this node dials a member at once; the other node does otherwise.
+    /// Recomputes the members with which this node keeps a session, and requests the missing sessions.
+    /// `dials` returns whether this node should dial a member immediately; otherwise the member dials.
     pub(super) fn keep_sessions(self: &Arc<Self>, dials: impl Fn(NodeId) -> bool) {
         let snapshot = self.snapshot();
         let members = || snapshot.nodes().map(|record| record.id).filter(|id| *id != self.id());
@@ -47,7 +47,7 @@ impl NodeInner {
     }
 }
 
-/// Resolves when neither node needs the session, and both have said so.
+/// Resolves when both nodes have agreed that the session is not needed.
 pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
     if !link.knows.rest || link.rank().path == PathKind::Pipes {
         return pending().await;
@@ -70,11 +70,11 @@ pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
             used_at = Instant::now();
         }
         if link.rest.take_agreement() {
-            // Whatever has begun since the offer goes on, and the session ends after it.
+            // Anything started since the offer runs to completion before the session closes.
             return;
         }
         if link.rest.take_offer() && !is_needed {
-            // Retired first, so that nothing begins here after the answer.
+            // Retire first, so that nothing starts on this side after the reply.
             link.retire();
             control::send(&link.control, Kind::Rest(true));
             return;
@@ -98,7 +98,7 @@ async fn can_dial(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
     node.answers_at(addresses, peer.id()).await
 }
 
-/// Whether this node needs the session. What the peer needs, the peer says.
+/// Whether this node needs the session. The peer decides for itself.
 fn is_needed(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
     peer.is_kept()
         || link.is_calling()

@@ -1,4 +1,4 @@
-//! The peers that a node has known, and when each missing one is dialled again. Pure: `redial` drives it.
+//! Tracks previously seen peers, and schedules redials of the missing ones. Pure: `redial` drives it.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -16,17 +16,17 @@ const ADDRESSES_MAX: usize = 8;
 /// Maximum missing peers dialled per round, which lasts one seed interval. The rest are dialled in later
 /// rounds.
 const REDIALS_MAX: usize = 8;
-/// The longest backoff for a peer that fell silent, in rounds.
+/// Maximum backoff for an unresponsive peer, in rounds.
 const BACKOFF_MAX: u64 = 4;
-/// The longest backoff for a peer that left, in rounds. Such a peer dials by itself when it returns, unless
-/// this node is behind a NAT.
+/// Maximum backoff for a peer that left, in rounds. Such a peer dials this node when it returns, unless this
+/// node is behind a NAT.
 const LEFT_BACKOFF_MAX: u64 = 64;
 /// How long a peer that left is remembered by a node that has other peers.
 const LEFT_KEPT: Duration = Duration::from_hours(24);
-/// The version of the stored form.
+/// The version of the storage format.
 const FORMAT: u32 = 1;
 
-/// The peers that are in the directory, and those that were.
+/// The peers that are or were in the directory.
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
     own: NodeId,
@@ -38,10 +38,10 @@ pub(crate) struct KnownPeers {
 struct KnownPeer {
     name: String,
     addresses: Vec<String>,
-    /// Where its packets came from, if it does not announce that address.
+    /// The source address of its packets, if it does not announce that address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     observed: Option<String>,
-    /// Since when the peer is not in the directory, in milliseconds since 1970.
+    /// When the peer disappeared from the directory, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missing_since_ms: Option<u64>,
     #[serde(default)]
@@ -49,7 +49,7 @@ struct KnownPeer {
     /// The address at which the last dial was refused.
     #[serde(skip)]
     refused_at: Option<String>,
-    /// The round from which it is dialled again.
+    /// The earliest round for its next dial.
     #[serde(skip)]
     due: u64,
     /// The rounds between its last dial and the next.
@@ -75,7 +75,7 @@ impl KnownPeers {
         Self { own, peers: BTreeMap::new(), round: 0 }
     }
 
-    /// Adds the peers of an earlier run. All of them are missing, and due.
+    /// Adds the peers stored by an earlier incarnation. All start as missing and due for a dial.
     pub(crate) fn restore(&mut self, text: &str, now_ms: u64) -> Result<(), String> {
         let Stored { format, peers } = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if format != FORMAT {
@@ -89,13 +89,13 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// The text for [`restore`](Self::restore).
+    /// Serializes the peers for [`restore`](Self::restore).
     pub(crate) fn stored(&self) -> String {
         let peers = self.peers.iter().map(|(id, peer)| (id.to_string(), peer.clone())).collect();
         serde_json::to_string_pretty(&Stored { format: FORMAT, peers }).expect("texts and numbers are JSON")
     }
 
-    /// Notes that a peer is in the directory.
+    /// Records that a peer is in the directory.
     pub(crate) fn note_present(&mut self, id: NodeId, name: &str, addresses: &[Address]) {
         let peer = self.peers.entry(id).or_default();
         name.clone_into(&mut peer.name);
@@ -109,24 +109,25 @@ impl KnownPeers {
         }
     }
 
-    /// Notes that a peer is no longer in the directory.
+    /// Records that a peer is no longer in the directory.
     pub(crate) fn note_missing(&mut self, id: NodeId, has_left: bool, now_ms: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
             (peer.missing_since_ms, peer.has_left) = (Some(now_ms), has_left);
-            // A peer that leaves still answers for a moment, so it skips a round.
+            // A departing peer still responds for a moment, so skip one round.
             (peer.due, peer.backoff) = (self.round + 1 + u64::from(has_left), 0);
         }
     }
 
-    /// Notes where the packets of a peer come from. Returns whether that is a change.
+    /// Records the source address of a peer's packets. Returns whether it changed.
     pub(crate) fn note_observed(&mut self, id: NodeId, address: &Address) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
         let observed = Some(address.to_string()).filter(|text| !peer.addresses.contains(text));
         std::mem::replace(&mut peer.observed, observed) != peer.observed
     }
 
-    /// Notes that a dial was refused. The peer was revoked, or another mesh has this address, so the address is forgotten,
-    /// and the peer with its last one. But if this node has no peer at all, its own certificate may be the cause.
+    /// Records a refused dial. Either the peer was revoked or another mesh now has the address, so the
+    /// address is removed. A peer without addresses is removed too. Nothing is removed if this node has no
+    /// peers at all, because its own certificate may be the cause.
     pub(crate) fn note_refused(&mut self, id: NodeId, address: &Address) {
         let (has_present, address) = (self.has_present(), address.to_string());
         let Some(peer) = self.peers.get_mut(&id) else { return };
@@ -150,7 +151,7 @@ impl KnownPeers {
         self.peers.remove(&id);
     }
 
-    /// Counts the silent peers of this name as having left. Returns whether there were any.
+    /// Marks the unresponsive peers of this name as having left. Returns whether there were any.
     pub(crate) fn note_retired(&mut self, name: &str) -> bool {
         let mut was_silent = false;
         for peer in
@@ -175,9 +176,9 @@ impl KnownPeers {
         names
     }
 
-    /// Begins a round, and returns the peers to dial in it. Half of them are those that were seen last,
-    /// and the others those that have waited longest. So long dead peers neither delay the end of a
-    /// short partition, nor hide the other side of a long one.
+    /// Starts a round, and returns the peers to dial. Half are the most recently seen, and half have waited
+    /// longest. That way, long-dead peers neither delay recovery from a short partition nor hide the other
+    /// side of a long one.
     pub(crate) fn next_round(&mut self, now_ms: u64) -> Vec<MissingPeer> {
         self.round += 1;
         if self.has_present() {
@@ -207,8 +208,8 @@ impl KnownPeers {
         self.peers.iter().filter(|(_, peer)| peer.missing_since_ms.is_some())
     }
 
-    /// The peer to evict. Silent peers may keep half of the places, since they may be the other side of a
-    /// partition. Of the present ones, each node keeps another sample.
+    /// Picks the peer to evict. Unresponsive peers may keep half of the slots, because they may be on the
+    /// other side of a partition. Each node keeps a different sample of the present peers.
     fn least_useful(&self) -> Option<NodeId> {
         let oldest = self.missing().min_by_key(|(_, peer)| (!peer.has_left, peer.missing_since_ms));
         let oldest = oldest.filter(|(_, peer)| peer.has_left || self.missing().count() > PEERS_MAX / 2);

@@ -1,4 +1,4 @@
-//! The loop of a listener: handshakes and hellos of incoming peers, several at a time.
+//! The accept loop, which runs the handshakes and hellos of incoming peers concurrently.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, listener: Arc<dyn Listener>) -> Re
     }
 }
 
-/// Completes the handshake with an incoming peer, exchanges hellos, and hands the session on.
+/// Completes the handshake with an incoming peer, exchanges hellos, and passes the session on.
 pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let from = incoming.remote_address.clone();
     let counted = node.handshakes.count();
@@ -45,7 +45,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let session = match arrival {
         Ok(Arrival::Session(session)) => session,
         Ok(Arrival::Newcomer(newcomer)) => return node.admit(newcomer).await,
-        // It has reached this node on another path, or has ended.
+        // The peer has connected on another path, or has exited.
         Err(HandshakeError::GaveUp { .. }) => return,
         Err(error) => return report_refused(&node, from, None, &error.to_string()),
     };
@@ -54,7 +54,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let current = current.map(|link| link.incarnation());
     let greeted = hello::receive(node.local_hello(), Arc::clone(&session), current).await;
     if greeted.is_err() && has_changed_its_mind(&*session) {
-        // It has reached this node on another path.
+        // The peer has connected on another path.
         return;
     }
     match greeted {
@@ -86,7 +86,7 @@ struct FailedHello<'a> {
     error: &'a HelloError,
 }
 
-/// Reports an incoming peer that was refused, or that gave up.
+/// Reports an incoming peer that was refused or abandoned the handshake.
 fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>>, why: &str) {
     node.counters().refused_session();
     let (address, why) = (from.to_string(), events::why(why));
@@ -97,7 +97,7 @@ fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>
         times: 1,
         same_key: hello.is_some_and(|hello| matches!(hello.error, HelloError::SameKey(_))),
     };
-    // The same node is often a seed. Then its refusal was reported when this node dialled it.
+    // The same node is often a seed, whose refusal was already reported when this node dialled it.
     let is_reported = node.silent_seeds().has_refused(&address);
     if node.diagnostics().refused_peers.record(&from, refused).is_news(is_reported) {
         let event = || MeshEvent::PeerRefused { address, why };

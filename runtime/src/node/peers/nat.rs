@@ -1,4 +1,4 @@
-//! What a node keeps for NAT traversal: where a peer sees it, when to punch again, and which messages it has
+//! NAT traversal state: this node's observed address, the hole punching backoff, and the messages already
 //! seen. `observed` and `punch` drive it.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use crate::time::rate_limit::RateLimit;
 
-/// The pauses after the first attempts to punch a hole.
+/// Backoffs after the first hole punching attempts.
 const FIRST_PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(12)];
-/// The pause after each later attempt. It is longer than a dial and the 30 s for which Linux tracks an
-/// unanswered packet, so that an entry in a router that has spoilt one attempt is gone by the next.
+/// Backoff after each later attempt. It exceeds a dial plus the 30 s for which Linux tracks an unanswered
+/// packet, so that a router entry that broke one attempt has expired before the next.
 const PAUSE_MAX: Duration = Duration::from_secs(45);
 /// Maximum rendezvous messages tracked for deduplication. A copy that arrives after eviction counts as new.
 const SEEN_MAX: usize = 1024;
@@ -24,7 +24,7 @@ const MESSAGES_EVERY: Duration = Duration::from_millis(2);
 /// NAT traversal towards one peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerNat {
-    /// The address from which the peer gets this node's packets, in the current session.
+    /// This node's source address as the peer sees it in the current session.
     pub(crate) observed: Mutex<Option<Address>>,
     pub(crate) backoff: Mutex<PunchBackoff>,
     /// Locked while the peer is dialled through a hole.
@@ -56,7 +56,7 @@ impl PunchBackoff {
         self.due.is_none_or(|due| due <= now)
     }
 
-    /// Notes an attempt of either node. One that crosses another counts once.
+    /// Records an attempt by either node. Simultaneous attempts count once.
     pub(crate) fn note_attempt(&mut self, now: Instant) {
         self.attempts += usize::from(self.is_due(now));
         self.due = Some(now + *FIRST_PAUSES.get(self.attempts - 1).unwrap_or(&PAUSE_MAX));
@@ -64,7 +64,7 @@ impl PunchBackoff {
 }
 
 impl SeenMessages {
-    /// Whether the message of this number is new, and within the rate limit.
+    /// Whether the message with this id is new, and within the rate limit.
     pub(crate) fn admit(&self, number: u64, now: Instant) -> bool {
         let mut numbers = self.numbers.lock();
         if numbers.contains(&number) || self.rate.pass(now).is_none() {

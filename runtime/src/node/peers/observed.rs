@@ -1,7 +1,8 @@
-//! Nodes tell each other from which address they get the other's packets. Behind a NAT, that is the address
-//! of the router.
+//! Observed addresses: nodes report to each other the source address of the packets that they receive. Behind
+//! a NAT, this is the router's address.
 //!
-//! An observed address is in no record: a dial that `punch` has not prepared would spoil the hole.
+//! Observed addresses are not published in records, because a dial that `punch` has not coordinated would
+//! break hole punching.
 
 use std::net::IpAddr;
 use std::{cmp::Reverse, collections::BTreeMap, convert::Infallible, future::pending, time::Duration};
@@ -16,12 +17,12 @@ use crate::{
     wire::{control, link::Link, messages::control::Kind},
 };
 
-/// How often a node looks whether the packets of a peer come from another address.
+/// Interval between checks for a change in a peer's source address.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum observed addresses used per node. Addresses that the most peers report are preferred.
 pub(super) const OBSERVED_MAX: usize = 4;
 
-/// Tells the peer its address, and each later one.
+/// Reports the peer's observed address to it, initially and on every change.
 pub(super) async fn report(node: &NodeInner, link: &Link) -> Infallible {
     let (id, mut told) = (link.session().peer().id(), None);
     while let Some(address) = observed_on(link) {
@@ -39,7 +40,7 @@ fn observed_on(link: &Link) -> Option<Address> {
     Some(link.session().remote_address()).filter(is_punchable)
 }
 
-/// Whether this is the UDP port of another host. Only QUIC dials from the port on which it listens.
+/// Whether this is a UDP port on another host. Only QUIC dials from its listening port.
 pub(super) fn is_punchable(address: &Address) -> bool {
     let ip = address.socket().filter(|socket| socket.port() != 0).map(|socket| socket.ip().to_canonical());
     let is_routed = |ip| match ip {
@@ -52,26 +53,26 @@ pub(super) fn is_punchable(address: &Address) -> bool {
         })
 }
 
-/// Whether a node is seen elsewhere than it announces. A host name may stand for any address.
+/// Whether the observed address differs from all announced addresses. A host name may resolve to any address.
 fn is_translated(observed: &Address, announced: &[Address]) -> bool {
     !announced.contains(observed) && announced.iter().any(|address| address.socket().is_some())
 }
 
 impl NodeInner {
-    /// Takes the address at which a peer sees this node.
+    /// Records the address at which a peer sees this node.
     pub(super) fn hear_observed(&self, peer: &Peer, text: &str) {
         let Some(address) = text.parse().ok().filter(is_punchable) else { return };
         if is_translated(&address, &self.addresses()) && !self.observed_addresses().contains(&address) {
             let event =
                 || MeshEvent::AddressObserved { peer: self.name_of(peer.id()), address: address.to_string() };
             self.events().tell_at(&self.events().sessions, event);
-            // Attempts that failed without this address say nothing of the next one.
+            // Failures without this address do not predict the next attempt.
             self.peers_by_id().iter().for_each(|other| other.nat.reset_backoff());
         }
         *peer.nat.observed.lock() = Some(address);
     }
 
-    /// Where the connected peers see this node: first the address that most of them name.
+    /// Returns this node's addresses as seen by connected peers, most frequently reported first.
     pub(super) fn observed_addresses(&self) -> Vec<Address> {
         let mut counts = BTreeMap::<Address, usize>::new();
         let connected = self.peers_by_id().into_iter().filter(|peer| peer.is_connected());
@@ -83,7 +84,7 @@ impl NodeInner {
         counts.into_iter().take(OBSERVED_MAX).map(|(address, _)| address).collect()
     }
 
-    /// Where a node is seen, apart from the addresses that it announces.
+    /// Returns the observed addresses of a node that it does not announce.
     pub(crate) fn translated_addresses(&self, record: &NodeRecord, link: Option<&Link>) -> Vec<String> {
         let own = if record.id == self.id() { self.observed_addresses() } else { Vec::new() };
         let observed = own.into_iter().chain(link.and_then(observed_on));

@@ -1,4 +1,4 @@
-//! Looks for a cheaper path to a peer while a session with it lasts.
+//! Path upgrade: looks for a cheaper path to a connected peer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,11 +17,11 @@ use crate::{
     wire::{link::Link, path_kind::PathKind},
 };
 
-/// How much later the node with the higher id makes its first attempt, so that not both dial at once.
+/// Extra delay before the first attempt of the node with the higher id, to avoid simultaneous dials.
 const SECOND_TURN: Duration = Duration::from_millis(500);
 
-/// Waits for a session on a cheaper path than that of `link`. Blocked paths are tried again, less and
-/// less often. Never resolves while the cheapest path is in use.
+/// Waits for a session on a cheaper path than `link`'s, retrying blocked paths with backoff. Never resolves
+/// while the cheapest path is in use.
 pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> GreetedSession {
     let since = Instant::now() + if node.id() < peer.id() { Duration::ZERO } else { SECOND_TURN };
     loop {
@@ -53,8 +53,8 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
     }
 }
 
-/// Dials in a task. If this future is dropped, the peer may have taken the new session already. So the
-/// dial goes on, and both nodes decide between their sessions as always.
+/// Dials in a separate task, because the peer may already have adopted the new session when this future is
+/// dropped. The dial then completes, and both nodes choose between their sessions as usual.
 async fn dial_to_the_end(
     node: &Arc<NodeInner>,
     addresses: Vec<Address>,
@@ -68,23 +68,23 @@ async fn dial_to_the_end(
             dialler.adopt_session(session).await;
         }
     });
-    // Without an answer, the node has ended.
+    // No result means that the node has stopped.
     let Ok(dialled) = rx.await else { std::future::pending().await };
     dialled
 }
 
-/// Notes which cheaper paths did not work.
+/// Records the cheaper paths that failed.
 pub(crate) fn note_missed(node: &NodeInner, peer: &Peer, dialled: &Dialled<GreetedSession, DialProblem>) {
     let used = match (&dialled.session, peer.current()) {
         (Some(session), _) => session.link.rank().path,
         (None, Some(current)) => current.rank().path,
-        // If no path works, the peer does not run, which says nothing of its paths.
+        // If no path works, the peer is down, so no path is marked as blocked.
         (None, None) => PathKind::Host,
     };
     peer.paths.lock().note_missed(used, &dialled.missed, Instant::now(), jitter(node));
 }
 
-/// Notes that the current session was lost.
+/// Records that the current session was lost.
 pub(crate) fn note_lost(node: &NodeInner, peer: &Peer, why: &str) {
     if let Some(link) = peer.current() {
         peer.paths.lock().note_lost(link.rank().path, link.age(), why, Instant::now(), jitter(node));

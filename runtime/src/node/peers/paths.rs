@@ -1,5 +1,4 @@
-//! What a node has learnt of the paths to a peer: which of them do not work, why, and when they are
-//! tried again.
+//! Tracks the blocked paths to a peer, with the reason and the retry time of each.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,22 +10,21 @@ use crate::{
     wire::path_kind::PathKind,
 };
 
-/// How long a blocked path rests after the first attempt without success. The pause doubles with each
-/// further one.
+/// Initial backoff for a blocked path. It doubles with each further failure.
 const REST_MIN: Duration = Duration::from_secs(1);
-/// The longest pause between two attempts on a blocked path.
+/// Maximum backoff for a blocked path.
 const REST_MAX: Duration = Duration::from_secs(30);
 /// A session that lasts longer than this shows that its path works.
 const PROVEN: Duration = Duration::from_mins(1);
 
-/// The paths to one peer that did not work lately.
+/// The paths to one peer that failed recently.
 #[derive(Debug, Default)]
 pub(crate) struct Paths(BTreeMap<PathKind, Blocked>);
 
 #[derive(Debug)]
 struct Blocked {
     why: String,
-    /// Attempts in a row without success.
+    /// Consecutive failed attempts.
     attempts: u32,
     rests_until: Instant,
 }
@@ -39,8 +37,8 @@ pub(crate) struct Attempt {
 }
 
 impl Paths {
-    /// The addresses in the order in which to dial them: the cheapest path first, and blocked paths
-    /// last. The address by which a node offers to relay does not lead to that node.
+    /// Returns the addresses in dial order: cheapest path first, blocked paths last. The address at which a
+    /// node offers to relay is omitted, because it does not lead to that node.
     pub(crate) fn order(&self, addresses: &[Address], now: Instant) -> Vec<Address> {
         let mut ordered = addresses.to_vec();
         ordered.retain(|address| PathKind::of(address) != PathKind::Relay);
@@ -52,8 +50,8 @@ impl Paths {
         ordered
     }
 
-    /// Notes the paths that gave no session while the path `used` did. What failed together with all
-    /// others says nothing of its path: the peer did not run.
+    /// Records the paths that failed while the path `used` succeeded. If all paths fail, the peer is down and
+    /// no path is at fault.
     pub(crate) fn note_missed(
         &mut self,
         used: PathKind,
@@ -71,8 +69,8 @@ impl Paths {
         }
     }
 
-    /// Notes the end of a session. A path that was blocked before, and whose session soon fell silent,
-    /// rests again.
+    /// Records the loss of a session. A previously blocked path whose session was short-lived backs off
+    /// again.
     pub(crate) fn note_lost(&mut self, used: PathKind, age: Duration, why: &str, now: Instant, jitter: f64) {
         if age >= PROVEN {
             self.0.remove(&used);
@@ -81,15 +79,15 @@ impl Paths {
         }
     }
 
-    /// Lets a path rest that did not work.
+    /// Starts the backoff of a failed path.
     pub(crate) fn rest(&mut self, kind: PathKind, why: String, now: Instant, jitter: f64) {
         let attempts = self.0.get(&kind).map_or(0, |blocked| blocked.attempts) + 1;
         let rest = REST_MIN.saturating_mul(1 << attempts.min(8)).min(REST_MAX).mul_f64(jitter);
         self.0.insert(kind, Blocked { why, attempts, rests_until: now + rest });
     }
 
-    /// When to try which addresses for a cheaper path than `current`, if there is one. `since` is when
-    /// the current session began.
+    /// Returns the time and addresses of the next attempt on a cheaper path than `current`, if there is one.
+    /// `since` is the start of the current session.
     pub(crate) fn next_attempt(
         &self,
         current: PathKind,
@@ -106,7 +104,7 @@ impl Paths {
         Some(Attempt { at, addresses })
     }
 
-    /// Why no cheaper path than `current` is in use, by the name of the path.
+    /// Returns why each path cheaper than `current` is not in use, keyed by path name.
     pub(crate) fn why_not_cheaper(&self, current: PathKind) -> BTreeMap<String, String> {
         let cheaper = self.0.range(..current);
         cheaper.map(|(kind, blocked)| (kind.name().to_owned(), blocked.why.clone())).collect()

@@ -1,4 +1,4 @@
-//! Another node, as this node knows it: its sessions, and the request for one.
+//! Per-peer state: the sessions with another node, and any pending request for one.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -45,19 +45,19 @@ const ADOPTIONS: usize = 4;
 pub(crate) struct Peer {
     id: NodeId,
     link: ArcSwapOption<Link>,
-    /// Replaced sessions with calls under way, the oldest first.
+    /// Replaced sessions with calls in flight, oldest first.
     retired: Mutex<VecDeque<Weak<Link>>>,
     connected: AtomicBool,
     /// The last session was lost, or the last dial failed. No call goes here until there is a
     /// session.
     lost: AtomicBool,
-    /// Whether a session is requested and not there yet.
+    /// Whether a session request is pending.
     requested: AtomicBool,
-    /// Whether this node keeps a session with the peer although nobody calls.
+    /// Whether this node keeps a session with the peer even without calls.
     kept: AtomicBool,
-    /// Whether the peer has left the mesh in order: it is removed at once.
+    /// Whether the peer left the mesh gracefully, in which case it is removed immediately.
     pub(crate) has_left: AtomicBool,
-    /// Since when there is no session.
+    /// The time since which there has been no session.
     without_since: Mutex<Instant>,
     /// Wakes the connection's loop to dial.
     session_requested: Notify,
@@ -66,7 +66,7 @@ pub(crate) struct Peer {
     /// Locked by the connection's loop while it runs.
     pub(crate) adopted: tokio::sync::Mutex<mpsc::Receiver<Box<GreetedSession>>>,
     pub(crate) supervisor: Mutex<Option<SupervisorRef>>,
-    /// How many channels were started, which numbers them.
+    /// The number of channels started, used to number them.
     channels: AtomicU64,
     channel_ended: Arc<Notify>,
     last_error: Mutex<String>,
@@ -74,7 +74,7 @@ pub(crate) struct Peer {
     dial_failure: Mutex<Option<DialFailure>>,
     pub(crate) paths: Mutex<Paths>,
     pub(crate) nat: PeerNat,
-    /// The peer announces other addresses than before.
+    /// Notified when the peer's announced addresses change.
     pub(crate) addresses_changed: Notify,
     lost_dials: Mutex<Lost>,
 }
@@ -86,7 +86,7 @@ struct Lost {
     dials: LostDials,
 }
 
-/// Why a dial gave no session.
+/// The reason a dial failed.
 #[derive(Clone, Debug)]
 pub(crate) struct DialFailure {
     pub(crate) why: String,
@@ -105,14 +105,14 @@ pub(crate) enum DialFailureKind {
 /// Keeps a session open for a call with streams, even if a newer session replaces it.
 #[derive(Debug)]
 pub(crate) struct SessionHold {
-    // Dropped first, so that the session is free when its end is notified.
+    // Dropped first, so that the session is released before `_end` notifies.
     streams: StreamingCall,
     _end: NotifyOnDrop,
 }
 
 /// The work of a channel's actor. Notifies the peer when the work has ended or was dropped.
 struct ChannelWork {
-    // Dropped first, so that the channel has let its session go when its end is notified.
+    // Dropped first, so that the channel releases its session before `_end` notifies.
     work: Work,
     _end: NotifyOnDrop,
 }
@@ -120,7 +120,7 @@ struct ChannelWork {
 #[derive(Debug)]
 struct NotifyOnDrop(Arc<Notify>);
 
-/// Whether two reasons differ in numbers alone, such as a time or a count.
+/// Whether two reasons differ only in numbers, such as a time or a count.
 pub(crate) fn is_same_reason(one: &str, other: &str) -> bool {
     let words =
         |reason| str::split(reason, |letter: char| letter.is_ascii_digit()).filter(|part| !part.is_empty());
@@ -195,8 +195,8 @@ impl Peer {
         self.requested.store(false, Relaxed);
     }
 
-    /// Keeps a replaced session open for the calls on it. Returns whether the oldest one was cut
-    /// for it.
+    /// Keeps a replaced session open for its calls. Returns whether the oldest was closed to stay within the
+    /// limit.
     pub(crate) fn retire_session(&self, link: &Arc<Link>) -> bool {
         link.retire();
         let mut retired = self.retired.lock();
@@ -222,7 +222,7 @@ impl Peer {
             *self.without_since.lock() = Instant::now();
             let mut dials = self.lost_dials.lock();
             if dials.incarnation != lost.incarnation() {
-                // The peer numbers its dials from the beginning.
+                // A new incarnation restarts its dial numbering.
                 *dials = Lost { incarnation: lost.incarnation(), dials: LostDials::default() };
             }
             dials.dials.add(lost.rank().dial);
@@ -233,35 +233,34 @@ impl Peer {
         self.lost.store(true, Relaxed);
     }
 
-    /// Why the session takes no cheaper path, by the name of each path that was tried.
+    /// The reasons why a path upgrade failed, keyed by the name of each path tried.
     pub(crate) fn blocked_paths(&self) -> BTreeMap<String, String> {
         let Some(link) = self.current() else { return BTreeMap::new() };
         self.paths.lock().why_not_cheaper(link.rank().path)
     }
 
-    /// The latest sessions with the peer that were lost, unless the peer is known to have a later
-    /// `incarnation`, which numbers its dials from the beginning.
+    /// Returns the most recently lost sessions with the peer. The result is empty if the peer has a later
+    /// `incarnation`, which restarts its dial numbering.
     pub(crate) fn lost_dials(&self, incarnation: Option<u64>) -> LostDials {
         let lost = self.lost_dials.lock();
         if incarnation > Some(lost.incarnation) { LostDials::default() } else { lost.dials }
     }
 
-    /// Closes the sessions that wait for the connection, when this node has ended: they hold its
-    /// sockets, and a handle of the node may keep this peer for longer. If the connection's loop
-    /// runs, it does the same when it ends.
+    /// Closes the sessions that await adoption, after this node has stopped. They hold the node's sockets,
+    /// and a node handle may keep this peer alive. A running connection loop does the same when it exits.
     pub(crate) fn close_waiting_sessions(&self) {
         if let Ok(mut adopted) = self.adopted.try_lock() {
             Self::close_adopted(&mut adopted);
         }
     }
 
-    /// Drops the sessions that wait, and takes no further ones.
+    /// Drops the queued sessions, and rejects further ones.
     pub(crate) fn close_adopted(adopted: &mut mpsc::Receiver<Box<GreetedSession>>) {
         adopted.close();
         while adopted.try_recv().is_ok() {}
     }
 
-    /// Notes that the session has ended because neither node needs it. The next call asks for one.
+    /// Records that the session was closed as idle. The next call requests a new one.
     pub(crate) fn rest(&self) {
         self.link.store(None);
         *self.without_since.lock() = Instant::now();
@@ -273,12 +272,12 @@ impl Peer {
         self.kept.store(is_kept, Relaxed);
     }
 
-    /// Whether this node keeps a session with the peer although nobody calls.
+    /// Whether this node keeps a session with the peer even without calls.
     pub(crate) fn is_kept(&self) -> bool {
         self.kept.load(Relaxed)
     }
 
-    /// Records why a dial has failed. Returns whether the last dial had another reason.
+    /// Records why a dial failed. Returns whether the reason has changed.
     pub(crate) fn record_dial_failure(&self, why: DialFailure) -> bool {
         let mut last = self.dial_failure.lock();
         let is_news = last.as_ref().is_none_or(|last| !last.is_like(&why));
@@ -291,7 +290,7 @@ impl Peer {
         self.dial_failure.lock().clone()
     }
 
-    /// Sends no further calls to the peer, which drains.
+    /// Stops routing new calls to the peer, because it is draining.
     pub(crate) fn stop_new_calls(&self) {
         self.lost.store(true, Relaxed);
         "the node drains".clone_into(&mut self.last_error.lock());
@@ -305,7 +304,7 @@ impl Peer {
         }
     }
 
-    /// Withdraws the request for a session that cannot be had now. Anybody may request one again.
+    /// Withdraws a session request that cannot be met now. It may be requested again.
     pub(crate) fn clear_request(&self) {
         self.requested.store(false, Relaxed);
     }
@@ -322,7 +321,7 @@ impl Peer {
         self.link.load().is_some() || self.is_requested() || self.supervisor.lock().is_some()
     }
 
-    /// Whether a session is requested and not there yet.
+    /// Whether a session request is pending.
     pub(crate) fn is_requested(&self) -> bool {
         self.requested.load(Relaxed)
     }
@@ -381,8 +380,8 @@ impl Peer {
         self.channel_ended.notified()
     }
 
-    /// Starts the actor of a channel below that of the connection. It runs where its session does,
-    /// at `place`.
+    /// Starts a channel's actor as a child of the connection's actor. It runs on `place`, the session's
+    /// executor.
     pub(crate) async fn start_channel(&self, place: &Executor, work: Work) -> Result<(), String> {
         let supervisor = self.supervisor.lock().clone().ok_or("the connection has ended")?;
         let number = self.channels.fetch_add(1, Relaxed) + 1;
@@ -407,8 +406,8 @@ impl Peer {
 
     /// Starts the actor of a call with streams.
     ///
-    /// The call is sent only after this function knows that the actor runs. So a call that fails
-    /// here was *not sent*, even if its actor has started.
+    /// The call is sent only after the actor is confirmed to be running. A call that fails here was therefore
+    /// *not sent*, even if its actor did start.
     pub(crate) async fn start_stream(&self, place: &Executor, work: Work) -> Result<(), Failure> {
         let (start, started) = oneshot::channel();
         let work: Work = Box::pin(async move {
@@ -419,15 +418,14 @@ impl Peer {
         });
         let actor = self.start_channel(place, work).await;
         actor.map_err(|why| Failure::not_sent(Reason::ConnectionLost, why))?;
-        // Fails if the actor was stopped meanwhile. That drops the call, and its caller gets a
-        // failure.
+        // Fails if the actor was stopped in the meantime, which drops the call and fails its caller.
         let _stopped = start.send(());
         Ok(())
     }
 }
 
 impl SessionHold {
-    /// Where the session is driven.
+    /// The executor that drives the session.
     pub(crate) fn place(&self) -> &Executor {
         self.streams.executor()
     }
@@ -478,7 +476,7 @@ mod tests {
     use super::*;
     use crate::supervisor::Tree;
 
-    /// Otherwise a start that fails midway would count as *not sent* while frames are on their way.
+    /// Otherwise a start that fails midway would count as *not sent* while frames are in flight.
     #[tokio::test(start_paused = true)]
     async fn a_stream_leaves_only_when_its_caller_knows_that_it_runs() {
         let identity = Identity::issued_by(&Authority::ephemeral("tests").unwrap());

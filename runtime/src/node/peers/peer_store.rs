@@ -1,4 +1,4 @@
-//! Keeps the known peers of a node from one run to the next.
+//! Persists a node's known peers across restarts.
 
 #[cfg(feature = "testing")]
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use tokio::{sync::Notify, time::sleep};
 
 use crate::{node::peers::known::KnownPeers, task};
 
-/// The shortest time between two writes.
+/// Minimum interval between writes.
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
-/// The pause after a write has failed.
+/// Delay before retrying a failed write.
 const RETRY_PAUSE: Duration = Duration::from_mins(1);
 /// Maximum size of the file of known peers. With a larger file, the node logs a warning and relies on its
 /// seeds.
@@ -41,7 +41,8 @@ pub(crate) struct PeerStore {
 }
 
 impl PeerStore {
-    /// Reads what an earlier run has stored. A node can do without that, so an error is a warning.
+    /// Loads the peers stored by an earlier incarnation. They are optional, so an error is only logged as a
+    /// warning.
     pub(crate) fn open(own: NodeId, storage: Option<Storage>, now_ms: u64) -> Self {
         let mut known = KnownPeers::new(own);
         if let Some(storage) = &storage {
@@ -60,13 +61,13 @@ impl PeerStore {
         self.known.lock()
     }
 
-    /// Makes a change that is stored.
+    /// Applies a change, and schedules a write.
     pub(crate) fn change(&self, change: impl FnOnce(&mut KnownPeers)) {
         change(&mut self.known());
         self.changed.notify_one();
     }
 
-    /// Notes where the packets of a peer come from.
+    /// Records the source address of a peer's packets.
     pub(crate) fn note_observed(&self, id: NodeId, address: &Address) {
         if self.known().note_observed(id, address) {
             self.changed.notify_one();
@@ -96,7 +97,7 @@ impl PeerStore {
 }
 
 impl Storage {
-    /// The file in the folder of a node.
+    /// Returns the storage for the file in a node's own directory.
     pub(crate) fn in_folder(folder: &Path) -> Self {
         Self::File(folder.join("peers.json"))
     }
@@ -114,7 +115,7 @@ impl Storage {
 
     async fn write(&self, text: String) -> io::Result<()> {
         match self.clone() {
-            // Without a result, the runtime ends.
+            // No result means that the runtime is shutting down.
             Self::File(path) => task::apart(move || replace(&path, &text)).await.unwrap_or(Ok(())),
             #[cfg(feature = "testing")]
             Self::Memory(content) => {
@@ -125,7 +126,7 @@ impl Storage {
     }
 }
 
-/// Replaces a file so that the old or the new content is left after a loss of power.
+/// Replaces a file atomically, so that either the old or the new content survives a power loss.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let beside = path.with_extension("new");
     let mut file = File::create(&beside)?;

@@ -1,4 +1,4 @@
-//! Hole punching: two nodes that cannot dial each other agree, through other members, on who sends when.
+//! Hole punching: two nodes that cannot dial each other coordinate their dials through other members.
 //!
 //! ```text
 //! asker                                     peer
@@ -34,19 +34,19 @@ use crate::{
     },
 };
 
-/// How long a dial may take before the node asks for a hole, and how long a failed dial waits for one.
+/// Delay before a pending dial starts hole punching, and the time that a failed dial waits for the result.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long the asker dials alone.
+/// Time for which only the initiator dials.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// Maximum members that forward a rendezvous message before it is dropped. In a full mesh, the limit is 2.
 const HOPS_MAX: u32 = 8;
-/// How many addresses of a peer are tried in one attempt.
+/// Maximum addresses of a peer tried in one attempt.
 const CANDIDATES_MAX: usize = 12;
 
 type Outcome = Dialled<GreetedSession, DialProblem>;
 
-/// Dials a peer, and asks for a hole if the peer does not answer. A session through the hole comes to the
-/// peer's connection like an incoming one.
+/// Dials a peer, and starts hole punching if it does not respond. A punched session reaches the peer's
+/// connection like an incoming one.
 pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>) -> Outcome {
     let mut dialling = pin!(node.dial(addresses, Some(peer.id())));
     let Ok(dialled) = timeout(PATIENCE, &mut dialling).await else {
@@ -61,7 +61,7 @@ pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>)
     dialled
 }
 
-/// Asks for a hole again and again, if the session is relayed.
+/// Retries hole punching for as long as the session is relayed.
 pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) -> Infallible {
     if link.rank().path != PathKind::Relay {
         return pending().await;
@@ -97,7 +97,7 @@ fn send(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) {
         number: node.random().next(),
         hops: if node.snapshot().nodes().len() <= FULL_MESH_MAX { 2 } else { HOPS_MAX },
     };
-    // A direct session with the peer may be one that the peer has lost, so other members carry this.
+    // The peer may have lost its side of a direct session, so route this through other members.
     flood(node, &message, to);
 }
 
@@ -107,7 +107,7 @@ fn flood(node: &NodeInner, message: &Rendezvous, except: NodeId) {
     }
 }
 
-/// Sends a message, unless the peer is behind with reading. The next attempt replaces a lost one.
+/// Sends a message, unless the channel is backed up. The next attempt replaces a dropped message.
 fn pass(link: &Link, message: &Rendezvous) {
     if link.knows.relayed && !link.control.is_full() {
         control::send(&link.control, Kind::Rendezvous(message.clone()));
@@ -115,7 +115,7 @@ fn pass(link: &Link, message: &Rendezvous) {
 }
 
 impl NodeInner {
-    /// Takes a message that the peer `via` has sent or passed on.
+    /// Handles a message that the peer `via` has sent or forwarded.
     pub(super) fn hear_rendezvous(self: &Arc<Self>, via: NodeId, mut message: Rendezvous) {
         let id = |bytes: &[u8]| bytes.try_into().ok().map(NodeId::from_bytes);
         let (Some(from), Some(to)) = (id(&message.from), id(&message.to)) else { return };
@@ -140,7 +140,7 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(from).filter(|_| !self.is_draining()) else { return };
         let peer = self.peer(from);
-        // This node cannot open its NAT for a peer that does not know its own address yet. So that peer must
+        // This node cannot open its NAT for a peer that does not yet know its own address, so that peer must
         // not learn where to send.
         let own = if addresses.is_empty() { Vec::new() } else { self.observed_addresses() };
         let mut announced = peer.paths.lock().order(&record.addresses, Instant::now());
@@ -164,7 +164,7 @@ impl NodeInner {
         }
     }
 
-    /// Dials in a task, of which each peer has one at most.
+    /// Dials in a task. There is at most one such task per peer.
     fn dial_through_hole(self: &Arc<Self>, peer: Arc<Peer>, addresses: Vec<Address>, delay: Duration) {
         let Ok(turn) = Arc::clone(&peer.nat.dialling).try_lock_owned() else { return };
         let node = Arc::clone(self);

@@ -16,7 +16,7 @@ use crate::{
     wire::path_kind::PathKind,
 };
 
-/// How long the seeds, and then each missing peer, are dialled before the next peer is dialled as well.
+/// Delay before the first redial, which gives the seeds a head start, and between successive redials.
 const STAGGER: Duration = Duration::from_millis(100);
 /// Maximum concurrent dials to missing peers. The rest wait.
 const UNDER_WAY_MAX: usize = 32;
@@ -26,7 +26,7 @@ pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
     Ok(())
 }
 
-/// Begins a round in each interval, also while dials of earlier rounds wait for their timeout.
+/// Starts a round every interval, even while dials from earlier rounds are pending.
 async fn dial_rounds(node: &Arc<NodeInner>) {
     let (mut waiting, mut dials) = (Vec::new().into_iter(), FuturesUnordered::new());
     let (mut next_round, mut next_dial) = (Instant::now() + STAGGER, Instant::now());
@@ -35,7 +35,7 @@ async fn dial_rounds(node: &Arc<NodeInner>) {
             biased;
             Some(has_session) = dials.next() => {
                 if has_session {
-                    // Gossip may tell of the other peers, which then need no dial.
+                    // Gossip may discover the other peers, which then need no dial.
                     next_dial = Instant::now() + node.config().gossip.interval * 2;
                 }
             }
@@ -93,7 +93,7 @@ impl NodeInner {
         }
     }
 
-    /// Whether a peer has this node's data directory, where the two find each other anyway.
+    /// Whether a peer shares this node's data directory, through which they discover each other anyway.
     fn shares_data_dir(&self, record: &NodeRecord) -> bool {
         let has_folder = |root: &Path| root.join("nodes").join(&record.name).join("running").exists();
         record.addresses.iter().any(Address::is_loopback) && self.data_dir().is_some_and(has_folder)

@@ -1,4 +1,4 @@
-//! Sessions through a relay, at their two ends. `carry` is the relay between them.
+//! The two ends of a relayed session. `carry` implements the relay between them.
 //!
 //! ```text
 //! dialler                relay                  peer
@@ -35,7 +35,7 @@ use crate::{
 /// Maximum relays that a node keeps sessions with, and tries in one dial. It picks the lowest ids.
 const RELAYS_MAX: usize = 8;
 
-/// Why a channel is given up on which bytes have come before the answer.
+/// The error for a channel on which bytes arrive before the response.
 const TOO_EARLY: &str = "bytes have come before the relayed channel was ready";
 
 fn is_relay(record: &NodeRecord) -> bool {
@@ -105,7 +105,7 @@ impl NodeInner {
         }
     }
 
-    /// Accepts the node that dials through `relay`, as a listener would.
+    /// Accepts a session that another node dials through `relay`, as a listener would.
     pub(super) async fn accept_relayed(
         self: &Arc<Self>,
         relay: &Peer,
@@ -115,7 +115,7 @@ impl NodeInner {
     ) -> Result<(), String> {
         let reader = frames.into_reader().ok_or(TOO_EARLY)?;
         let ready = writer.write_all(framed::encode(kind::RELAY_READY, &()));
-        // Fails if the dialler has found another path meanwhile.
+        // Fails if the dialler has found another path in the meantime.
         if let Ok(Ok(())) = timeout(self.config().limits.opening_timeout, ready).await {
             let channel =
                 RelayedChannel::new(link.session().peer().name(), reader, writer, relay.hold_session(link));

@@ -1,5 +1,5 @@
-//! The loop that contacts the seeds for as long as the node runs. The first contact finds the mesh;
-//! later ones join the parts of a mesh that was split.
+//! The loop that contacts the seeds for as long as the node runs. The first contact finds the mesh, and later
+//! contacts merge a partitioned mesh.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,8 +34,7 @@ const DIALS_MAX: usize = 32;
 const SESSIONS_ENOUGH: usize = 2;
 /// Timeout for adopting a session with a seed. After it, the next address is dialled.
 const ADOPTION_MAX: Duration = Duration::from_secs(1);
-/// How long the next address waits for the answer of the one before. Living nodes answer within
-/// this time.
+/// Delay before the next address is dialled in parallel. Live nodes respond within this time.
 const STAGGER: Duration = Duration::from_millis(100);
 /// On average, one in this many members dials its seeds per interval. From 16 members on, each node's
 /// interval therefore grows with the mesh. An isolated node uses an eighth of the interval.
@@ -44,12 +43,13 @@ const MEMBERS_PER_ROUND: usize = 8;
 const SILENT_MAX: usize = 256;
 
 pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> Result<(), String> {
-    // The nodes behind the addresses. This node's own id stands for an address of its own.
+    // The node at each address. This node's own addresses map to its own id.
     let mut known: BTreeMap<Address, NodeId> = BTreeMap::new();
     let mut rounds_alone = 0;
     for round in 0.. {
         let mut contacted = BTreeSet::new();
-        // All sources at once: a slow one, such as a silent name server, does not delay the others.
+        // Resolve all sources concurrently, so that a slow one, such as an unresponsive name server, does not
+        // delay the rest.
         let node_ref = &node;
         let mut resolving: FuturesUnordered<_> =
             sources.iter().map(|source| async move { (source, resolve(node_ref, source).await) }).collect();
@@ -74,7 +74,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
         }
         node.silent_seeds().retain(&contacted);
         known.retain(|_, id| *id == node.id() || is_member(&node, *id));
-        // A node that has found no other one tries more often at first.
+        // An isolated node retries more often at first.
         let is_alone = node.snapshot().nodes().len() <= 1;
         rounds_alone = if is_alone { rounds_alone + 1 } else { 0 };
         let speed = if is_alone { 8 >> (rounds_alone / 8).min(3) } else { 1 };
@@ -85,16 +85,16 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
 }
 
 impl NodeInner {
-    /// The time between two rounds of dials that look for the rest of a split mesh. In a large mesh, the
-    /// members share the work: one that finds the rest is enough.
+    /// Returns the interval between dial rounds that look for the other side of a partition. In a large mesh
+    /// the members share this work, because one successful dial is enough.
     pub(super) fn round_interval(&self) -> Duration {
         let share = u32::try_from(self.snapshot().nodes().len() / MEMBERS_PER_ROUND).unwrap_or(u32::MAX);
         self.config().seed_interval.saturating_mul(share.max(1))
     }
 }
 
-/// The addresses of a source that this node can send to. If there are none, it returns the others:
-/// dialling them shows the reason. Addresses that were typed as addresses are returned in any case.
+/// Returns the addresses of a source that this node can send to. If there are none, returns the unreachable
+/// addresses, so that dialling them reports the reason. Literal addresses are always returned.
 async fn resolve(node: &NodeInner, source: &SeedSource) -> Result<Vec<Address>, DialFailure> {
     let failed = |why: String| DialFailure { why: events::why(why), miss: DialFailureKind::Other };
     let found = source.resolve().await.map_err(|error| failed(error.to_string()))?;
@@ -108,8 +108,8 @@ async fn resolve(node: &NodeInner, source: &SeedSource) -> Result<Vec<Address>, 
     Ok(if reachable.is_empty() { others } else { reachable })
 }
 
-/// The addresses that a round dials. If there are too many for one round, each round takes the next
-/// ones, so that dead addresses do not hide living ones.
+/// Returns the addresses to dial in a round. If there are too many, rounds rotate through them, so that dead
+/// addresses cannot hide live ones.
 fn addresses_of_round(mut addresses: Vec<Address>, round: usize) -> Vec<Address> {
     if addresses.len() > DIALS_MAX {
         let first = round.wrapping_mul(DIALS_MAX) % addresses.len();
@@ -130,19 +130,19 @@ fn name_of(source: &SeedSource) -> String {
     }
 }
 
-/// The seeds where no member answers, and why. Each reason is reported once.
+/// The unresponsive seeds, with reasons. Each reason is reported once.
 #[derive(Debug, Default)]
 pub(crate) struct SilentSeeds(Mutex<BTreeMap<String, Problem>>);
 
 #[derive(Debug)]
 struct Problem {
     why: DialFailure,
-    /// Whether the seed is in the node's settings: then its silence is worth a report.
+    /// Whether the seed is configured explicitly, in which case a failure is reported.
     is_configured: bool,
 }
 
 impl SilentSeeds {
-    /// Removes a seed that has answered. Returns whether it was silent before.
+    /// Removes a seed that has responded. Returns whether it was listed as unresponsive.
     fn remove(&self, seed: &str) -> bool {
         self.0.lock().remove(seed).is_some()
     }
@@ -176,13 +176,13 @@ impl SilentSeeds {
         refusing.map(|(seed, _)| seed.clone()).collect()
     }
 
-    /// Forgets the seeds that were not contacted in this round, since no source names them any
-    /// more.
+    /// Removes the seeds that were not contacted in this round, because no source lists them any longer.
     fn retain(&self, contacted: &BTreeSet<String>) {
         self.0.lock().retain(|seed, _| contacted.contains(seed));
     }
 
-    /// Describes the silent seeds of the node's settings, or of all sources.
+    /// Describes the unresponsive seeds: those from all sources if `all` is set, or else only the configured
+    /// ones.
     pub(crate) fn describe<T>(&self, all: bool, describe: impl Fn(String, DialFailure) -> T) -> Vec<T> {
         let silent = self.0.lock();
         let listed = silent.iter().filter(|(_, problem)| all || problem.is_configured);
@@ -190,7 +190,7 @@ impl SilentSeeds {
     }
 }
 
-/// Reports whether a seed has answered, each time that this changes.
+/// Reports each change in whether a seed responds.
 fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&DialFailure>) {
     let Some(why) = problem else {
         if node.silent_seeds().remove(seed) {
@@ -198,11 +198,10 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
         }
         return;
     };
-    // Files and multicast DNS may name nodes that are gone, which is normal. A node that answers
-    // and refuses is worth a report in any case.
+    // Files and multicast DNS routinely list nodes that are gone. A refusal is always reported.
     let is_configured = matches!(source, SeedSource::Addresses(_) | SeedSource::Dns { .. });
     let is_refused = why.miss == DialFailureKind::Refused;
-    // Two nodes that refuse each other also dial each other. One event reports it.
+    // Two nodes that refuse each other also dial each other. Report that only once.
     let is_reported = is_refused && node.diagnostics().refused_peers.has_refused(seed);
     let is_news = (is_configured || is_refused)
         && node.silent_seeds().record(seed, Problem { why: why.clone(), is_configured }).is_news(is_reported);
@@ -213,15 +212,15 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
     }
 }
 
-/// Who is at an address, or why there was no answer.
+/// The node found at an address, or the reason for no response.
 struct SeedAnswer {
     address: Address,
     answer: Result<Contact, DialFailure>,
 }
 
-/// What was found at an address.
+/// The result of contacting an address.
 enum Contact {
-    /// Nothing that has to be remembered.
+    /// Nothing to record.
     NoNews,
     /// This node itself, or a member that needed no dial.
     Known(NodeId),
@@ -229,7 +228,7 @@ enum Contact {
     Dialled(NodeId),
 }
 
-/// Contacts one address after the other. A dead address delays the next one by [`STAGGER`] at most.
+/// Contacts the addresses in order. A dead address delays the next by at most [`STAGGER`].
 async fn contact_all(
     node: &Arc<NodeInner>,
     known: &BTreeMap<Address, NodeId>,
@@ -256,8 +255,8 @@ async fn contact_all(
     answers
 }
 
-/// Whether the node is in one mesh with this one: there is a session, or gossip hears the node and no
-/// session was lost.
+/// Whether the node is in the same mesh: either there is a session, or gossip reports it alive and no session
+/// was lost.
 fn is_member(node: &NodeInner, id: NodeId) -> bool {
     let peer = node.known_peer(id);
     peer.as_ref().is_some_and(|peer| peer.is_connected())
@@ -306,7 +305,7 @@ async fn contact(
             let id = greeted.link.session().peer().id();
             let mut changes = node.follow_changes();
             node.adopt_session(greeted).await;
-            // Waits for the session, since the next address may be one of the same node.
+            // Wait for the session, because the next address may belong to the same node.
             let adopted = async {
                 while node.peer(id).current().is_none() && !node.has_ended() {
                     changes.changed().await;

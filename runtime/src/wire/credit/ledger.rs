@@ -9,13 +9,14 @@ use qmesh_transport::ChannelId;
 
 use super::OWN_WINDOW_BYTES;
 
-/// Until this much of a stream is consumed, it borrows only from the first half of the budget. Buffers take
-/// less for a program that never reads, so such programs leave the other half to those that do.
+/// Until this much of a stream is consumed, it may borrow only from the first half of the budget. Buffers
+/// absorb less than this for a receiver that never reads, so such receivers leave the other half to active
+/// ones.
 const PROBATION_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// None until the peer names it. An older version never does, and reports nothing.
+    /// `None` until the peer announces it. Older versions announce no budget and send no reports.
     budget: Option<u64>,
     /// The sum over all streams.
     borrowed: u64,
@@ -38,14 +39,15 @@ impl Ledger {
         self.budget.is_some()
     }
 
-    /// Counts at most `wanted` bytes as sent. A stream borrows at most half of what the others leave.
+    /// Counts up to `wanted` bytes as sent. A stream borrows at most half of the budget that other streams
+    /// leave free.
     pub(super) fn poll_take(&mut self, cx: &Context<'_>, channel: ChannelId, wanted: u64) -> Poll<u64> {
         let account = self.streams.entry(channel).or_default();
         let others = self.borrowed - account.borrowed();
         let budget = self.budget.unwrap_or(u64::MAX);
         let budget = if account.consumed < PROBATION_BYTES { budget / 2 } else { budget };
         let window = OWN_WINDOW_BYTES + budget.saturating_sub(others) / 2;
-        // In steps, since the window of the channel may take far less than a large item.
+        // Grant credit in steps, because the channel's window may accept far less than a large item.
         let taken = window.saturating_sub(account.sent - account.consumed).min(wanted).min(OWN_WINDOW_BYTES);
         if taken == 0 {
             return account.wait(cx);
@@ -62,7 +64,7 @@ impl Ledger {
         }
     }
 
-    /// Takes a report of the peer, which may be late or wrong.
+    /// Applies a report from the peer, which may be stale or wrong.
     pub(super) fn consumed(&mut self, channel: ChannelId, bytes: u64) {
         let Some(account) = self.streams.get_mut(&channel) else { return };
         self.borrowed -= account.borrowed();

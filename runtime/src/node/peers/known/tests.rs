@@ -1,4 +1,4 @@
-//! Which peers are remembered, and when they are dialled.
+//! Tests the eviction and redial schedule of known peers.
 
 use std::collections::BTreeSet;
 

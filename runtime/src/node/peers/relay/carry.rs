@@ -1,4 +1,4 @@
-//! The relay: copies the bytes of a session of two other nodes between two channels.
+//! The relay, which copies a session between two other nodes from one channel to another.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -25,8 +25,8 @@ use crate::{
     },
 };
 
-/// How many bytes are copied at once. The next ones are read when these are written, so a slow receiver
-/// slows its sender down.
+/// Maximum bytes copied at once. The next read waits for the write, so a slow receiver applies backpressure
+/// to the sender.
 const COPY_BYTES_MAX: usize = 64 * 1024;
 
 /// The channel to the node that is dialled.
@@ -36,7 +36,7 @@ struct Onward {
     permit: Permit,
 }
 
-/// Reports the end of a carried session when it is dropped.
+/// Reports the end of a relayed session when dropped.
 struct Carried {
     node: Arc<NodeInner>,
     from: String,
@@ -45,7 +45,7 @@ struct Carried {
 }
 
 impl NodeInner {
-    /// Answers a peer that asks for a session with another node. An error is a violation of the protocol.
+    /// Handles a peer's request to relay a session to another node. An error is a protocol violation.
     pub(crate) async fn carry(
         self: &Arc<Self>,
         from: &Arc<Link>,
@@ -105,8 +105,8 @@ impl Carried {
         Self { node: Arc::clone(node), from, to, _permit: permit }
     }
 
-    /// Copies one direction. After an error both halves are dropped, which resets them: the two nodes
-    /// report the end of their session.
+    /// Copies one direction. On error, both halves are dropped and thereby reset, and the two nodes report
+    /// the end of their session.
     async fn copy(&self, mut reader: ChannelReader, mut writer: ChannelWriter) {
         loop {
             let mut bytes = BytesMut::new();

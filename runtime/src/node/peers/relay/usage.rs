@@ -1,4 +1,4 @@
-//! How much a relay carries, and whether it has room for more.
+//! Usage counters and capacity limits of a relay.
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -13,9 +13,9 @@ const PER_DIALLER_MAX: usize = 128;
 pub(crate) struct RelayUsage {
     /// The dialler of each session.
     pub(crate) sessions: Mutex<Vec<NodeId>>,
-    /// The bytes that were passed on, in both directions.
+    /// Bytes forwarded in both directions.
     pub(crate) bytes: AtomicU64,
-    /// How many sessions found no room.
+    /// Sessions rejected for lack of capacity.
     pub(crate) refused: AtomicU64,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Permit {
 }
 
 impl RelayUsage {
-    /// Counts a further session, if there are fewer than `limit` and the dialler has not used up its share.
+    /// Admits a session, if there are fewer than `limit` and the dialler is within its own limit.
     pub(super) fn admit(self: &Arc<Self>, dialler: NodeId, limit: usize) -> Option<Permit> {
         let mut sessions = self.sessions.lock();
         if sessions.len() >= limit || sessions.iter().filter(|id| **id == dialler).count() >= PER_DIALLER_MAX
