@@ -1,4 +1,4 @@
-//! Compares two lock files, and says which change breaks whom.
+//! Compares two lock files and reports which callers each change breaks.
 
 mod clients;
 mod values;
@@ -21,18 +21,18 @@ use crate::{Contract, ContractError, Lock, Method};
 pub struct Break {
     /// The name of the service.
     pub service: String,
-    /// What has changed: a method `add_item`, a parameter `add_item(count)` or a field `Item.sku`. It
-    /// is empty for the whole service.
+    /// The changed item: a method `add_item`, a parameter `add_item(count)` or a field `Item.sku`. Empty if
+    /// the change affects the whole service.
     pub place: String,
     /// The change, such as `is removed`.
     pub change: String,
-    /// The callers that were made for the old contract, and break when they call the new service.
+    /// Callers built against the old contract that break when they call the new service.
     pub old_callers: Vec<Client>,
-    /// The callers that are made for the new contract, and break when they call the old service.
+    /// Callers built against the new contract that break when they call the old service.
     pub new_callers: Vec<Client>,
 }
 
-/// Who breaks, by place and change.
+/// The broken callers, keyed by location and change.
 #[derive(Default)]
 struct Findings(BTreeMap<(String, String), Impact>);
 
@@ -44,7 +44,7 @@ struct Impact {
 
 /// The changes from `old` to `new` that break a caller, sorted by service and place.
 ///
-/// Of a method that works from Rust only, the signature is compared, but not the fields of its types.
+/// For a Rust-only method, the signature is compared, but the fields of its types are not.
 ///
 /// # Errors
 /// A description in one of the locks cannot be used.
@@ -85,7 +85,7 @@ impl Findings {
         }
     }
 
-    /// Adds that something differs, if it does.
+    /// Records a change if `old` and `new` differ.
     fn differs(&mut self, place: &str, old: &str, new: &str, clients: Clients) {
         if old != new {
             self.add(place, &format!("changes from {old} to {new}"), Impact::both(clients));
@@ -124,7 +124,7 @@ impl Findings {
         }
     }
 
-    /// A Rust caller and a service compare how the contract spells each type.
+    /// Compares type names as written in the contract, which a Rust caller and a service check at run time.
     fn signatures(&mut self, old: &MethodDescription, new: &MethodDescription) {
         let name = &old.name;
         self.differs(name, shape(old), shape(new), Clients::RUST);
@@ -173,7 +173,7 @@ impl Impact {
     }
 }
 
-/// Compares two versions of a method that works from outside.
+/// Compares two versions of a method that external clients can call.
 fn methods(comparison: &mut Comparison<'_>, old: &Method, new: &Method) {
     let name = &*old.name;
     let shapes = [(comparison.old, old), (comparison.new, new)]
@@ -201,9 +201,9 @@ fn methods(comparison: &mut Comparison<'_>, old: &Method, new: &Method) {
     }
 }
 
-/// What it means for Rust callers that only the old contract has a parameter.
+/// The impact on Rust callers of a parameter that exists only in the old contract.
 fn only_one_has(ty: &TypeDescription) -> Impact {
-    // A service gives `None` to an option that its caller does not know.
+    // A service passes `None` for an optional parameter that the caller omits.
     if ty.rust.starts_with("Option<") { Impact::old(Clients::RUST) } else { Impact::both(Clients::RUST) }
 }
 

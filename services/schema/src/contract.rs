@@ -24,7 +24,7 @@ const CONTRACT_METHODS_MAX: usize = 4096;
 /// could not hold much more.
 const SCHEMA_DEPTH_MAX: usize = 100;
 
-/// A description, resolved.
+/// A contract with its description resolved into methods, types and a Protobuf service.
 #[derive(Clone, Debug)]
 pub struct Contract {
     description: Description,
@@ -36,7 +36,7 @@ pub struct Contract {
     pub(crate) numbers: Numbers,
 }
 
-/// A method that works from outside of Rust.
+/// A method that external (non-Rust) clients can call.
 #[derive(Clone, Debug)]
 pub struct Method {
     /// The name in the mesh: `add_item`.
@@ -51,7 +51,7 @@ pub struct Method {
     pub upload: bool,
     /// The method returns a stream.
     pub download: bool,
-    /// The caller gets no answer.
+    /// The caller gets no reply.
     pub one_way: bool,
     /// The method takes `&self`.
     pub reads_only: bool,
@@ -64,14 +64,14 @@ pub struct Method {
     pub parameters: Record,
     /// The item of the stream that the method takes.
     pub upload_item: Option<Type>,
-    /// The answer, or the item of the stream that the method returns.
+    /// The reply type, or the item type if the method returns a stream.
     pub answer: Type,
     /// The service's own error. A contract from a `.proto` file describes none.
     pub error: Option<Type>,
     pub(crate) messages: Option<Messages>,
 }
 
-/// The Protobuf messages of a method. A method has them from the end of [`Contract::new`] on.
+/// The Protobuf messages of a method. Always set once [`Contract::new`] has returned.
 #[derive(Clone, Debug)]
 pub(crate) struct Messages {
     pub(crate) request: MessageDescriptor,
@@ -79,7 +79,7 @@ pub(crate) struct Messages {
     pub(crate) error: Option<MessageDescriptor>,
 }
 
-/// A method that works from Rust only.
+/// A method that only Rust clients can call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RustOnly {
     /// The name in the mesh.
@@ -98,7 +98,7 @@ pub enum ContractError {
          and fields, and schemas of {SCHEMA_DEPTH_MAX} levels; split it into several contracts"
     )]
     TooLarge,
-    /// Two methods, or two parameters of a method, have one name.
+    /// Two methods, or two parameters of a method, have the same name.
     #[error("the description has the name {0:?} twice")]
     Duplicate(String),
     /// The Protobuf files do not have the service or the method of that name.
@@ -112,8 +112,8 @@ pub enum ContractError {
 // === impl Contract ===
 
 impl Contract {
-    /// Resolves a description. The lock gives Protobuf's numbers. A field that the lock does not
-    /// know gets the number that [`Lock::update`] would give it.
+    /// Resolves a description, taking Protobuf field numbers from the lock. A field that is not in the lock
+    /// gets the number that [`Lock::update`] would assign.
     ///
     /// # Errors
     /// The description exceeds a limit or contradicts itself.
@@ -142,7 +142,7 @@ impl Contract {
         &self.description.docs
     }
 
-    /// The description that the contract was made from.
+    /// The description that the contract was built from.
     pub fn description(&self) -> &Description {
         &self.description
     }
@@ -152,12 +152,12 @@ impl Contract {
         &self.types
     }
 
-    /// The methods that work from outside of Rust.
+    /// The methods that external (non-Rust) clients can call.
     pub fn methods(&self) -> &[Method] {
         &self.methods
     }
 
-    /// One of [`methods`](Self::methods), by any of its three names.
+    /// Looks up one of the [`methods`](Self::methods) by any of its three names.
     pub fn method(&self, name: &str) -> Option<&Method> {
         let methods = || self.methods.iter();
         methods()
@@ -166,12 +166,12 @@ impl Contract {
             .or_else(|| methods().find(|method| method.camel_name == name))
     }
 
-    /// The methods that work from Rust only.
+    /// The methods that only Rust clients can call.
     pub fn rust_only(&self) -> &[RustOnly] {
         &self.rust_only
     }
 
-    /// The service as gRPC sees it, in a pool of its own.
+    /// The gRPC service descriptor, in its own descriptor pool.
     pub fn protobuf(&self) -> &ServiceDescriptor {
         &self.protobuf
     }
@@ -185,7 +185,7 @@ impl Contract {
 // === impl Method ===
 
 impl Method {
-    /// A method that takes and returns nothing so far.
+    /// Creates a method whose parameters and reply type are not filled in yet.
     fn new(described: &MethodDescription, pascal_name: String) -> Self {
         Self {
             name: described.name.as_str().into(),

@@ -1,4 +1,4 @@
-//! Converts values between the forms of callers from outside and the codec of the mesh.
+//! Converts values between the formats of external clients and the mesh codec.
 
 mod dynamic;
 mod json_reader;
@@ -28,20 +28,20 @@ const VALUE_DEPTH_MAX: usize = 100;
 /// no space in Protobuf. Larger values are rejected.
 const CONVERTED_BYTES_MAX: usize = 64 << 20;
 
-/// Which value of a call is meant.
+/// Identifies one of the values in a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The arguments, as one object or message. Empty bytes are no arguments.
+    /// The arguments, as one object or message. Empty input means no arguments.
     Arguments,
     /// An item of the stream that the method takes.
     UploadItem,
-    /// The answer, or an item of the stream that the method returns.
+    /// The reply, or an item of the stream that the method returns.
     Answer,
     /// The service's own error.
     Error,
 }
 
-/// How a caller from outside writes values.
+/// The format in which an external client encodes values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// A binary message of [`Contract::protobuf`].
@@ -56,7 +56,7 @@ pub enum Form {
 /// A value that does not fit its type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValueError {
-    /// Where the value stands, such as `items[2].sku`. It is empty for the whole value.
+    /// The path to the value, such as `items[2].sku`. Empty for the top-level value.
     pub path: String,
     /// What is wrong.
     pub problem: String,
@@ -72,8 +72,8 @@ enum Content<'a> {
 // === impl Contract ===
 
 impl Contract {
-    /// Checks a value from outside, and writes it in [the codec of the mesh](Self::codec). A
-    /// Protobuf message for a service that takes Protobuf passes unread.
+    /// Validates a value from an external client and encodes it in [the mesh codec](Self::codec). A Protobuf
+    /// message for a Protobuf service passes through unparsed.
     ///
     /// # Errors
     /// The value does not fit its type or exceeds a limit, or the method has no such part.
@@ -86,7 +86,7 @@ impl Contract {
     ) -> Result<Bytes, ValueError> {
         let takes_protobuf = self.description().protobuf.is_some();
         if part == Part::Arguments && method.upload && !method.opens_with_arguments {
-            // The request message is that of the items.
+            // The request message is the item type, so there are no arguments.
             return Ok(if takes_protobuf { Bytes::new() } else { Bytes::from_static(b"{}") });
         }
         let is_empty = part == Part::Arguments && from != Form::Protobuf && bytes.trim_ascii().is_empty();
@@ -112,8 +112,8 @@ impl Contract {
         Ok(converted.into())
     }
 
-    /// Writes a value from the mesh in the form of a caller. Fields that the contract does not have
-    /// are left out, except where a Protobuf message passes unread.
+    /// Converts a value from the mesh to a client's format. Fields that are not in the contract are dropped,
+    /// unless a Protobuf message passes through unparsed.
     ///
     /// # Errors
     /// The value does not fit its type or exceeds a limit, or the method has no such part.
@@ -168,7 +168,7 @@ fn message(method: &Method, part: Part) -> Result<&MessageDescriptor, ValueError
     message.ok_or_else(|| no_such_part(method, part))
 }
 
-/// The field of the request that has the part, if the request has either arguments or an item.
+/// The request field that holds the part, if the request holds either arguments or an item.
 fn envelope(method: &Method, part: Part) -> Option<u32> {
     match part {
         Part::Arguments if method.opens_with_arguments => Some(ARGUMENTS),
@@ -177,7 +177,7 @@ fn envelope(method: &Method, part: Part) -> Option<u32> {
     }
 }
 
-/// Whether the part is a request that [`Form::Json`] has as the parameter `value`.
+/// Whether the part is a request that [`Form::Json`] represents as the single parameter `value`.
 fn is_one_parameter(method: &Method, part: Part) -> Result<bool, ValueError> {
     Ok(part == Part::Arguments && well_known(message(method, part)?).is_some())
 }
@@ -191,7 +191,7 @@ fn too_deep() -> ValueError {
     ValueError::new(format!("values are nested more than {VALUE_DEPTH_MAX} levels deep"))
 }
 
-/// The start of a text from a caller, for an error.
+/// Truncates a caller's string for an error message.
 fn excerpt(text: &str) -> String {
     let start = &text[..text.floor_char_boundary(60)];
     let dots = if start.len() < text.len() { "…" } else { "" };
@@ -201,18 +201,18 @@ fn excerpt(text: &str) -> String {
 // === impl ValueError ===
 
 impl ValueError {
-    /// An error of the whole value.
+    /// Creates an error for the top-level value.
     pub fn new(problem: impl Into<String>) -> Self {
         Self { path: String::new(), problem: problem.into() }
     }
 
-    /// The error as the object around the value has it.
+    /// Prepends an object field to the error's path.
     #[must_use]
     pub fn within(self, field: &str) -> Self {
         self.behind(excerpt(field))
     }
 
-    /// The error as the array around the value has it.
+    /// Prepends an array index to the error's path.
     #[must_use]
     pub fn at(self, index: usize) -> Self {
         self.behind(format!("[{index}]"))

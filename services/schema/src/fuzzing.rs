@@ -15,10 +15,10 @@ static CONTRACTS: LazyLock<Vec<Contract>> = LazyLock::new(|| {
     lock.descriptions().map(|it| Contract::new(it.clone(), &lock).expect("the contract is valid")).collect()
 });
 
-/// Converts a value in both directions. Three bytes before it choose the method, the part and the form.
+/// Converts a value in both directions. The first three bytes select the method, the part and the form.
 ///
 /// # Panics
-/// A conversion writes what is not JSON, or what the opposite conversion refuses.
+/// A conversion produces invalid JSON, or output that the reverse conversion rejects.
 pub fn schema_values(bytes: &[u8]) {
     let [method, part, form, value @ ..] = bytes else { return };
     let methods =
@@ -48,7 +48,7 @@ pub fn schema_values(bytes: &[u8]) {
 /// Reads a lock file.
 ///
 /// # Panics
-/// The file is not written as it was read, or differs from itself.
+/// The file does not round-trip, or comparing it with itself reports changes.
 pub fn schema_lock(bytes: &[u8]) {
     let Ok(lock) = Lock::parse(&String::from_utf8_lossy(bytes)) else { return };
     assert_eq!(Lock::parse(&lock.to_string()).expect("a written file can be read"), lock);
@@ -63,7 +63,7 @@ pub fn schema_lock(bytes: &[u8]) {
 /// A Rust contract gives descriptors that are not valid.
 pub fn schema_description(bytes: &[u8]) {
     let Ok(description) = serde_json::from_slice::<Description>(bytes) else { return };
-    // Protobuf's own names are taken.
+    // Protobuf reserves these names.
     let has_to_be_valid = description.protobuf.is_none() && !description.service.starts_with("google");
     match Contract::new(description, &Lock::default()) {
         Ok(contract) => use_fully(&contract),
@@ -83,7 +83,7 @@ pub fn schema_descriptors(bytes: &[u8]) {
     }
 }
 
-/// Writes each output, and converts empty values.
+/// Generates each output, and converts empty values.
 fn use_fully(contract: &Contract) {
     drop((proto(contract), openapi(&[contract]), json_schema(contract)));
     for method in contract.methods() {
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn no_bytes_break_a_decoder() {
-        // What lives as long as the process does not count.
+        // Initialize the static first, so that its allocations are not counted.
         LazyLock::force(&CONTRACTS);
         let target = |name, run, held_max| Target { name, run, held_max };
         try_all(

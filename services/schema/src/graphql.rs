@@ -1,7 +1,7 @@
 //! Contracts as a GraphQL schema. The SDL and the gateway both read this one model.
 //!
-//! Each field of the model knows its place in [`Form::Json`](crate::Form::Json), so the gateway
-//! needs no other knowledge of a contract to read arguments and to write answers.
+//! Each field of the model records its location in [`Form::Json`](crate::Form::Json), so the gateway can read
+//! arguments and write replies without consulting the contract.
 
 mod names;
 mod sdl;
@@ -18,9 +18,9 @@ use crate::Contract;
 pub struct Schema {
     /// The named types. The first one is `Query`.
     pub definitions: Vec<Definition>,
-    /// The place of `Mutation` in the definitions, if any method is a mutation.
+    /// The index of `Mutation` in the definitions, if any method is a mutation.
     pub mutation: Option<usize>,
-    /// The place of `Subscription` in the definitions.
+    /// The index of `Subscription` in the definitions.
     pub subscription: usize,
     /// The scalars that the schema uses and that GraphQL does not define.
     pub scalars: BTreeSet<Scalar>,
@@ -33,20 +33,20 @@ pub struct Definition {
     pub name: String,
     /// The description.
     pub docs: String,
-    /// What the type is.
+    /// The kind of type.
     pub kind: Kind,
     /// The fields, or the values of an enum. There is at least one.
     pub fields: Vec<Field>,
 }
 
-/// What a named type is.
+/// The kind of a named type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// An object in answers.
+    /// An output object.
     Object,
-    /// An object in arguments.
+    /// An input object.
     Input,
-    /// An object in arguments that has exactly one of its fields.
+    /// An input object in which exactly one field is set.
     OneOf,
     /// An enum.
     Enum,
@@ -59,11 +59,11 @@ pub struct Field {
     pub name: String,
     /// The description.
     pub docs: String,
-    /// The type. It means nothing for a value of an enum.
+    /// The type. Unused for enum values.
     pub ty: Type,
     /// The arguments. Only a field that calls a method has any.
     pub arguments: Vec<Self>,
-    /// Where the value is.
+    /// The location of the value.
     pub source: Source,
 }
 
@@ -72,7 +72,7 @@ pub struct Field {
 pub enum Type {
     /// A scalar.
     Scalar(Scalar),
-    /// The place of a type in [`Schema::definitions`].
+    /// The index of a type in [`Schema::definitions`].
     Named(usize),
     /// A list.
     List(Box<Self>),
@@ -123,11 +123,11 @@ pub fn graphql(contracts: &[&Contract]) -> String {
 // === impl Schema ===
 
 impl Schema {
-    /// The place of `Query` in the definitions.
+    /// The index of `Query` in the definitions.
     pub const QUERY: usize = 0;
 
-    /// The schema of the methods that `shows` takes. `shows` gets the place of a contract, and the
-    /// place of a method in [`Contract::methods`].
+    /// Builds the schema of the methods that `shows` accepts. `shows` receives the index of a contract and
+    /// the index of a method in [`Contract::methods`].
     ///
     /// Names that would clash get a suffix, so no contract can make the schema invalid.
     pub fn new(contracts: &[&Contract], shows: impl Fn(usize, usize) -> bool) -> Self {
@@ -181,7 +181,7 @@ impl Type {
         }
     }
 
-    /// The place of the named type inside of all lists, or `None` for a scalar.
+    /// The index of the innermost named type, or `None` for a scalar.
     pub fn definition(&self) -> Option<usize> {
         match self {
             Self::Scalar(_) => None,

@@ -1,7 +1,7 @@
 //! The JSON Schema (2020-12) of [`Form::Json`](crate::Form::Json).
 //!
-//! A value from outside passes [`Contract::to_mesh`] exactly if it fits its schema. Only for a
-//! contract from a `.proto` file does more pass, since Protobuf's JSON has other spellings.
+//! [`Contract::to_mesh`] accepts an external value if and only if it matches its schema. Contracts from
+//! `.proto` files accept more, since Protobuf's JSON allows alternative spellings.
 
 mod digits;
 
@@ -18,7 +18,7 @@ const BASE64: &str = "^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{
 /// Writes the schemas of one contract.
 pub(crate) struct Schemas<'a> {
     pub(crate) contract: &'a Contract,
-    /// What stands before the name of a type in a reference.
+    /// The prefix of a type's name in a `$ref`.
     pub(crate) prefix: String,
 }
 

@@ -1,8 +1,8 @@
 //! The contracts of qmesh as Protobuf, OpenAPI, GraphQL and TypeScript.
 //!
-//! A [`Contract`] is a [`Description`](qmesh::description::Description) whose types are resolved.
-//! It converts values between the forms that callers from outside use and the codec of the mesh. A
-//! [`Lock`] is the file `contracts.lock`. This crate does no I/O.
+//! A [`Contract`] is a [`Description`](qmesh::description::Description) whose types are resolved. It converts
+//! values between the formats of external clients and the mesh codec. A [`Lock`] represents the file
+//! `contracts.lock`. This crate does no I/O.
 
 mod check;
 mod contract;

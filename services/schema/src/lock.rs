@@ -19,18 +19,18 @@ const VERSION: u64 = 1;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lock {
     descriptions: BTreeMap<String, Description>,
-    /// By service. The numbers of a contract outlive its description.
+    /// Keyed by service. A contract's numbers are kept after its description is removed.
     numbers: BTreeMap<String, Numbers>,
 }
 
-/// A text that is no lock file.
+/// An error from parsing a lock file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// The text is not JSON, or not what the format has.
+    /// The input is not JSON, or does not match the format.
     #[error("this is no lock file of contracts: {0}; restore the file from version control")]
     Malformed(String),
-    /// The text has the markers of a merge.
+    /// The input contains merge conflict markers.
     #[error(
         "line {line} has the marker of a merge conflict: keep the numbers of both sides, then export again"
     )]
@@ -56,7 +56,7 @@ pub enum LockError {
     },
 }
 
-/// The file. Unknown keys are refused, because writing the file again would lose them.
+/// The file format. Unknown keys are rejected, because rewriting the file would lose them.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -89,7 +89,7 @@ impl Lock {
     /// Reads the text of a file. It may begin with a byte order mark, and its lines may end in CRLF.
     ///
     /// # Errors
-    /// The text is no lock file of a known version, or its numbers contradict each other.
+    /// The input is not a lock file of a known version, or its numbers conflict.
     pub fn parse(text: &str) -> Result<Self, LockError> {
         #[derive(Deserialize)]
         #[serde(expecting = "an object with a version")]
@@ -114,11 +114,11 @@ impl Lock {
         Ok(Self { descriptions: descriptions.collect::<Result<_, LockError>>()?, numbers })
     }
 
-    /// Takes descriptions in place of those of the same names. Other contracts stay. No number
-    /// changes, and the numbers of fields and variants that are gone become reserved.
+    /// Adds descriptions, replacing any with the same name. Other contracts are kept. Existing numbers never
+    /// change, and the numbers of removed fields and variants become reserved.
     ///
     /// # Errors
-    /// A description cannot be used. The lock is then as it was.
+    /// A description is invalid. The lock is left unchanged.
     pub fn update(&mut self, descriptions: &[Description]) -> Result<(), ContractError> {
         let mut updated = self.clone();
         for description in descriptions {
@@ -132,7 +132,7 @@ impl Lock {
         Ok(())
     }
 
-    /// Removes the contracts whose names `keep` refuses. Their numbers stay.
+    /// Removes the contracts for which `keep` returns `false`. Their numbers are kept.
     pub fn retain(&mut self, mut keep: impl FnMut(&str) -> bool) {
         self.descriptions.retain(|service, _| keep(service));
     }

@@ -1,22 +1,22 @@
-//! Identifiers that every output can use, made from names that can be any text.
+//! Derives identifiers that are valid in every output from arbitrary strings.
 
 use std::collections::BTreeMap;
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 
-/// Longer identifiers are cut.
+/// Longer identifiers are truncated.
 const IDENTIFIER_BYTES_MAX: usize = 100;
 
-/// The identifiers of one scope. Two of them differ in more than case and underscores, as Protobuf
-/// demands of fields and of the values of enums.
+/// The identifiers of one scope. Any two differ in more than case and underscores, as Protobuf requires for
+/// fields and enum values.
 #[derive(Debug, Default)]
 pub(crate) struct Scope {
-    /// For each identifier, the last suffix that was tried for another one like it.
+    /// For each identifier, the last suffix tried to resolve a collision with it.
     taken: BTreeMap<String, u32>,
 }
 
 impl Scope {
-    /// The wanted identifier, which is ASCII, with a number at its end if it is taken.
+    /// Reserves an ASCII identifier, appending a number if it is already taken.
     pub(crate) fn take(&mut self, wanted: &str) -> String {
         let wanted = &wanted[..wanted.len().min(IDENTIFIER_BYTES_MAX)];
         let key = wanted.replace('_', "").to_ascii_lowercase();
@@ -35,7 +35,7 @@ impl Scope {
     }
 }
 
-/// Letters and digits with a capital first. `fallback` stands before a name that begins otherwise.
+/// Converts to `PascalCase`. Prepends `fallback` if the name does not start with a letter.
 pub(crate) fn pascal_case(name: &str, fallback: &str) -> String {
     let fits = name.starts_with(|first: char| first.is_ascii_uppercase())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -43,7 +43,7 @@ pub(crate) fn pascal_case(name: &str, fallback: &str) -> String {
     if begins_with_letter(&name) { name } else { format!("{fallback}{name}") }
 }
 
-/// Small letters, digits and underscores. `fallback` stands before a name that begins with no letter.
+/// Converts to `snake_case`. Prepends `fallback` if the name does not start with a letter.
 pub(crate) fn snake_case(name: &str, fallback: &str) -> String {
     match ascii_words(name).to_snake_case() {
         name if begins_with_letter(&name) => name,
@@ -52,7 +52,7 @@ pub(crate) fn snake_case(name: &str, fallback: &str) -> String {
     }
 }
 
-/// An identifier in Pascal case with a small letter first.
+/// Converts `PascalCase` to `camelCase`.
 pub(crate) fn camel_case(pascal_name: &str) -> String {
     let mut name = pascal_name.to_owned();
     if let Some(first) = name.get_mut(..1) {

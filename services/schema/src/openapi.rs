@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 document of what a gateway serves as HTTP with JSON.
+//! Generates the OpenAPI 3.1 document for a gateway's HTTP/JSON API.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ fn document(
         },
         "tags": tags,
         "paths": paths,
-        // A certificate or a rule can name a caller that has no token.
+        // A caller without a token can be identified by a certificate or a rule.
         "security": [{ "bearer": [] }, {}],
         "components": {
             "schemas": schemas,
@@ -159,7 +159,7 @@ fn problem() -> Value {
     })
 }
 
-/// The definitions to which the paths refer, and those to which these refer.
+/// The definitions that the paths reference, directly or transitively.
 fn reachable(paths: &Value, mut definitions: Map<String, Value>) -> Map<String, Value> {
     let (mut waiting, mut wanted) = (vec![paths], BTreeSet::new());
     while let Some(value) = waiting.pop() {

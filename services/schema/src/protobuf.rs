@@ -1,8 +1,8 @@
-//! Contracts as Protobuf: where each type stands in a message.
+//! Contracts as Protobuf: how each type is laid out in a message.
 //!
-//! A field of a list is `repeated`, a field of a map is a `map`, and a field of an option is
-//! `optional`. Inside of these and in a `oneof`, Protobuf has room for a single value only. There a
-//! list, a map or an option is a message around one field.
+//! A list becomes a `repeated` field, a map a `map` field, and an option an `optional` field. Inside these
+//! and in a `oneof`, Protobuf allows only a single value, so a nested list, map or option is wrapped in a
+//! message with one field.
 
 pub(crate) mod comments;
 pub(crate) mod descriptors;
@@ -20,7 +20,7 @@ pub(crate) const MAP_VALUE: u32 = 2;
 pub(crate) const ARGUMENTS: u32 = 1;
 pub(crate) const ITEM: u32 = 2;
 
-/// Whether a type is its own request or response. Another type is wrapped in one.
+/// Whether a type can be a request or response message as it is. Other types are wrapped in a message.
 pub(crate) fn is_message(ty: &Type, types: &Types) -> bool {
     matches!(types.shape(ty), Some(Shape::Record(_) | Shape::Union(..))) || *ty == Type::Unit
 }

@@ -1,7 +1,7 @@
-//! The types of a contract, in the small model from which every output is written.
+//! The type model of a contract, from which every output is generated.
 //!
-//! The comments show each type as [`Form::Json`](crate::Form::Json) has it. A newtype is the type
-//! inside of it. What the model cannot express is [`Type::Any`].
+//! The comments describe each type's representation in [`Form::Json`](crate::Form::Json). A newtype is
+//! represented by its inner type. Anything that the model cannot express is [`Type::Any`].
 
 mod class;
 pub(crate) mod from_descriptors;
@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, fmt};
 
 use qmesh::description::REMOTE_FORMAT;
 
-/// The type of a value. Types nest 32 levels at most, not counting what [`Type::Named`] names.
+/// The type of a value. Types nest at most 32 levels deep, not counting the targets of [`Type::Named`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Type {
     /// `null`.
@@ -20,9 +20,9 @@ pub enum Type {
     Bool,
     /// A number, or a string of digits if the integer [is wide](Integer::is_wide).
     Integer(Integer),
-    /// A number of 32 bits.
+    /// A 32-bit floating-point number.
     Float,
-    /// A number of 64 bits.
+    /// A 64-bit floating-point number.
     Double,
     /// A string.
     String(Text),
@@ -38,7 +38,7 @@ pub enum Type {
     Map(Key, Box<Self>),
     /// A [`Definition`] in the contract's [`Types`]. Only these can be recursive.
     Named(String),
-    /// Any JSON, `null` too. It passes as it is.
+    /// Any JSON, including `null`. It is passed through unchanged.
     Any,
 }
 
@@ -49,13 +49,13 @@ pub struct Integer {
     pub bits: u32,
     /// Whether the Rust type is signed.
     pub signed: bool,
-    /// The least value.
+    /// The minimum value.
     pub min: i128,
-    /// The greatest value.
+    /// The maximum value.
     pub max: u128,
 }
 
-/// What is known of a string.
+/// The constraints on a string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text {
     /// In characters.
@@ -67,9 +67,9 @@ pub struct Text {
 /// The lengths that a list or a string may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Length {
-    /// The least length.
+    /// The minimum length.
     pub min: u64,
-    /// The greatest length, if there is a limit.
+    /// The maximum length, if there is a limit.
     pub max: Option<u64>,
 }
 
@@ -93,11 +93,11 @@ pub struct Definition {
     pub name: String,
     /// The doc comment.
     pub docs: String,
-    /// What values look like.
+    /// The structure of the type's values.
     pub shape: Shape,
 }
 
-/// What the values of a named type look like.
+/// The structure of a named type's values.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Shape {
     /// An object: a struct, the fields of a variant, or a message.
@@ -113,7 +113,7 @@ pub enum Shape {
 pub struct Record {
     /// The fields. There may be none.
     pub fields: Vec<Field>,
-    /// Whether unknown fields are refused. Otherwise they are ignored.
+    /// Whether unknown fields are rejected. Otherwise they are ignored.
     pub closed: bool,
 }
 
@@ -128,7 +128,7 @@ pub struct Field {
     pub ty: Type,
     /// Whether a caller has to give the field.
     pub required: bool,
-    /// Whether every answer has the field.
+    /// Whether every reply includes the field.
     pub always_sent: bool,
     /// The number in Protobuf.
     pub number: u32,
@@ -152,13 +152,13 @@ pub struct Variant {
 pub enum Tagging {
     /// `{"Name": payload}`, and `"Name"` without a payload.
     External,
-    /// `{tag: "Name", …}` with the fields of the payload, which is always a named record. The
-    /// content beside an adjacent tag is the only field of that record.
+    /// `{tag: "Name", …}` with the fields of the payload, which is always a named record. For an adjacently
+    /// tagged enum, the content is that record's only field.
     Internal {
         /// The key of the variant's name.
         tag: String,
     },
-    /// The payload alone, which every variant has. The first variant that fits is meant.
+    /// Only the payload, which every variant has. The first matching variant is used.
     Untagged,
 }
 
@@ -245,7 +245,7 @@ impl Integer {
         Self::of(self.bits, self.signed)
     }
 
-    /// Whether a number of JavaScript is too small for the type: it has 64 bits or more.
+    /// Whether the type has 64 bits or more, and so does not fit in a JavaScript number.
     pub const fn is_wide(&self) -> bool {
         self.bits >= 64
     }
@@ -281,7 +281,7 @@ impl fmt::Display for Length {
 // === impl Key ===
 
 impl Key {
-    /// The type of a key that stands alone.
+    /// The key's type as an ordinary value.
     pub fn ty(self) -> Type {
         match self {
             Self::String => Type::String(Text::default()),
@@ -303,7 +303,7 @@ impl Types {
         self.0.values()
     }
 
-    /// The shape of what a type names.
+    /// The shape of a named type.
     pub(crate) fn shape(&self, ty: &Type) -> Option<&Shape> {
         let Type::Named(name) = ty else { return None };
         Some(&self.get(name)?.shape)

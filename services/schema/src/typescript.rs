@@ -1,7 +1,7 @@
 //! Contracts as TypeScript: the types for `client<T>` of the package `@qmesh/client`.
 //!
-//! A service is an interface, and its types are in a namespace of the same name. A type that callers may give
-//! with fewer fields than answers have is written a second time, in the namespace `Input` inside of that one.
+//! A service becomes an interface, with its types in a namespace of the same name. If callers may omit fields
+//! that replies always include, the type is emitted a second time, in the nested namespace `Input`.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ export interface CallOptions {
 const RESERVED: [&str; 8] =
     ["AbortSignal", "AsyncIterable", "CallOptions", "Input", "Iterable", "Promise", "Record", "Uint8Array"];
 
-/// Who writes a value.
+/// The side that writes a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Author {
     Caller,
@@ -205,7 +205,7 @@ impl Service<'_> {
     }
 }
 
-/// The types that callers write, and that differ from what the service writes, or contain such a type.
+/// The input types that differ from their output form, directly or through a nested type.
 fn inputs(contract: &Contract) -> BTreeSet<&str> {
     let mut reached = Vec::new();
     for method in contract.methods() {

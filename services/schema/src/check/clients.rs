@@ -12,7 +12,7 @@ use serde::Serialize;
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Client {
-    /// The client that the service macro makes.
+    /// The client that the service macro generates.
     Rust,
     /// gRPC, gRPC-Web and Connect, with binary messages.
     Grpc,
@@ -57,7 +57,7 @@ impl Clients {
         Self(1 << client as u8)
     }
 
-    /// This set if the condition holds, and else nobody.
+    /// Returns this set if the condition holds, and the empty set otherwise.
     pub(super) const fn when(self, condition: bool) -> Self {
         if condition { self } else { Self::NONE }
     }

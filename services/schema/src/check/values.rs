@@ -1,6 +1,6 @@
 //! Compares the types of two versions of a contract.
 //!
-//! A change breaks a caller if a value that one side may write is refused or misread by the other.
+//! A change breaks a caller if one side may write a value that the other side rejects or misreads.
 
 use std::collections::BTreeSet;
 
@@ -20,19 +20,19 @@ pub(super) enum Flow {
     Error,
 }
 
-/// Whether a value has a field of its own in Protobuf, or stands where one value has room.
+/// Whether a value has its own Protobuf field, or is in a position that allows only a single value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Room {
     Field,
     Single,
 }
 
-/// Where two types meet.
+/// The location at which two types are compared.
 #[derive(Clone, Copy)]
 struct Spot<'a> {
     place: &'a str,
     flow: Flow,
-    /// The whole types at the place, for the text of a change.
+    /// The outermost types at this location, used to describe a change.
     old: &'a Type,
     new: &'a Type,
 }
@@ -41,7 +41,7 @@ pub(super) struct Comparison<'a> {
     pub(super) old: &'a Contract,
     pub(super) new: &'a Contract,
     pub(super) findings: &'a mut Findings,
-    /// Pairs of named types wait here, since they can be recursive.
+    /// A work queue for pairs of named types, which can be recursive.
     waiting: Vec<(Type, Type, Flow)>,
     met: BTreeSet<(Type, Type, Flow)>,
 }
@@ -57,7 +57,7 @@ impl<'a> Comparison<'a> {
         self.records(&|name| format!("{method}({name})"), old, new, Flow::ToService);
     }
 
-    /// Compares the types of values that travel alone.
+    /// Compares the types of top-level values.
     pub(super) fn whole(&mut self, place: &str, old: &Type, new: &Type, flow: Flow) {
         let spot = Spot { place, flow, old, new };
         if is_message(old, self.old.types()) != is_message(new, self.new.types()) {
@@ -66,7 +66,7 @@ impl<'a> Comparison<'a> {
         self.types(spot, old, new, Room::Field);
     }
 
-    /// Compares the named types that were met.
+    /// Compares the named types encountered so far.
     pub(super) fn finish(mut self) {
         while let Some((old, new, flow)) = self.waiting.pop() {
             let (Some(before), Some(after)) = (self.old.types().shape(&old), self.new.types().shape(&new))
@@ -126,7 +126,7 @@ impl<'a> Comparison<'a> {
         self.identities(place, (&old.name, old.number), (&new.name, new.number), flow);
         self.types(Spot { place, flow, old: &old.ty, new: &new.ty }, &old.ty, &new.ty, Room::Field);
         let (was_needed, is_needed) = (is_needed(old, flow), is_needed(new, flow));
-        // An option that comes or goes is a change of the type.
+        // Adding or removing `Option` is reported as a type change.
         if was_needed != is_needed && old.ty.takes_null() == new.ty.takes_null() {
             let change = if is_needed { "is required now" } else { "may be left out now" };
             let impact = flow.judge(was_needed, is_needed, |written, read| {
@@ -136,7 +136,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Under a tag, a variant without a payload is one without fields.
+    /// With an internal tag, a variant without a payload equals a variant without fields.
     fn variants(&mut self, owner: &str, old: &[Variant], new: &[Variant], flow: Flow, have_tag: bool) {
         let only_old_has = flow.judge(true, false, |written, read| Clients::ALL.when(written && !read));
         for members in pair(old, new, |variant| (&variant.name, variant.number)) {
@@ -174,7 +174,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Protobuf knows a member by its number, and all others know it by its name.
+    /// Protobuf identifies a member by number. All other formats identify it by name.
     fn identities(&mut self, place: &str, old: (&str, u32), new: (&str, u32), flow: Flow) {
         if old.0 != new.0 {
             self.add(
@@ -284,14 +284,14 @@ impl<'a> Comparison<'a> {
 // === impl Flow ===
 
 impl Flow {
-    /// Asks `breaks` about the side that writes and the side that reads, for old and for new callers.
+    /// Calls `breaks` with the writing side and the reading side, once for old and once for new callers.
     fn judge<T: Copy>(self, old: T, new: T, breaks: impl Fn(T, T) -> Clients) -> Impact {
         let impact = Impact { old_callers: breaks(old, new), new_callers: breaks(new, old) };
         if self == Self::ToService { impact } else { impact.reversed() }
     }
 }
 
-/// The impact of a field that the old record has, and `other` has not.
+/// The impact of a field that is in the old record but not in `other`.
 fn only_old_has(field: &Field, other: &Record, flow: Flow) -> Impact {
     let mut impact = flow.judge(true, false, |is_written, _| match is_written {
         true if other.closed && flow == Flow::ToService => Clients::ALL - Clients::GRPC,
@@ -301,7 +301,7 @@ fn only_old_has(field: &Field, other: &Record, flow: Flow) -> Impact {
                 | (Clients::OUTSIDE - Clients::GRPC).when(is_needed(field, flow))
         }
     });
-    // GraphQL refuses a query that names an unknown field.
+    // GraphQL rejects a query that names an unknown field.
     impact.old_callers = impact.old_callers | Clients::GRAPHQL.when(flow != Flow::Error);
     impact
 }
@@ -311,7 +311,7 @@ fn is_needed(field: &Field, flow: Flow) -> bool {
 }
 
 fn integers(written: Integer, read: Integer, flow: Flow) -> Clients {
-    // `Int` of GraphQL is `i32`. Each greater type has a scalar of its own.
+    // GraphQL's `Int` is an `i32`. Each wider type has its own scalar.
     let scalar = |integer: Integer| {
         (integer.unrestricted().max > i32::MAX as u128).then_some((integer.bits, integer.signed))
     };
@@ -334,7 +334,7 @@ fn kind(shape: &Shape) -> String {
     }
 }
 
-/// Who breaks when a type is of another kind.
+/// The clients that break when a type changes its shape.
 fn reshaped(old: &Shape, new: &Shape) -> Clients {
     match (old, new) {
         (Shape::Enum(_), Shape::Union(Tagging::External, _))
@@ -344,7 +344,7 @@ fn reshaped(old: &Shape, new: &Shape) -> Clients {
     }
 }
 
-/// Pairs members by name. Those that are left are paired by number, or else stay alone.
+/// Pairs members by name, then pairs the remainder by number. Some may stay unpaired.
 fn pair<'m, T>(
     old: &'m [T],
     new: &'m [T],

@@ -1,5 +1,5 @@
-//! Compares what the model of types does not show of two contracts from `.proto` files: how
-//! integers are encoded, which well-known message a field holds, and which fields share a `oneof`.
+//! Compares the details of `.proto` contracts that the type model omits: how integers are encoded, which
+//! well-known message a field holds, and which fields share a `oneof`.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ pub(super) fn compare(methods: &[(&Method, &Method)], findings: &mut Findings) {
     }
 }
 
-/// Kinds with one encoding can read each other's bytes.
+/// Kinds with the same encoding are wire-compatible.
 fn encoding(kind: &Kind) -> String {
     match kind {
         Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64 | Kind::Enum(_) => "varint".to_owned(),
@@ -53,7 +53,7 @@ fn spelling(kind: &Kind) -> String {
     }
 }
 
-/// The fields that clear this one when they are set, as far as the other version has them, too.
+/// The other fields of this field's `oneof` that also exist in the other version.
 fn rivals(field: &FieldDescriptor, other: &MessageDescriptor) -> String {
     let members = field.containing_oneof().map(|oneof| oneof.fields().map(|rival| rival.number()).collect());
     let mut numbers: BTreeSet<u32> = members.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Resolves a contract that began as a `.proto` file.
+//! Resolves a contract defined by a `.proto` file.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) fn resolve(
     let service = pool
         .get_service_by_name(&origin.service)
         .ok_or_else(|| ContractError::NotInFiles(origin.service.clone()))?;
-    // Generators differ in where they put underscores, and a keyword of Rust gets one at its end.
+    // Generators differ in where they put underscores, and append one to Rust keywords.
     let letters = |name: &str| name.replace('_', "").to_ascii_lowercase();
     let mut rpcs = BTreeMap::<_, Vec<_>>::new();
     for rpc in service.methods() {

@@ -14,7 +14,7 @@ pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<
     let (mut reader, mut names) = (Reader::new(&description.definitions), Scope::default());
     let (mut methods, mut rust_only) = (Vec::new(), Vec::new());
     for described in &description.methods {
-        // The name is taken in any case, so that a new derive renames no other method.
+        // Reserve the name even for a Rust-only method, so that adding a derive never renames another method.
         let pascal_name = names.take(&pascal_case(&described.name, "Method"));
         let undescribed = type_descriptions(described).filter(|ty| ty.schema.is_none());
         let mut lacking: Vec<_> = undescribed.map(|ty| ty.rust.clone()).collect();
@@ -44,7 +44,7 @@ fn method<'a>(described: &'a MethodDescription, pascal_name: String, reader: &mu
     let name = &method.pascal_name;
     method.parameters.fields =
         described.parameters.iter().filter_map(|parameter| reader.parameter(parameter, name)).collect();
-    // A service refuses a parameter that it does not know, so that a typing error has no effect.
+    // A service rejects unknown parameters, so that a call with a typo does not run.
     method.parameters.closed = true;
     let mut read = |ty: &'a TypeDescription, role: &str| {
         ty.schema.as_ref().map_or(Type::Unit, |schema| reader.ty(schema, &format!("{name}{role}")))

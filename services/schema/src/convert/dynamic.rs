@@ -17,15 +17,15 @@ use super::{
 /// are rejected.
 const ANY_DEPTH_MAX: usize = 16;
 
-/// Writes compact JSON, and fails where objects are nested too deeply. prost bounds the depth of one
-/// message, but begins to count anew inside of each `Any`.
+/// Writes compact JSON, and fails if objects are nested too deeply. prost limits the depth of one message,
+/// but restarts its count inside each `Any`.
 #[derive(Debug, Default)]
 pub struct Shallow {
     /// For each open object, whether it is an `Any`.
     objects: Vec<bool>,
 }
 
-/// The binary form of a message in JSON. Unknown fields are ignored, as in the binary form.
+/// Converts a JSON message to its binary form. Unknown fields are ignored, as in the binary form.
 pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
     let (mut reader, mut track) =
         (serde_json::Deserializer::from_slice(json), serde_path_to_error::Track::new());
@@ -43,8 +43,8 @@ pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8
     }
 }
 
-/// As [`read`], for the fields of a request as parameters. An unknown parameter is refused, since the call would
-/// otherwise run with a default in place of a misspelled value.
+/// Like [`read`], treating the request's fields as parameters. An unknown parameter is rejected, since the
+/// call would otherwise run with a default in place of a misspelled value.
 pub(super) fn read_parameters(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
     let message = read(descriptor, json)?;
     // The well-known types have forms of their own in JSON.
@@ -62,7 +62,7 @@ pub(super) fn read_parameters(descriptor: &MessageDescriptor, json: &[u8]) -> Re
     Err(unknown_field(unknown, fields.iter()))
 }
 
-/// As [`read`], for the message under the key `value`.
+/// Like [`read`], for the message under the key `value`.
 pub(super) fn read_value(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object with the field `value`")]
@@ -75,7 +75,7 @@ pub(super) fn read_value(descriptor: &MessageDescriptor, json: &[u8]) -> Result<
     read(descriptor, value.get().as_bytes()).map_err(|error| error.within("value"))
 }
 
-/// A binary message in JSON. [`Form::Json`] also has the fields that hold their default.
+/// Converts a binary message to JSON. [`Form::Json`] also includes fields that have their default value.
 pub(super) fn write(descriptor: &MessageDescriptor, bytes: &[u8], form: Form) -> Result<Vec<u8>, ValueError> {
     let message = DynamicMessage::decode(descriptor.clone(), bytes)
         .map_err(|error| ValueError::new(error.to_string()))?;

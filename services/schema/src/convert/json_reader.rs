@@ -1,7 +1,7 @@
-//! Reads JSON by its type, one level at a time.
+//! A type-directed JSON reader that parses one level at a time.
 //!
-//! serde_json splits an array or an object into the texts of its members. So no tree is built, a
-//! number keeps all of its digits, and a tag may stand behind the fields whose types it decides.
+//! serde_json splits an array or object into the raw text of its members. No tree is built, numbers keep all
+//! their digits, and a tag may follow the fields whose types it determines.
 
 use std::{borrow::Cow, cell::Cell, fmt, sync::LazyLock};
 
@@ -21,14 +21,14 @@ use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Ty
 /// How often each byte of a value may be read. Each level reads it once, and so does each variant of an
 /// untagged enum that is tried. This is an average, and values that exceed it are rejected.
 const READS_OF_A_BYTE_MAX: usize = 128;
-/// The work that every value may cause, however short it is.
+/// The base work budget of every value, regardless of its length.
 const FREE_WORK: usize = 1 << 20;
-/// The work of a variant that does not fit, beside the bytes that it reads.
+/// The work charged for a variant that does not match, in addition to the bytes it reads.
 const FAILED_TRIAL_WORK: usize = 32;
-/// The greatest `f32`, as JSON has it.
+/// The largest `f32`, as written in JSON.
 pub(crate) const FLOAT_LIMIT: f64 = 3.402_823_5e38;
 
-/// As the pattern in the JSON Schema, it does not look at the bits that the last character has left.
+/// Ignores the unused bits of the last character, as the pattern in the JSON Schema does.
 static LENIENT_BASE64: LazyLock<Encoding> = LazyLock::new(|| {
     let mut specification = BASE64.specification();
     specification.check_trailing_bits = false;
@@ -39,7 +39,7 @@ static LENIENT_BASE64: LazyLock<Encoding> = LazyLock::new(|| {
 pub(super) enum Direction {
     /// Reads [`Form::Json`](super::Form::Json), with all restrictions that were declared.
     ToMesh,
-    /// Reads what serde has written. Declared ranges and lengths are the service's business.
+    /// Reads serde's output. Declared ranges and lengths are not checked: that is left to the service.
     FromMesh,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Reader<'a> {
     pub(super) direction: Direction,
     depth: Cell<usize>,
     work_left: Cell<usize>,
-    /// Unknown fields are refused in all records.
+    /// If set, all records reject unknown fields.
     exact: Cell<bool>,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Reader<'a> {
 #[derive(Deserialize)]
 struct Borrowed<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Hands each member to a function, and keeps the function's error.
+/// Passes each member to a function, and stores the function's error.
 struct Members<'f, 'j> {
     each: &'f mut dyn FnMut(&str, &'j str) -> Result<(), ValueError>,
     error: &'f mut Option<ValueError>,
@@ -66,7 +66,7 @@ struct Members<'f, 'j> {
 // === impl Reader ===
 
 impl<'a> Reader<'a> {
-    /// A reader, and the text of the value in `bytes`.
+    /// Returns a reader and the text of the value in `bytes`.
     pub(super) fn new<'j>(
         types: &'a Types,
         direction: Direction,
@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
         if self.direction == Direction::FromMesh {
             return octets::read(json).ok_or_else(|| expected("an array of bytes", json));
         }
-        // data-encoding would also read several padded texts in a row.
+        // data-encoding would also accept concatenated padded strings.
         let text = string(json).ok().filter(|text| !text.trim_end_matches('=').contains('='));
         let bytes = text.and_then(|text| LENIENT_BASE64.decode(text.as_bytes()).ok());
         bytes.ok_or_else(|| expected("a string in base64 with padding", json))
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
         check_items(Length { min: items.len() as u64, max: Some(items.len() as u64) }, count)
     }
 
-    /// Hands each key, its number if it is an integer, and the value to `each`.
+    /// Calls `each` with every key, its numeric value if it is an integer, and the entry's value.
     pub(super) fn map<'j>(
         &self,
         key: Key,
@@ -175,7 +175,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Hands each known field to `each`. `tag` is the key of the variant that the record belongs to.
+    /// Calls `each` for every known field. `tag` is the key of the variant that the record belongs to.
     pub(super) fn record<'j>(
         &self,
         record: &Record,
@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
         let (fields, is_outside) = (&record.fields, self.direction == Direction::ToMesh);
         let (mut seen, mut next) = (vec![false; fields.len()], 0);
         self.members('{', json, &mut |name, value| {
-            // Fields usually come in their order.
+            // Fields usually arrive in declaration order.
             let Some(index) = (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name)
             else {
                 let is_refused = tag != Some(name) && (self.exact.get() || (record.closed && is_outside));
@@ -206,8 +206,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Hands the variant and its payload to `each`. Beside a tag, the payload is the whole object.
-    /// For an untagged enum, `each` is tried until it succeeds, and has to undo its last trial.
+    /// Calls `each` with the variant and its payload. With an internal tag, the payload is the whole object.
+    /// For an untagged enum, `each` is tried until it succeeds, and must undo its previous attempt.
     pub(super) fn union<'j>(
         &self,
         tagging: &Tagging,
@@ -263,7 +263,7 @@ impl<'a> Reader<'a> {
         each: &mut dyn FnMut(&Variant, &'j str) -> Result<(), ValueError>,
     ) -> Result<(), ValueError> {
         let was_exact = self.exact.get();
-        // An answer goes to a variant that has all of its fields, if there is one, and so loses none.
+        // For a reply, prefer a variant that has all of its fields, so that no field is lost.
         let passes: &[bool] =
             if self.direction == Direction::FromMesh && !was_exact { &[true, false] } else { &[was_exact] };
         for (exact, variant) in
@@ -281,7 +281,7 @@ impl<'a> Reader<'a> {
         Err(expected(format_args!("a value of one of the types {types}"), json))
     }
 
-    /// Hands each member of an object or array to `each`. The key of an item is empty.
+    /// Calls `each` for every member of an object or array. Array items have an empty key.
     fn members<'j>(
         &self,
         bracket: char,
@@ -419,7 +419,7 @@ fn expected(what: impl fmt::Display, json: &str) -> ValueError {
     ValueError::new(format!("expected {what}, found {}", found(json)))
 }
 
-/// A value, for an error. A string is not shown in full.
+/// Describes a value for an error message. Strings are truncated.
 fn found(json: &str) -> String {
     match json.as_bytes().first() {
         Some(b'{') => "an object".to_owned(),

@@ -45,7 +45,7 @@ fn value(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Output) -> Result
             out.display(format_args!("\"{}\"", BASE64.encode(&reader.bytes(json)?)))
         }
         Type::Bytes => octets::write(&reader.bytes(json)?, &mut out.0),
-        // A line break in valid JSON is only space.
+        // In valid JSON, a line break is always insignificant whitespace.
         Type::Any => out.0.extend(json.bytes().filter(|byte| !matches!(byte, b'\n' | b'\r'))),
         Type::Optional(_) if json == "null" => out.raw(json),
         Type::Optional(inner) => value(reader, inner, json, out)?,

@@ -16,10 +16,10 @@ use crate::{
     types::{Record, Shape, Tagging, Type, Types},
 };
 
-/// The greatest integer up to which a double has all integers.
+/// A double represents all integers up to this value exactly.
 pub(super) const EXACT_IN_DOUBLE: u64 = 1 << 53;
 
-/// `envelope` is the field of the message that has the content, if the message is not the content.
+/// `envelope` is the message field that holds the content, if the content is wrapped.
 pub(super) fn convert(
     types: &Types,
     content: Content<'_>,
@@ -111,7 +111,7 @@ fn payload(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Vec<u8>) -> Res
             encode_varint(reader.integer(*range, json)?.low_bits(), out)
         }
         Type::Integer(range) => out.extend_from_slice(reader.integer(*range, json)?.to_string().as_bytes()),
-        // The digits are read as `f32`, because two roundings can give another number than one.
+        // Parse directly as `f32`, because rounding twice can give a different result.
         Type::Float => {
             out.extend(reader.float(ty, json).map(|_| json.parse().unwrap_or(f32::NAN))?.to_le_bytes())
         }
@@ -148,7 +148,7 @@ fn payload(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Vec<u8>) -> Res
     Ok(())
 }
 
-/// Writes a field with a length. Most lengths fit into the one byte that is kept for them.
+/// Writes a length-delimited field. One byte is reserved for the length, which is usually enough.
 fn nested(
     number: u32,
     out: &mut Vec<u8>,

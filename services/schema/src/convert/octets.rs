@@ -1,6 +1,6 @@
-//! Bytes as serde has them in JSON: an array of numbers. Large messages spend most of their time here.
+//! serde's JSON form of bytes: an array of numbers. This is the hot path for large messages.
 
-/// For each byte: a comma and its digits, filled up to four characters, and how many of these count.
+/// For each byte value: a comma and its digits, padded to four characters, and the unpadded length.
 static DIGITS: [([u8; 4], usize); 256] = {
     let (mut table, mut byte) = ([([0; 4], 0); 256], 0_u8);
     loop {

@@ -34,14 +34,14 @@ struct Entry<'m> {
 /// The occurrences of the fields of a message, sorted by number.
 struct Fields<'m>(Vec<Entry<'m>>);
 
-/// Where in the types a value stands. Each method takes all occurrences of the value's field.
+/// A position in the type tree. Each method takes all occurrences of the value's field.
 #[derive(Clone, Copy)]
 struct Walk<'a> {
     types: &'a Types,
     depth: usize,
 }
 
-/// `envelope` is the field of the message that has the content, if the message is not the content.
+/// `envelope` is the message field that holds the content, if the content is wrapped.
 pub(super) fn convert(
     types: &Types,
     content: Content<'_>,
@@ -247,7 +247,7 @@ fn split<'m>(messages: &[Entry<'m>]) -> Result<Vec<Entry<'m>>, ValueError> {
     Ok(entries)
 }
 
-/// Takes the value behind a key from `rest`.
+/// Consumes the value that follows a key from `rest`.
 fn take<'m>(number: u32, wire_type: WireType, rest: &mut &'m [u8]) -> Result<Entry<'m>, ValueError> {
     let before = *rest;
     skip_field(wire_type, number, rest, DecodeContext::default()).map_err(not_protobuf)?;
@@ -258,7 +258,7 @@ fn take<'m>(number: u32, wire_type: WireType, rest: &mut &'m [u8]) -> Result<Ent
     Ok(Entry { number, wire_type, bytes })
 }
 
-/// The bytes of the last occurrence. There are none if the field is absent.
+/// The bytes of the last occurrence, or an empty slice if the field is absent.
 fn last<'m>(wire_type: WireType, entries: &[Entry<'m>]) -> Result<&'m [u8], ValueError> {
     match entries.last() {
         None => Ok(&[]),

@@ -13,7 +13,7 @@ pub(super) struct Whole {
 }
 
 impl Whole {
-    /// Reads the one way to write an integer: no plus, no zero first.
+    /// Parses an integer in canonical form: no plus sign and no leading zero.
     pub(super) fn from_digits(text: &str) -> Option<Self> {
         let digits = text.strip_prefix('-').unwrap_or(text);
         let is_canonical = text == "0" || digits.starts_with(|first: char| matches!(first, '1'..='9'));
@@ -50,14 +50,14 @@ impl Whole {
         }
     }
 
-    /// The lowest 64 bits in two's complement, as a varint has them.
+    /// The lowest 64 bits in two's complement, as encoded in a varint.
     #[expect(clippy::cast_possible_truncation, reason = "the lowest bits are wanted")]
     pub(super) fn low_bits(self) -> u64 {
         if self.negative { (self.magnitude as u64).wrapping_neg() } else { self.magnitude as u64 }
     }
 }
 
-/// The error for a value that is no integer of a range.
+/// The error for a value that is not an integer within the range.
 pub(super) fn out_of_range(range: Integer, found: impl fmt::Display) -> ValueError {
     ValueError::new(format!("expected an integer from {} to {}, found {found}", range.min, range.max))
 }

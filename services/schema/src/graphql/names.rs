@@ -1,4 +1,4 @@
-//! Names that GraphQL takes, from names that can be any text.
+//! Derives valid GraphQL names from arbitrary strings.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) struct Scope(BTreeSet<String>);
 
 impl Scope {
-    /// Takes the wanted name, or else the first free one of `wanted2`, `wanted3` and so on.
+    /// Reserves the wanted name, or the first free name among `wanted2`, `wanted3` and so on.
     pub(super) fn take(&mut self, wanted: &str) -> String {
         let (mut name, mut number) = (wanted.to_owned(), 1);
         while !self.0.insert(name.clone()) {
@@ -21,7 +21,7 @@ impl Scope {
     }
 }
 
-/// What the fields of each service begin with: `shopCart` for `shop.Cart`.
+/// The field name prefix of each service: `shopCart` for `shop.Cart`.
 ///
 /// If two services would have the same prefix, both get a suffix that depends on their own name
 /// alone. Neither keeps the short prefix, so a query for one can never reach the other.

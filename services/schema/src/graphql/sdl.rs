@@ -68,7 +68,7 @@ fn write_docs(f: &mut Formatter<'_>, docs: &str, indent: &str) -> fmt::Result {
     if docs.is_empty() {
         return Ok(());
     }
-    // A block has no escapes for these. GraphQL's other strings have the escapes of JSON.
+    // Block strings cannot escape these characters. GraphQL's ordinary strings use JSON's escapes.
     let needs_escapes = docs.contains(r#"""""#) || docs.contains(|it: char| it.is_control() && it != '\n');
     if needs_escapes || !docs.contains('\n') {
         return writeln!(f, "{indent}{}", serde_json::Value::from(docs));

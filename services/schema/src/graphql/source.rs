@@ -1,20 +1,20 @@
-//! Where the value of a field of GraphQL is in the JSON of its method.
+//! Maps GraphQL fields to locations in the JSON of their method.
 
 use serde_json::{Map, Value};
 
 use crate::types::Tagging;
 
-/// Where the value of a field is.
+/// The location of a field's value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Source {
     /// Under a key of an object.
     Key {
         /// The key.
         name: String,
-        /// Whether arguments have to have the key, be it with `null`.
+        /// Whether the key must be present in arguments, even if its value is `null`.
         required: bool,
     },
-    /// At a place in an array.
+    /// At an array index.
     Position(usize),
     /// In the payload of a variant, if the enum has that variant. A value of an enum is an
     /// external variant without a payload.
@@ -28,11 +28,11 @@ pub enum Source {
     },
     /// The JSON of the object is the value of its only field.
     Whole,
-    /// In the answer of a method.
+    /// In the reply of a method.
     Method {
-        /// The place of the contract among those that the schema was made of.
+        /// The index of the contract in the list that the schema was built from.
         contract: usize,
-        /// The place of the method in [`Contract::methods`](crate::Contract::methods).
+        /// The index of the method in [`Contract::methods`](crate::Contract::methods).
         method: usize,
     },
     /// The argument is a list of the items that the method takes as a stream.
@@ -47,7 +47,7 @@ pub enum Source {
 pub(super) const ENTITY_KEY: &str = "qmesh-key";
 
 impl Source {
-    /// Whether the argument names the entity that is called, and is no parameter of the method.
+    /// Whether the argument selects the entity to call, instead of being a method parameter.
     pub fn is_entity_key(&self) -> bool {
         matches!(self, Self::Key { name, .. } if name == ENTITY_KEY)
     }
@@ -71,8 +71,8 @@ impl Source {
         }
     }
 
-    /// Puts the value of the field into the JSON of its object, which begins as `{}`. All fields of
-    /// an object are written in their order; `None` is a field that the caller left out.
+    /// Writes the field's value into the JSON of its object, which starts as `{}`. All fields of an object
+    /// are written in order; `None` means that the caller omitted the field.
     pub fn write(&self, object: &mut Value, value: Option<Value>) {
         match (self, value) {
             (Self::Key { required: false, .. } | Self::Variant { .. }, None)

@@ -1,4 +1,4 @@
-//! Makes the fields and types of GraphQL from the methods and types of contracts.
+//! Translates the methods and types of contracts into GraphQL fields and types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ const LIVE_DOCS: &str = "Sends the answer to a query now, and again whenever the
 const KEY_DOCS: &str = "The key of the entity. Without it, the header `qmesh-key` names the entity.";
 const UPLOAD_DOCS: &str = "The items of the stream that the method takes.";
 const UNION_DOCS: &str = "Exactly one field is not null.";
-/// The built-in services whose methods take `&self` only to run concurrently. A query may be repeated, and these may not.
+/// Built-in services whose methods take `&self` only to run concurrently. They are not queries, because a
+/// query must be safe to repeat.
 const WRITERS: [&str; 2] = ["mailbox.Messages", "topics.Topics"];
 
 /// GraphQL has different types for arguments and for answers.
@@ -33,10 +34,10 @@ struct Translation<'a> {
     types: &'a Types,
     prefix: &'a str,
     names: Scope,
-    /// The places of the definitions that have been begun, by all that is known of their type.
+    /// The indexes of the definitions started so far, keyed by the full description of their type.
     places: BTreeMap<(String, Side), usize>,
-    /// The definitions that have no fields yet. A list instead of recursion, since a chain of
-    /// named types has no bound.
+    /// Definitions that have no fields yet. A work list avoids recursion, since a chain of named types can be
+    /// arbitrarily long.
     unfinished: Vec<(usize, types::Type, Side)>,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn schema(contracts: &[&Contract], shows: &dyn Fn(usize, usize) -> bo
         let mut translation = Translation::new(&mut schema, contracts[contract].types(), prefix);
         let mut scope = Scope::default();
         for (place, method) in contracts[contract].methods().iter().enumerate() {
-            // A hidden method takes its name, too: all callers have the same names.
+            // Hidden methods also reserve their names, so that all callers see the same names.
             let name = format!("{prefix}_{}", scope.take(&names::field(&method.name)));
             if shows(contract, place) {
                 let source = Source::Method { contract, method: place };
@@ -75,8 +76,8 @@ fn field(name: String, docs: &str, ty: Type, source: Source) -> Field {
     Field { name, docs: docs.trim().to_owned(), ty, arguments: Vec::new(), source }
 }
 
-/// GraphQL refuses a schema with an input type that has to contain itself. No value has such a
-/// type, so nothing is lost if its fields are nullable.
+/// GraphQL rejects a schema with an input type that must contain itself. Such a type has no values, so making
+/// its fields nullable loses nothing.
 fn open_circles(definitions: &mut [Definition]) {
     let mut possible: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
     let can_be = |field: &Field, possible: &[bool]| !matches!(field.ty, Type::Named(it) if !possible[it]);
@@ -98,7 +99,7 @@ fn open_circles(definitions: &mut [Definition]) {
 
 impl<'a> Translation<'a> {
     fn new(schema: &'a mut Schema, types: &'a Types, prefix: &'a str) -> Self {
-        // The contract's own names go before those that are derived, such as `ItemInput`.
+        // The contract's own names take precedence over derived names such as `ItemInput`.
         let mut names = Scope::default();
         for definition in types.iter() {
             names.take(&definition.name);
@@ -122,7 +123,7 @@ impl<'a> Translation<'a> {
                 key,
             ));
         }
-        // Nullable, so that a call that fails costs no other part of the answer.
+        // Nullable, so that a failed call does not null out the rest of the response.
         let answer = self.ty(&method.answer, Side::Output).omissible();
         let Schema { definitions, mutation, subscription, .. } = &mut *self.schema;
         let place = if method.download {
@@ -166,7 +167,7 @@ impl<'a> Translation<'a> {
             types::Type::Tuple(_) => return self.named(ty, side),
             types::Type::Named(name) => match self.types.get(name).map(|definition| &definition.shape) {
                 Some(Shape::Record(record)) if record.fields.is_empty() => Scalar::Empty,
-                // Nothing in the JSON of an untagged enum says which variant is meant.
+                // The JSON of an untagged enum does not identify the variant.
                 Some(Shape::Union(Tagging::Untagged, _)) | None => Scalar::Json,
                 Some(Shape::Enum(_)) => return self.named(ty, Side::Output),
                 Some(_) => return self.named(ty, side),
@@ -246,13 +247,13 @@ impl<'a> Translation<'a> {
         record.fields.iter().map(translated).collect()
     }
 
-    /// The fields of an enum with data on one side, or without a side the values of a plain enum.
+    /// Returns the fields of an enum with data, or the values of a plain enum if `side` is `None`.
     fn variants(&mut self, tagging: &Tagging, variants: &[Variant], side: Option<Side>) -> Vec<Field> {
         let mut scope = Scope::default();
         let translated = |Variant { name, docs, payload, .. }: &Variant| {
             let ty = match (payload, side) {
-                // A null field is a variant that is not meant, so a payload that may be null is
-                // put into an object.
+                // A null field means that the variant is not selected, so a nullable payload is wrapped in an
+                // object.
                 (Some(payload @ (types::Type::Optional(_) | types::Type::Any)), Some(side)) => {
                     self.named(payload, side)
                 }

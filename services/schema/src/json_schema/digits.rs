@@ -2,7 +2,7 @@
 
 use crate::types::Integer;
 
-/// Matches the digits of exactly the integers of the range, without a plus and a zero first.
+/// Matches exactly the integers in the range, written without a plus sign or leading zeros.
 pub(super) fn pattern(range: Integer) -> String {
     let mut options = Vec::new();
     if range.min <= 0 {
@@ -31,7 +31,7 @@ fn positive(min: u128, max: u128) -> Vec<String> {
     options
 }
 
-/// Adds the options for `prefix` and then the digits from `low` to `high`, which are equally long.
+/// Adds alternatives that match `prefix` followed by digits from `low` to `high`, which have equal length.
 fn of_one_length(prefix: &str, low: &str, high: &str, options: &mut Vec<String>) {
     let (Some(mut first), Some(mut last)) = (low.bytes().next(), high.bytes().next()) else {
         return options.push(prefix.to_owned());

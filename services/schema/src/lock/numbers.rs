@@ -1,7 +1,7 @@
 //! The numbers that Protobuf gives the fields and variants of one contract.
 //!
-//! A number is a hash of the name. So it depends on no order, and a gateway without the lock file
-//! has the same numbers as a gateway with the file, unless two hashes meet.
+//! A number is a hash of the name, so it is independent of declaration order. Unless two hashes collide,
+//! gateways assign the same numbers with or without the lock file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,9 +18,9 @@ use crate::{
 
 /// The numbers of fields in Protobuf.
 const ALLOWED: RangeInclusive<u32> = 1..=536_870_911;
-/// The numbers that Protobuf keeps for itself.
+/// The numbers that Protobuf reserves.
 const FORBIDDEN: RangeInclusive<u32> = 19_000..=19_999;
-/// How many numbers have a key of three bytes at most.
+/// The count of field numbers whose encoded key fits in three bytes.
 const SHORT_NUMBERS: u32 = (1 << 18) - 1;
 
 /// The numbers by their owner: a type such as `Item`, or the parameters of `add_item()`.
@@ -32,14 +32,14 @@ pub(crate) struct Numbers(BTreeMap<String, Owner>);
 #[serde(deny_unknown_fields)]
 struct Owner {
     used: BTreeMap<String, u32>,
-    /// The members that are gone. No other name gets their numbers. The same name gets its own
-    /// number back, since older endpoints and their callers still use it during an upgrade.
+    /// Removed members. No other name may use their numbers. A name that is added again gets its old number
+    /// back, since older endpoints and their callers still use it during an upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     reserved: BTreeMap<String, u32>,
 }
 
 impl Numbers {
-    /// Gives each field, variant and parameter its number, and remembers the new ones.
+    /// Assigns a number to each field, variant and parameter, and records the new numbers.
     pub(crate) fn assign(&mut self, types: &mut Types, methods: &mut [Method]) {
         fn of_fields(fields: &mut [Field]) -> BTreeMap<&str, &mut u32> {
             fields.iter_mut().map(|field| (field.name.as_str(), &mut field.number)).collect()
@@ -58,7 +58,7 @@ impl Numbers {
         }
     }
 
-    /// The numbers that an owner had once.
+    /// The numbers of an owner's removed members.
     pub(crate) fn reserved(&self, owner: &str) -> impl Iterator<Item = u32> {
         self.0.get(owner).into_iter().flat_map(|owner| owner.reserved.values().copied())
     }

@@ -41,7 +41,7 @@ const MEMBER: i32 = 2;
 struct Builder<'a> {
     types: &'a Types,
     numbers: &'a Numbers,
-    /// The full name of the message that holds the others, with a dot first.
+    /// The full name of the enclosing message, with a leading dot.
     holder: String,
     names: Scope,
     /// The messages of types that have no name.
@@ -52,7 +52,7 @@ struct Builder<'a> {
     uses_any: bool,
 }
 
-/// A message that is being made.
+/// A message under construction.
 #[derive(Default)]
 struct Draft {
     message: DescriptorProto,
@@ -61,7 +61,7 @@ struct Draft {
     docs: Vec<String>,
 }
 
-/// Makes the service, and gives each method its messages.
+/// Builds the service descriptor and sets each method's messages.
 pub(crate) fn build(
     description: &Description,
     types: &Types,
@@ -168,7 +168,7 @@ impl<'a> Builder<'a> {
         self.add(draft, "")
     }
 
-    /// The message in which a value of the type travels alone.
+    /// The request or response message for a top-level value of the type.
     fn whole(&mut self, ty: &Type, wanted: &str) -> String {
         if let Type::Named(name) = ty
             && is_message(ty, self.types)
@@ -258,7 +258,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// The type of a place that has room for a single value.
+    /// The field type for a position that allows only a single value.
     fn single(&mut self, ty: &Type) -> FieldDescriptorProto {
         match ty {
             Type::Bool => plain(Kind::Bool),
@@ -302,7 +302,7 @@ impl<'a> Builder<'a> {
         name
     }
 
-    /// Adds a message to the file, and gives its full name.
+    /// Adds a message to the file and returns its full name.
     fn add(&mut self, mut draft: Draft, docs: &str) -> String {
         let full_name = format!("{}.{}", self.holder, draft.message.name());
         draft.finish(&full_name);
@@ -399,7 +399,7 @@ fn count<T>(elements: &[T]) -> i32 {
     i32::try_from(elements.len()).expect("the steps of a contract are bounded")
 }
 
-/// A part of the name of a service, as Protobuf allows it.
+/// Converts a segment of a service name to a valid Protobuf identifier.
 fn identifier(part: &str) -> String {
     let part = part.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
     if part.starts_with(|first: char| !first.is_ascii_digit()) { part } else { format!("_{part}") }

@@ -1,4 +1,4 @@
-//! Refuses descriptors from another node that prost-reflect would take and then panic over.
+//! Rejects descriptors from other nodes that prost-reflect would accept and later panic on.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The `.proto` text of a contract, written from its descriptors.
 //!
-//! The text has what decides the bytes and the JSON on the wire, and the comments. It leaves out
-//! extensions and the other options of a contract that began as a `.proto` file.
+//! The output includes comments and everything that affects the binary and JSON encodings. It omits the
+//! extensions and other options of the original `.proto` file.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +32,8 @@ struct Printer<'a> {
     depth: usize,
 }
 
-/// The contract as a `.proto` file. If the file imports other files than Protobuf's own, their
-/// texts follow, each under a comment with its name: [`proto_files`] has them apart.
+/// Renders the contract as a `.proto` file. Imported files other than Protobuf's own are appended, each under
+/// a comment with its name. [`proto_files`] returns them separately.
 pub fn proto(contract: &Contract) -> String {
     match &proto_files(contract)[..] {
         [only] => only.text.clone(),
@@ -125,7 +125,7 @@ impl Printer<'_> {
     }
 
     fn body(&mut self, message: &MessageDescriptor) {
-        // In the order of the declarations, not of the numbers.
+        // In declaration order, not by field number.
         let declared = &message.descriptor_proto().field;
         let fields: Vec<_> =
             declared.iter().filter_map(|field| message.get_field_by_name(field.name())).collect();
@@ -224,8 +224,8 @@ impl Printer<'_> {
         }
     }
 
-    /// The shortest name that means `full_name` in a scope. A name is looked up by its first part,
-    /// from the innermost scope outwards.
+    /// The shortest name that resolves to `full_name` in a scope. A name is looked up by its first part, from
+    /// the innermost scope outwards.
     fn reference(&self, full_name: &str, scope: &str) -> String {
         let starts = full_name.rmatch_indices('.').map(|(dot, _)| dot + 1).chain([0]);
         for start in starts {

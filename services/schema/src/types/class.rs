@@ -1,7 +1,7 @@
-//! What one JSON Schema says of its value, without a look at the values inside.
+//! Classifies the outermost level of a JSON Schema, ignoring nested values.
 //!
-//! The schemas are those that schemars writes. A restriction that is not known here is left to the
-//! service. A structure that is not known here makes the value [`Type::Any`].
+//! The schemas come from schemars. Unrecognized constraints are left for the service to check. An
+//! unrecognized structure becomes [`Type::Any`].
 
 use std::{cell::Cell, collections::BTreeSet};
 
@@ -9,9 +9,9 @@ use serde_json::{Map, Value};
 
 use super::{Integer, Key, Length, Tagging, Text, Type};
 
-/// The keywords that put schemas beside each other.
+/// The keywords that combine schemas.
 const COMBINATORS: [&str; 5] = ["$ref", "allOf", "anyOf", "oneOf", "if"];
-/// The keywords that say which fields an object has.
+/// The keywords that define an object's fields.
 const FIELD_KEYWORDS: [&str; 4] =
     ["properties", "patternProperties", "additionalProperties", "unevaluatedProperties"];
 const ANY: Class<'static> = Class::Plain(Type::Any);
@@ -21,7 +21,7 @@ pub(super) enum Class<'a> {
     Plain(Type),
     /// A definition, with its key.
     Reference(&'a str, &'a Value),
-    /// Whatever another schema says.
+    /// The same class as another schema.
     Same(&'a Value),
     List(&'a Value, Length),
     Tuple(&'a [Value]),
@@ -72,7 +72,7 @@ impl<'a> Classifier<'a> {
         Self { definitions, steps_left: Cell::new(steps_max) }
     }
 
-    /// Counts work. Gives nothing when the steps are used up.
+    /// Charges work to the budget. Returns `None` when the budget is exhausted.
     pub(super) fn spend(&self, steps: usize) -> Option<()> {
         self.steps_left.set(self.steps_left.get().saturating_sub(steps));
         (!self.is_exhausted()).then_some(())
@@ -155,7 +155,7 @@ impl<'a> Classifier<'a> {
         (patterns.len() == 1 && *other_fields(schema)? == false).then_some(Class::Map(key, value))
     }
 
-    /// The fields of an object that has no others. The required ones come first, in their order.
+    /// The fields of an object with a fixed set of fields. Required fields come first, in their order.
     fn properties(&self, schema: &'a Value) -> Option<Properties<'a>> {
         let others = other_fields(schema);
         if schema.get("patternProperties").is_some() || others.is_some_and(|others| *others != false) {
@@ -220,7 +220,7 @@ impl<'a> Classifier<'a> {
         if let [only] = options[..] {
             return Some(Class::Same(only));
         }
-        // Wide integers and bytes are strings outside, where nothing tells them from other strings.
+        // External clients send wide integers and bytes as strings, indistinguishable from other strings.
         let (mut strings, mut converted) = (0, 0);
         for option in &options {
             let schema = self.target(option).map_or(*option, |(_, target)| target);
@@ -240,7 +240,7 @@ impl<'a> Classifier<'a> {
     }
 }
 
-/// Whether `null` is a value beside those of the schema's class.
+/// Whether the schema also allows `null`.
 pub(super) fn is_nullable(schema: &Value) -> bool {
     array(schema, "type").iter().any(|name| name == "null")
         || array(schema, "enum").iter().any(Value::is_null)
@@ -262,7 +262,7 @@ fn external(schema: &Value) -> Option<Class<'_>> {
         }
         if option["type"] == "string" {
             constants(option).next()?;
-            // Only a variant that stands alone has a doc comment.
+            // Only a variant with its own schema has a doc comment.
             let docs = || if option.get("const").is_some() { docs(option) } else { String::new() };
             for name in constants(option) {
                 choices.push(unit_variant(name.as_str()?, docs()));

@@ -1,4 +1,4 @@
-//! The types of a contract that began as a `.proto` file, as Protobuf's JSON has them.
+//! Derives the types of a contract from `.proto` descriptors, following Protobuf's JSON mapping.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,9 +14,9 @@ use crate::{
 pub(crate) struct Reader<'a> {
     comments: Comments<'a>,
     names: Scope,
-    /// The name in the model for each full name that was met.
+    /// Maps each full name encountered to its name in the model.
     named: BTreeMap<String, String>,
-    /// Messages wait here, so that a long chain of them needs no stack.
+    /// A work queue of messages, so that a long chain cannot overflow the stack.
     waiting: VecDeque<(String, MessageDescriptor)>,
     types: Types,
 }
@@ -32,7 +32,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The parameters that a request has. A request that JSON shows as no object is one parameter.
+    /// Returns a request's parameters. A request whose JSON form is not an object is a single parameter.
     pub(crate) fn parameters(&mut self, request: &MessageDescriptor) -> Record {
         let Some(ty) = well_known(request) else { return self.record(request) };
         let value = Field {
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
         Type::Named(name)
     }
 
-    /// All messages and enums that were met, and those inside of them.
+    /// Returns all messages and enums encountered, including nested ones.
     pub(crate) fn finish(mut self) -> Types {
         while let Some((name, message)) = self.waiting.pop_front() {
             let docs = self.comments.at(&message.parent_file(), message.path());

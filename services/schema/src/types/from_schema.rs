@@ -14,7 +14,7 @@ use crate::{
     names::{Scope, pascal_case},
 };
 
-/// Lists, maps, tuples and newtypes within each other. What lies deeper is any JSON.
+/// Maximum nesting of lists, maps, tuples and newtypes. Deeper values are treated as arbitrary JSON.
 const TYPE_DEPTH_MAX: usize = 32;
 /// The work for one contract: a step is a type, a field, a variant or 64 bytes of text. A contract that needs
 /// more is rejected.
@@ -24,11 +24,11 @@ pub(crate) const TYPE_STEPS_MAX: usize = 200_000;
 pub(crate) struct Reader<'a> {
     classifier: Classifier<'a>,
     names: Scope,
-    /// The names that are kept for the definitions, by the address of the schema.
+    /// The names reserved for definitions, keyed by schema address.
     kept_names: BTreeMap<*const Value, String>,
-    /// The named types that were met, by the address of the schema.
+    /// The named types encountered so far, keyed by schema address.
     named: BTreeMap<*const Value, Type>,
-    /// Named types wait here, so that a long chain of them needs no stack.
+    /// A work queue of named types, so that a long chain cannot overflow the stack.
     waiting: VecDeque<Waiting<'a>>,
     /// The schemas around the one that is being read.
     enclosing: Vec<*const Value>,
@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
         Some(self.field(Property { name: &parameter.name, schema, required: !is_option }, owner))
     }
 
-    /// All named types that were met, and those inside of them.
+    /// Returns all named types encountered, including nested ones.
     pub(crate) fn finish(mut self) -> Result<Types, ContractError> {
         let mut types = Types::default();
         while let Some(Waiting { name, docs, members }) = self.waiting.pop_front() {
