@@ -1,6 +1,6 @@
-//! Mailboxes: a message waits on disk until its recipient has handled it.
+//! Mailboxes: durable queues that store each message until its recipient has handled it.
 //!
-//! One or more nodes serve [`MailboxService`]. Any node sends and receives by [`Mailboxes`]:
+//! One or more nodes serve [`MailboxService`]. Any node can send and receive through [`Mailboxes`]:
 //!
 //! ```
 //! use qmesh::{Authority, MemoryNetwork, prelude::*};
@@ -79,14 +79,14 @@ pub use crate::store::{Applied, Batch, Change, Embedded, Postgres, Row, RowKey, 
 /// The name of the service in the mesh.
 pub const SERVICE: &str = "mailbox.Mailbox";
 
-/// The service behind [`Mailboxes`]. Each mailbox is at one instance, and the others answer with
+/// The service behind [`Mailboxes`]. One instance owns each mailbox, and the other instances reply with
 /// [`MailboxError::Elsewhere`].
 #[qmesh::service(name = "mailbox.Mailbox")]
 pub trait Mailbox {
-    /// Stores a message. A message with the same sender and id is stored once within ten minutes.
+    /// Stores a message. Messages with the same sender and id are deduplicated for ten minutes.
     ///
-    /// [`Mailboxes::send`] repeats the call. The runtime does not: it would report the refusal of a second
-    /// attempt, although the first one may be stored.
+    /// [`Mailboxes::send`] retries the call. The runtime does not, because it would report a rejected second
+    /// attempt even though the first may have been stored.
     async fn send(
         &self,
         cx: &Context,
@@ -94,15 +94,15 @@ pub trait Mailbox {
         acting: Option<Acting>,
     ) -> Result<Receipt, MailboxError>;
 
-    /// As `send`, for up to 256 messages to one mailbox. Says for each message whether its id was known. The caller
-    /// also needs the right to call `send`.
+    /// Like `send`, for up to 256 messages to one mailbox. Returns whether each message was a duplicate. The
+    /// caller also needs permission to call `send`.
     async fn send_many(
         &self,
         cx: &Context,
         messages: Arc<Vec<Message>>,
     ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError>;
 
-    /// As `send`, for a payload that does not fit into a call: it follows in [`pieces`].
+    /// Like `send`, for a payload that is too large for a call. The payload is streamed in [`pieces`].
     async fn send_large(
         &self,
         cx: &Context,
@@ -111,8 +111,8 @@ pub trait Mailbox {
         payload: Receiver<Bytes>,
     ) -> Result<Receipt, MailboxError>;
 
-    /// Leases messages as they become ready, as long as the receiver has fewer than its prefetch. The
-    /// stream is complete when the mailbox moves, or its node shuts down.
+    /// Leases messages as they become ready, up to the receiver's prefetch limit. The stream completes when
+    /// the mailbox moves or its node shuts down.
     async fn receive(
         &self,
         cx: &Context,
@@ -129,23 +129,23 @@ pub trait Mailbox {
         wait_ms: u64,
     ) -> Result<Receiver<Part>, MailboxError>;
 
-    /// Ends or renews leases. Says for each whether it was still valid.
+    /// Settles or renews leases. Returns whether each lease was still valid.
     async fn settle(&self, mailbox: String, settlements: Vec<Settlement>) -> Result<Vec<bool>, MailboxError>;
 
-    /// Ends a `receive` or `fetch`, and releases its leases but for those that are `kept`.
+    /// Closes a `receive` or `fetch`, and releases all its leases except those in `kept`.
     #[idempotent]
     async fn close(&self, mailbox: String, receiver: u64, kept: Vec<Lease>) -> Result<(), MailboxError>;
 
-    /// Returns the first messages, and changes nothing.
+    /// Returns the first messages without leasing them.
     async fn peek(&self, cx: &Context, mailbox: String, max: u32) -> Result<Receiver<Part>, MailboxError>;
 
     /// Deletes all messages, and returns their number.
     async fn purge(&self, cx: &Context, mailbox: String) -> Result<u64, MailboxError>;
 
-    /// Sends the dead letters of a mailbox again, or those with one id, and returns their number.
+    /// Requeues the dead letters of a mailbox, or only those with the given id, and returns their number.
     async fn retry(&self, cx: &Context, mailbox: String, id: Option<String>) -> Result<u64, MailboxError>;
 
-    /// Replaces the settings of a mailbox if there are new ones, and returns them.
+    /// Returns the settings of a mailbox, after replacing them if new settings are given.
     #[idempotent]
     async fn configure(
         &self,
@@ -162,8 +162,8 @@ pub trait Mailbox {
     #[idempotent]
     async fn report(&self) -> NodeReport;
 
-    /// Gives up on an instance that is away or has lost its store: its mailboxes begin empty at the other instances. If the
-    /// instance comes back with its file, its messages are merged into them.
+    /// Removes an instance that is unavailable or has lost its store. Its mailboxes start empty on the other
+    /// instances. If the instance returns with its file, its messages are merged into them.
     #[idempotent]
     async fn forget(&self, cx: &Context, node: String) -> Result<(), MailboxError>;
 
@@ -171,11 +171,13 @@ pub trait Mailbox {
     #[idempotent]
     async fn meet(&self, cx: &Context, meeting: Meeting) -> Result<Meeting, MailboxError>;
 
-    /// Between instances: asks this instance to hand a mailbox to the caller. Resolves when it has.
+    /// Between instances: asks this instance to hand a mailbox over to the caller. Resolves when the handover
+    /// is complete.
     #[idempotent]
     async fn claim(&self, cx: &Context, meeting: Meeting, mailbox: String) -> Result<(), MailboxError>;
 
-    /// Between instances: stores rows of a mailbox that belongs here. No rows say that the caller has none left.
+    /// Between instances: stores rows of a mailbox that this instance owns. An empty set of rows means that
+    /// the caller has none left.
     async fn take(
         &self,
         cx: &Context,

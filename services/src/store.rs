@@ -24,70 +24,72 @@ pub use self::{
 /// How many bytes of a body a store may keep beside the entry. Each change of the entry writes these bytes again.
 pub(crate) const SMALL_BODY_BYTES: usize = 1 << 10;
 
-/// The storage of one instance. One task uses it at a time. After an error the service restarts, and calls
-/// [`open`](Self::open) again.
+/// The storage backend of one instance. One task uses it at a time. After an error, the service restarts and
+/// calls [`open`](Self::open) again.
 #[async_trait]
 pub trait Store: Send + 'static {
     /// Whether all instances see the same rows. Otherwise mailboxes move between their stores.
     fn is_shared(&self) -> bool;
 
-    /// Opens the store. `folder` is that of the node in the data directory, if it has one.
+    /// Opens the store. `folder` is the node's subdirectory of the data directory, if it has one.
     async fn open(&mut self, folder: Option<&Path>) -> Result<(), StoreError>;
 
-    /// The identity of the open store: a random number that it got when it was created. Instances use it to notice
-    /// that a store was replaced, or that they name different databases. `None` turns these checks off.
+    /// Returns the identity of the open store, a random number assigned at creation. Instances use it to
+    /// detect that a store was replaced, or that they use different databases. `None` disables these checks.
     fn id(&self) -> Option<u64> {
         None
     }
 
-    /// Tells the stores of one node apart, such as the path of a file. A node that finds another identity at the same
-    /// location has lost its store. It is stored and logged, so it has no secret.
+    /// Returns a string that distinguishes the stores of one node, such as a file path. A node that finds a
+    /// different identity at the same location has lost its store. The string is stored and logged, so it
+    /// must not contain secrets.
     fn location(&self) -> String {
         String::new()
     }
 
-    /// The names of all mailboxes that have rows.
+    /// Returns the names of all mailboxes that have rows.
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError>;
 
-    /// The rows of a mailbox in order, without their bodies. In a shared store, this takes the mailbox from
-    /// the instance that had it.
+    /// Returns the rows of a mailbox in order, without their bodies. In a shared store, this also takes
+    /// ownership from the previous instance.
     async fn load(&mut self, mailbox: &str) -> Result<Vec<Row>, StoreError>;
 
-    /// As [`load`](Self::load), for a page of some thousand rows: the first ones, or those `after` a place. The
-    /// page after the last row is empty. Only the first page takes the mailbox. By default, it has all rows.
+    /// Like [`load`](Self::load), for a page of a few thousand rows, from the start or `after` a sequence
+    /// number. The page after the last row is empty. Only the first page takes ownership. By default, the
+    /// first page contains all rows.
     async fn load_page(&mut self, mailbox: &str, after: Option<Seq>) -> Result<Vec<Row>, StoreError> {
         if after.is_none() { self.load(mailbox).await } else { Ok(Vec::new()) }
     }
 
-    /// Makes all changes of a batch or none, in order, and then its reads.
+    /// Applies a batch's changes atomically and in order, then performs its reads.
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError>;
 
     /// Syncs and closes the store.
     async fn close(&mut self) -> Result<(), StoreError>;
 }
 
-/// The place of a row in its mailbox. It stays the same when the mailbox moves.
+/// A row's sequence number within its mailbox. It stays the same when the mailbox moves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seq {
-    /// Grows with each message of a node. It is about the microseconds since 1970.
+    /// Increases with each message of a node. Approximately Unix microseconds.
     pub at: u64,
-    /// Tells the nodes apart.
+    /// Distinguishes the originating nodes.
     pub origin: u32,
 }
 
-/// The name of a row.
+/// The key of a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowKey {
     /// Its mailbox.
     pub mailbox: Arc<str>,
-    /// Its place.
+    /// Its sequence number.
     pub seq: Seq,
 }
 
 /// A row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Its place.
+    /// Its sequence number.
     pub seq: Seq,
     /// The small part, which changes.
     pub entry: Bytes,
@@ -98,11 +100,11 @@ pub struct Row {
 /// A change of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Makes the row, or changes it.
+    /// Creates or updates the row.
     Set {
         /// Its entry.
         entry: Bytes,
-        /// Its body. `None` keeps the body that it has.
+        /// Its body. `None` keeps the existing body.
         body: Option<Bytes>,
     },
     /// Deletes the row, if it is there.
@@ -120,25 +122,25 @@ pub struct Batch {
     pub is_synced: bool,
 }
 
-/// What became of a batch.
+/// The result of applying a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The row of each read, if it is there.
     pub rows: Vec<Option<Row>>,
-    /// The mailboxes that another instance has taken. Their changes were not made.
+    /// The mailboxes that another instance has taken over. Their changes were not applied.
     pub lost: Vec<Arc<str>>,
-    /// How many bytes of the disk are free for new rows, if the store knows. The room that it needs to change its rows
-    /// does not count.
+    /// The free disk space for new rows in bytes, if known. It excludes the space that the store needs to
+    /// update existing rows.
     pub free_bytes: Option<u64>,
 }
 
-/// Why a store failed, for people.
+/// A store failure, with a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct StoreError(String);
 
 impl StoreError {
-    /// An error with this text.
+    /// Creates an error with this message.
     pub fn new(why: impl fmt::Display) -> Self {
         Self(why.to_string())
     }

@@ -1,4 +1,4 @@
-//! Takes messages into their mailbox. Their receipts wait for the store.
+//! Accepts messages into a mailbox. A receipt is returned only after the store has the message.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -18,16 +18,16 @@ use crate::store::encoding::append;
 /// Maximum difference between a signature's timestamp and the instance's clock. Beyond it, the message is
 /// rejected.
 const SKEW_MAX: Duration = Duration::from_secs(300);
-/// About how many bytes an entry has, and a body beside the large parts of its message.
+/// Approximate size of an entry, and of a body excluding the large parts of its message.
 const USUAL_BYTES: usize = 160;
 
-/// A message in memory, whose receipt waits for the store.
+/// An accepted message that is waiting for the store before its receipt can be returned.
 pub(super) struct Accepted {
     commit: Commit,
     receipt: Receipt,
 }
 
-/// Valid messages of one sender to one mailbox.
+/// Validated messages from one sender to one mailbox.
 struct Sent<'a> {
     mailbox: &'a str,
     messages: &'a [Message],
@@ -35,16 +35,16 @@ struct Sent<'a> {
     rights: &'a Rights,
 }
 
-/// What a mailbox has made of messages.
+/// The results of offering messages to a mailbox.
 struct Taken {
-    /// Whether the id of each message was known.
+    /// Whether each message was a duplicate.
     results: Vec<Result<bool, MailboxError>>,
     commit: Commit,
     is_on_second_node: bool,
 }
 
 impl Instance {
-    /// Takes a valid message into memory. Later messages come after it.
+    /// Accepts a valid message into memory, which fixes its order relative to later messages.
     pub(super) async fn accept(
         self: &Arc<Self>,
         message: Message,
@@ -67,7 +67,7 @@ impl Instance {
         Ok(Accepted { commit, receipt: Receipt { is_on_second_node, ..receipt } })
     }
 
-    /// Stores valid messages, at least one. Says for each whether its id was known.
+    /// Stores one or more valid messages. Returns whether each was a duplicate.
     pub(super) async fn accept_many(
         self: &Arc<Self>,
         mailbox: &str,

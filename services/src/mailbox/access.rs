@@ -1,4 +1,4 @@
-//! Who may do what with a mailbox.
+//! Access control for mailboxes.
 
 use qmesh::{Context, Decision, NodeRecord, Role};
 use serde::{Deserialize, Serialize};
@@ -12,21 +12,21 @@ use crate::{
 /// Maximum entries in each list of a mailbox's settings. Longer lists are rejected.
 const ENTRIES_MAX: usize = 64;
 
-/// What the owner of a mailbox sets. Callers are `node/NAME` or `client/NAME`, with or without a `*` at the end.
+/// A mailbox's access rules and topic subscriptions, set by its owner. Callers are written `node/NAME` or
+/// `client/NAME`, with an optional trailing `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Settings {
-    /// Who may receive, peek, purge and retry, beside the owner.
+    /// Callers that may receive, peek, purge and retry, in addition to the owner.
     pub receivers: Vec<String>,
-    /// Who may send, beside the owner. If the list is empty, every member of the mesh may.
+    /// Callers that may send, in addition to the owner. If the list is empty, every mesh member may send.
     pub senders: Vec<String>,
-    /// Filters of topics. The mailbox stores each message that is published to them.
+    /// Topic filters. The mailbox stores every message published to a matching topic.
     pub topics: Vec<String>,
 }
 
-/// A caller from outside of the mesh, for whom a listener calls. Only the nodes that serve mailboxes may
-/// name one.
+/// An external client on whose behalf a listener calls. Only nodes that serve mailboxes may pass this value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acting {
     pub(crate) caller: String,
@@ -41,18 +41,18 @@ pub(super) struct Owners {
     pub(super) mailboxes: Vec<String>,
 }
 
-/// The nodes that the operator lets keep mailboxes. If the list is empty, every node may.
+/// The nodes that the operator allows to host mailboxes. An empty list allows every node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Instances(pub(super) Vec<String>);
 
-/// The nodes that may name a caller from outside: the instances, and those that the operator trusts.
+/// The nodes that may act for an external client: the instances, and nodes that the operator trusts.
 #[derive(Clone, Debug)]
 pub(super) struct Gateways {
     pub(super) instances: Instances,
     pub(super) trusted: Vec<String>,
 }
 
-/// The rights of one caller to one mailbox, before the mailbox's settings.
+/// A caller's permissions for one mailbox, before the mailbox's settings are applied.
 #[derive(Clone, Debug)]
 pub(super) struct Rights {
     /// `node/NAME` or `client/NAME`.
@@ -62,14 +62,14 @@ pub(super) struct Rights {
 }
 
 impl Settings {
-    /// Lets these callers receive.
+    /// Allows these callers to receive.
     #[must_use]
     pub fn receiver(mut self, callers: impl Into<String>) -> Self {
         self.receivers.push(callers.into());
         self
     }
 
-    /// Lets these callers send, and no others but those of further calls of this method.
+    /// Restricts sending to these callers. Call it again to allow more callers.
     #[must_use]
     pub fn sender(mut self, callers: impl Into<String>) -> Self {
         self.senders.push(callers.into());
@@ -101,7 +101,7 @@ impl Settings {
 }
 
 impl Instances {
-    /// Whether a node serves mailboxes, and may.
+    /// Whether a node serves mailboxes and is allowed to.
     pub(super) fn has(&self, record: &NodeRecord) -> bool {
         record.services.iter().any(|service| service.name == SERVICE) && self.allow(&record.name)
     }
@@ -114,7 +114,7 @@ impl Instances {
         cx.node_ref().directory().snapshot().node(cx.caller().id()).is_some_and(|record| self.has(record))
     }
 
-    /// The name of the caller, if it is an instance that calls for itself.
+    /// Returns the caller's name, if it is an instance calling on its own behalf.
     pub(super) fn caller<'a>(&self, cx: &'a Context) -> Result<&'a str, MailboxError> {
         let (name, is_node) = (cx.caller().name(), cx.caller().role() == Role::Node);
         if !is_node || cx.on_behalf_of().is_some() || !self.allow(name) {
@@ -126,7 +126,8 @@ impl Instances {
 }
 
 impl Gateways {
-    /// The caller for whom an instance calls this method of the mailboxes. The policies of that method decide, too.
+    /// Returns the client on whose behalf an instance calls this mailbox method. That method's policies also
+    /// apply.
     pub(super) fn acting(&self, cx: &Context, method: &str) -> Result<Acting, MailboxError> {
         let (node, guest) = (cx.caller().to_string(), cx.on_behalf_of());
         if let Some(guest) = guest
@@ -148,8 +149,8 @@ impl Gateways {
     }
 }
 
-/// The refusal of a node that is no instance, and calls for another caller. An instance gets it too, from one whose
-/// directory does not have it yet.
+/// The error for a node that acts for another caller but is not an instance. A real instance also gets this
+/// error if it is not yet in the callee's directory.
 pub(super) fn unverified(caller: &str, instance: &str) -> MailboxError {
     MailboxError::Refused(format!(
         "{caller} calls for another caller, whom a mailbox cannot verify; connect to {instance} itself"
@@ -166,7 +167,7 @@ pub(super) fn check_operator(cx: &Context, owners: &[Owners]) -> Result<(), Mail
     Err(MailboxError::Refused("only client/cli and the owners of all mailboxes may do this".to_owned()))
 }
 
-/// Checks that the caller of another method that sends may also call `send`.
+/// Checks that the caller of a variant of `send` may also call `send` itself.
 pub(super) fn check_may_send(cx: &Context) -> Result<(), MailboxError> {
     if cx.decide("send") == Decision::Allow {
         return Ok(());
@@ -175,7 +176,7 @@ pub(super) fn check_may_send(cx: &Context) -> Result<(), MailboxError> {
 }
 
 impl Rights {
-    /// The rights of the caller, or of the one for whom an instance calls.
+    /// The permissions of the caller, or of the client that an instance acts for.
     pub(super) fn of(
         cx: &Context,
         name: Name<'_>,

@@ -1,4 +1,4 @@
-//! Backups of the mailboxes of a mesh while it runs: messages, dead letters and settings.
+//! Online backups of a mesh's mailboxes: messages, dead letters and settings.
 //!
 //! ```
 //! use qmesh::{Authority, MemoryNetwork, prelude::*};
@@ -23,8 +23,9 @@
 //! # }
 //! ```
 //!
-//! The caller's side drives both directions, and talks to each instance itself. So each instance checks the caller,
-//! and no single instance has to last. `docs/operate/backup.md` has the guarantees.
+//! The client drives both export and import, and calls each instance directly. Each instance therefore
+//! authorizes the caller, and no single instance has to stay up throughout. `docs/operate/backup.md` lists
+//! the guarantees.
 
 mod error;
 mod export;
@@ -53,7 +54,7 @@ pub use self::{
     transport::FromNode,
 };
 
-/// What the command line needs to reach instances by connections of its own. Not a stable interface.
+/// Lets the CLI reach instances over its own connections. Not a stable interface.
 #[doc(hidden)]
 pub mod __cli {
     pub use super::{protocol::*, transport::Transport};
@@ -73,18 +74,18 @@ pub struct Backups<T = FromNode> {
     on_progress: Box<dyn FnMut(Progress) + Send + Sync>,
 }
 
-/// How far an export or import is.
+/// The progress of an export or import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Progress {
-    /// How many messages and dead letters are done.
+    /// The number of messages and dead letters processed.
     pub done: u64,
-    /// About how many an export will have.
+    /// The estimated total for an export.
     pub expected: Option<u64>,
 }
 
 impl Backups {
-    /// A client on a node, which is the caller.
+    /// Creates a backup client that calls as this node.
     pub fn new(node: impl Into<NodeRef>) -> Self {
         Self::over(FromNode::new(node.into()))
     }
@@ -96,7 +97,7 @@ impl<T> Backups<T> {
         Self { transport, retry_deadline: PATIENCE, on_progress: Box::new(|_| ()) }
     }
 
-    /// Sets how long to wait for an instance that is away, or for a hand-over that stands still (default 30 s).
+    /// Sets how long to wait for an unavailable instance or a stalled handover (default 30 s).
     #[must_use]
     pub fn retry_deadline(self, retry_deadline: Duration) -> Self {
         Self { retry_deadline, ..self }

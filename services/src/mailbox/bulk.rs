@@ -1,4 +1,5 @@
-//! Changes all messages of a mailbox in slices, so that other calls and the node's heartbeats go on meanwhile.
+//! Applies a change to all messages of a mailbox in slices, so that other calls and heartbeats can run in
+//! between.
 
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use crate::mailbox::{
 const SLICE: usize = 4096;
 
 impl Instance {
-    /// Gives `step` the messages that a side has now, if `check` allows it. Returns how many it has changed. It
-    /// stops at a refusal of `step`, which is an error only if nothing has changed.
+    /// If `check` passes, calls `step` for the messages currently on one side. Returns the number changed.
+    /// Stops when `step` fails, but returns that error only if nothing was changed.
     pub(super) async fn change_all(
         self: &Arc<Self>,
         mailbox: &str,

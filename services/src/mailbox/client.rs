@@ -1,4 +1,4 @@
-//! The client of mailboxes: it finds the instance that has a mailbox, and follows when the mailbox moves.
+//! The mailbox client. It finds the instance that owns a mailbox, and follows the mailbox when it moves.
 
 mod deliveries;
 mod delivery;
@@ -26,25 +26,25 @@ use crate::mailbox::{
 
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The pause before the client asks again.
+/// The delay before the client retries.
 const PAUSE: Duration = Duration::from_millis(20);
-/// For how many mailboxes the client remembers their instance.
+/// Maximum mailboxes whose owner the client caches.
 const KNOWN_MAX: usize = 10_000;
 
-/// Sends to mailboxes, and receives from them. Cheap to clone; clones share what they know.
+/// A client that sends to and receives from mailboxes. Cheap to clone; clones share their cache of owners.
 ///
-/// The node that is given to [`new`](Self::new) is the sender, and has to be allowed to receive.
+/// The node passed to [`new`](Self::new) is the sender. To receive, that node needs permission.
 #[derive(Clone)]
 pub struct Mailboxes {
     node: NodeRef,
     any: MailboxClient,
-    /// By mailbox: the instance that had it last.
+    /// The last known owner of each mailbox.
     known: Arc<Mutex<BTreeMap<String, Arc<Outbox>>>>,
     is_signing: bool,
     acting: Option<Acting>,
 }
 
-/// Whether a call is made again if its outcome is unknown.
+/// Whether a call is retried if its outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repeat {
     Always,
@@ -52,32 +52,32 @@ enum Repeat {
 }
 
 impl Mailboxes {
-    /// A client on a node: `Mailboxes::new(&node)`, or in a handler `Mailboxes::new(cx.node_ref())`.
+    /// Creates a client on a node: `Mailboxes::new(&node)`, or in a handler `Mailboxes::new(cx.node_ref())`.
     pub fn new(node: impl Into<NodeRef>) -> Self {
         let node = node.into();
         Self { any: node.client(), node, known: Arc::default(), is_signing: false, acting: None }
     }
 
-    /// A client that signs each message with the key of its node. Receivers check the signature, so they need
-    /// not trust the nodes that stored the message.
+    /// Returns a client that signs each message with its node's key. Receivers verify the signature, so they
+    /// need not trust the nodes that stored the message.
     #[must_use]
     pub fn signing(self) -> Self {
         Self { is_signing: true, ..self }
     }
 
-    /// A client that calls for a caller from outside.
+    /// Returns a client that acts on behalf of an external client.
     pub(crate) fn acting(&self, acting: Acting) -> Self {
         Self { acting: Some(acting), ..self.clone() }
     }
 
-    /// Sends a message, and repeats the send for up to ten seconds while its outcome is unknown.
+    /// Sends a message, retrying for up to ten seconds while the outcome is unknown.
     ///
-    /// Sends to one mailbox that overlap share calls, if they come from this client or its clones, and not from
-    /// a handler. A shared call has a trace of its own. Within a trace, the message gets the header `traceparent`.
+    /// Concurrent sends to one mailbox from this client and its clones are batched, except inside a handler.
+    /// A batched call has its own trace. Within a trace, the message gets a `traceparent` header.
     ///
     /// # Errors
-    /// [`MailboxError::outcome`] says whether the message may be stored. It is always safe to send a clone
-    /// of the message again within ten minutes.
+    /// [`MailboxError::outcome`] reports whether the message may have been stored. It is always safe to
+    /// resend a clone of the message within ten minutes.
     ///
     /// # Cancel safety
     /// The message may be stored after the future is dropped.
@@ -105,13 +105,13 @@ impl Mailboxes {
                 Shared::Returned(message, error) => (*message, error),
             },
         };
-        // Alone, the message finds the instance, and gets an answer of its own.
+        // Retry the message unbatched, so that it finds the owner and gets its own reply.
         if matches!(&error, MailboxError::Failed(failure) if failure.reason() == Reason::DeadlineExceeded) {
             Err(error)
         } else if error.outcome() != Outcome::Unknown {
             Box::pin(self.send_alone(message)).await
         } else if self.may_try_again(&message.recipient, &error) {
-            // An attempt that may have run outweighs all later ones.
+            // If an attempt may have run, report that instead of any later error.
             Box::pin(self.send_alone(message)).await.map_err(|_later| error)
         } else {
             Err(error)
@@ -130,8 +130,8 @@ impl Mailboxes {
         self.at_owner(&message.recipient, Repeat::Always, &send).await
     }
 
-    /// Receives messages as they come. The receiver goes on by itself when the mailbox moves, or is away for
-    /// a while. At the start, it waits up to ten seconds for a mailbox that is away.
+    /// Receives messages as they arrive. The receiver reconnects automatically when the mailbox moves or is
+    /// temporarily unavailable. This call waits up to ten seconds for an unavailable mailbox.
     ///
     /// # Errors
     /// The mailbox cannot be reached, or this node may not read it.
@@ -139,13 +139,14 @@ impl Mailboxes {
         Deliveries::begin(self.clone(), Receive { acting: self.acting.clone(), ..request.into() }).await
     }
 
-    /// Takes one batch: as many messages as are ready, up to the prefetch. Waits up to `wait` for the first.
+    /// Fetches one batch of ready messages, up to the prefetch limit. Waits up to `wait` for the first
+    /// message.
     ///
     /// # Errors
     /// As [`receive`](Self::receive).
     ///
     /// # Cancel safety
-    /// Dropping the future releases the messages that it has got.
+    /// Dropping the future releases the messages received so far.
     pub async fn fetch(
         &self,
         request: impl Into<Receive>,
@@ -156,7 +157,7 @@ impl Mailboxes {
         Ok(batch)
     }
 
-    /// As [`fetch`](Self::fetch), for messages that another program processes.
+    /// Like [`fetch`](Self::fetch), for messages that another program processes.
     pub(super) async fn lease(
         &self,
         request: Receive,
@@ -183,7 +184,7 @@ impl Mailboxes {
         }
     }
 
-    /// Ends or renews one lease.
+    /// Settles or renews one lease.
     pub(super) async fn settle(
         &self,
         mailbox: &str,
@@ -202,7 +203,7 @@ impl Mailboxes {
         }
     }
 
-    /// Says for each lease whether it was still valid.
+    /// Returns whether each lease was still valid.
     async fn settle_many(
         &self,
         mailbox: &str,
@@ -212,7 +213,7 @@ impl Mailboxes {
         self.at_owner(mailbox, Repeat::IfNotExecuted, settle).await
     }
 
-    /// The first messages of a mailbox, as they are. `NAME.dead` has the dead letters.
+    /// Returns the first messages of a mailbox without leasing them. Use `NAME.dead` for the dead letters.
     ///
     /// # Errors
     /// As [`receive`](Self::receive).
@@ -236,17 +237,18 @@ impl Mailboxes {
         self.at_owner(mailbox, Repeat::IfNotExecuted, |client| client.purge(mailbox).fail_fast()).await
     }
 
-    /// Sends the dead letters of a mailbox again, or those with one id, as far as the mailbox has room.
-    /// Returns their number.
+    /// Requeues the dead letters of a mailbox, or only those with the given id, until the mailbox is full.
+    /// Returns the number requeued.
     ///
     /// # Errors
-    /// As [`receive`](Self::receive); or the mailbox has room for none.
+    /// As for [`receive`](Self::receive), or the mailbox is too full to requeue any.
     pub async fn retry(&self, mailbox: &str, id: Option<&str>) -> Result<u64, MailboxError> {
         let retry = |client: MailboxClient| client.retry(mailbox, id.map(str::to_owned)).fail_fast();
         self.at_owner(mailbox, Repeat::IfNotExecuted, retry).await
     }
 
-    /// Replaces the settings of a mailbox that this node owns. Its subscriptions have begun when this returns.
+    /// Replaces the settings of a mailbox that this node owns. Its subscriptions are active when this
+    /// returns.
     ///
     /// # Errors
     /// As [`receive`](Self::receive); or a setting is not valid.
@@ -255,7 +257,7 @@ impl Mailboxes {
         self.at_owner(mailbox, Repeat::Always, configure).await.map(drop)
     }
 
-    /// The mailboxes of every instance.
+    /// Returns a report on the mailboxes of every instance.
     ///
     /// # Errors
     /// No instance answers.
@@ -263,7 +265,7 @@ impl Mailboxes {
         Ok(self.any.overview().await?)
     }
 
-    /// Makes a call at the instance that has a mailbox.
+    /// Calls the instance that owns a mailbox.
     async fn at_owner<T, F>(
         &self,
         mailbox: &str,
@@ -298,11 +300,11 @@ impl Mailboxes {
                 sleep(PAUSE).await;
             }
         };
-        // An attempt that may have run outweighs all later ones.
+        // If an attempt may have run, report that instead of any later error.
         Err(unknown.unwrap_or(last))
     }
 
-    /// Learns from an error where the mailbox is. Returns whether another attempt may succeed.
+    /// Updates the cached owner from an error. Returns whether a retry may succeed.
     fn may_try_again(&self, mailbox: &str, error: &MailboxError) -> bool {
         match error {
             MailboxError::Elsewhere(node) => {
@@ -310,7 +312,7 @@ impl Mailboxes {
                 true
             }
             MailboxError::Moving | MailboxError::Store(_) => true,
-            // This instance has just joined, and the other one has not heard of it.
+            // This instance has just joined, and is not yet in the other instance's directory.
             MailboxError::Refused(_) if self.acting.is_some() => {
                 let (own, known) = (format!("node/{}", self.node.name()), self.known.lock());
                 known.get(mailbox).is_some_and(|asked| *error == unverified(&own, &asked.node))
@@ -339,7 +341,7 @@ impl Mailboxes {
         client
     }
 
-    /// The instance that had the mailbox last, or else any. Waits for one only if none was known.
+    /// Returns the last known owner, or any instance. Waits for an instance only if no owner was cached.
     async fn instance(&self, mailbox: &str, until: Instant) -> Result<MailboxClient, MailboxError> {
         let mut changes = None;
         loop {

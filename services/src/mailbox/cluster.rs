@@ -1,4 +1,4 @@
-//! The loop by which an instance joins the others, and shares the mailboxes with them.
+//! The loop in which an instance joins its peers and rebalances mailboxes with them.
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
@@ -13,15 +13,15 @@ use crate::mailbox::{
     members::Place,
 };
 
-/// How often an instance looks whether there is something to settle, if nothing wakes it.
+/// How often an idle instance checks for membership or handover work.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The shortest time between two looks.
+/// The minimum time between two such checks.
 pub(super) const LOOK_PAUSE: Duration = Duration::from_millis(10);
-/// How often an instance looks for its mailboxes in a shared store, if the directory stays the same.
+/// How often an instance lists its mailboxes in a shared store while the directory is unchanged.
 const LIST_EVERY: Duration = Duration::from_secs(10);
-/// How long another instance may take for a meeting.
+/// Timeout for a membership exchange with another instance.
 pub(super) const MEETING_MAX: Duration = Duration::from_secs(2);
-/// How many mailboxes move at a time, and how many meetings there are at a time.
+/// Maximum concurrent mailbox handovers, and maximum concurrent membership exchanges.
 const MOVES_MAX: usize = 16;
 
 impl Instance {
@@ -54,7 +54,7 @@ impl Instance {
         self.changed.notify_waiters();
     }
 
-    /// Takes part until the node drains.
+    /// Participates in the cluster until the node drains.
     pub(super) async fn take_part(
         self: &Arc<Self>,
         draining: impl Future<Output = ()>,
@@ -94,7 +94,7 @@ impl Instance {
         self.changed.notify_waiters();
     }
 
-    /// Keeps those mailboxes of a shared store in memory that belong here. Returns only if the store fails.
+    /// Keeps this instance's mailboxes from a shared store in memory. Returns only if the store fails.
     async fn share_store(self: &Arc<Self>) -> StoreError {
         if self.with(|state| state.has_lost_store()) {
             self.report_lost_store();
@@ -138,7 +138,7 @@ impl Instance {
                 was_lost = is_lost;
                 let has_joined = self.with(|state| {
                     let standing = state.members.own_standing();
-                    // An instance that was stopped while it left still has messages.
+                    // An instance that was stopped while leaving still has messages.
                     let joins = standing == Some(Standing::Leaving)
                         || (standing != Some(Standing::Serving) && state.members.may_join());
                     let joins = joins && !state.has_lost_store();
@@ -172,7 +172,7 @@ impl Instance {
         }
     }
 
-    /// Hands over the mailboxes whose owner is another live member. Returns whether one has moved.
+    /// Hands over the mailboxes owned by other live members. Returns whether any moved.
     pub(super) async fn move_strays(&self) -> bool {
         let strays: BTreeSet<_> = self.with(|state| {
             if state.has_lost_store() {
@@ -187,7 +187,7 @@ impl Instance {
             state.held().filter_map(stray).collect()
         });
         let moves = stream::iter(strays).map(|(mailbox, owner)| async move {
-            // The owner may have gone during the moves before this one.
+            // The owner may have become unavailable during the earlier handovers.
             if !self.with(|state| state.members.is_live(&owner)) {
                 return false;
             }
@@ -225,7 +225,7 @@ impl Instance {
         self.hear(peer, &theirs)
     }
 
-    /// What this instance tells a peer, once that is on disk.
+    /// Returns the membership state to send to a peer, once that state is on disk.
     pub(super) async fn statement(&self, peer: &str) -> Result<Meeting, MailboxError> {
         let (meeting, commit) = self.with(|state| {
             let mut meeting = state.members.meeting(peer, state.held());
@@ -235,7 +235,7 @@ impl Instance {
         commit.wait().await.map(|_no_rows| meeting)
     }
 
-    /// Takes what a peer says.
+    /// Applies a peer's membership state.
     pub(super) fn hear(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
         let is_news = self.with(|state| {
             let before = (state.members.stored.clone(), state.members.is_lost(peer));
@@ -253,7 +253,7 @@ impl Instance {
 }
 
 impl InstanceState {
-    /// Changes the standing of this instance.
+    /// Changes the membership status of this instance.
     pub(super) fn set_standing(&mut self, standing: Standing) {
         let name = self.name.clone();
         self.change_members(|members| members.set(&name, standing));

@@ -1,4 +1,4 @@
-//! Streams of messages: leased ones for a receiver, and shown ones for `peek`.
+//! Message streams: leased messages for a receiver, and unleased messages for `peek`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::mailbox::{
 
 /// How long a fetch may wait for its first message. The client then polls again.
 const WAIT_MAX: Duration = Duration::from_secs(60 * 60);
-/// How many parts wait between the store and a stream.
+/// The number of parts buffered between the store and a stream.
 const PARTS: usize = 32;
 /// How many messages and bytes `peek` reads at a time.
 const PEEKED_MESSAGES: usize = 256;
@@ -35,7 +35,7 @@ struct Receiving {
     asked: Asked,
 }
 
-/// What a receiver gets next.
+/// The next step for a receiver.
 enum Round {
     /// These messages, once their attempts are on disk.
     Leased(Vec<Lease>, Commit),
@@ -43,7 +43,7 @@ enum Round {
     Closed,
 }
 
-/// Begins to deliver. With `wait`, it is one batch, whose first message may take that long.
+/// Starts delivering. With `wait`, delivers one batch, waiting that long for the first message.
 pub(super) async fn begin(
     instance: &Arc<Instance>,
     cx: &Context,
@@ -75,7 +75,7 @@ pub(super) async fn begin(
     Ok(parts)
 }
 
-/// Completes a stream, or cuts it if the store has failed.
+/// Completes a stream, or aborts it if the store has failed.
 fn end(out: Sender<Part>, result: Result<(), MailboxError>) {
     match result {
         Ok(()) => out.finish(),
@@ -106,7 +106,7 @@ impl Receiving {
                     () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => break,
                     () = changed => continue,
                 },
-                // The receiver's next call learns where the mailbox is, or that it is refused.
+                // The receiver's next call returns the new owner or the rejection.
                 Ok(Round::Closed) | Err(_) => break,
             }
             if out.is_closed() || (&mut draining).now_or_never().is_some() {
@@ -143,7 +143,8 @@ impl Receiving {
             .await
     }
 
-    /// Sends messages to the receiver. Releases those that it does not take. Returns how many were not damaged.
+    /// Sends messages to the receiver, and releases any that it does not accept. Returns the number of
+    /// undamaged messages.
     async fn hand_out(&self, leases: &[Lease], rows: Vec<Option<Row>>, out: &Sender<Part>) -> usize {
         let mut sound = 0;
         for (lease, row) in leases.iter().zip(rows) {
@@ -165,7 +166,7 @@ impl Receiving {
         sound
     }
 
-    /// Does a step of the mailbox, if it is still in memory.
+    /// Runs a state transition on the mailbox, if it is still in memory.
     fn step<T>(&self, step: impl FnOnce(&mut MailboxState, &mut Turn<'_>) -> T) {
         self.instance.with(|state| {
             if state.mailboxes.contains_key(&*self.mailbox) {
@@ -176,7 +177,7 @@ impl Receiving {
 }
 
 impl Instance {
-    /// The message of a row, unless it is deleted or damaged. A damaged one is set aside.
+    /// Decodes a row's message, unless it is deleted or damaged. A damaged message becomes a dead letter.
     pub(super) fn read(&self, mailbox: &str, row: &Row) -> Option<Envelope> {
         envelope(mailbox, row).unwrap_or_else(|why| {
             self.with(|state| {
@@ -189,7 +190,7 @@ impl Instance {
     }
 }
 
-/// Sends a message. Returns whether the stream is still read.
+/// Sends a message. Returns whether the stream is still open.
 async fn send(leased: Leased, out: &Sender<Part>) -> bool {
     for part in leased.into_parts() {
         if out.send(part).await.is_err() {
@@ -199,7 +200,7 @@ async fn send(leased: Leased, out: &Sender<Part>) -> bool {
     true
 }
 
-/// Shows the first messages of a mailbox.
+/// Streams the first messages of a mailbox without leasing them.
 pub(super) async fn peek(
     instance: &Arc<Instance>,
     cx: &Context,

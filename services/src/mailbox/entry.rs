@@ -1,7 +1,8 @@
-//! What the rows of a store hold: MessagePack with field names. `docs/protocol/formats.md` specifies them.
+//! The encoding of stored rows: MessagePack with field names, specified in `docs/protocol/formats.md`.
 //!
-//! Each entry ends with a checksum of itself, and has one of its body. They are ordinary fields, so they hold in any store
-//! and during a hand-over, and an earlier version that shares a database ignores them.
+//! Each entry ends with its own checksum, and also contains the checksum of its body. Both are ordinary
+//! fields, so they work in any store and during a handover, and an older version that shares a database
+//! ignores them.
 
 use std::sync::Arc;
 
@@ -20,11 +21,11 @@ use crate::{
 
 /// The name of an entry's last field, and the type of its value: four bytes.
 const CHECK_FIELD: &[u8] = b"\xa5check\xce";
-/// The content type of a dead letter whose payload is what the store had of a damaged message.
+/// The content type of a dead letter whose payload is the raw bytes of a damaged message.
 const DAMAGED_TYPE: &str = "application/vnd.qmesh.damaged";
 
-/// The state of a message. An instance has the entries of all its messages in memory. Times are
-/// milliseconds since 1970.
+/// The state of a message. An instance keeps the entries of all its messages in memory. Times are Unix
+/// milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) sender: Arc<str>,
@@ -37,16 +38,16 @@ pub(super) struct Entry {
     pub(super) bytes: u64,
     /// Its time to live.
     pub(super) ttl: u64,
-    /// When its time is over.
+    /// When it expires.
     pub(super) ends: u64,
-    /// Before this, it is not delivered.
+    /// The earliest delivery time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) due: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) attempts: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) fate: MessageState,
-    /// Whether a second node took the message, which could not check its sender.
+    /// Whether the message was accepted by a second (fallback) node, which could not authorize its sender.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) unchecked: bool,
     /// The [`checksum`] of its body. 0 if an earlier version has written the entry.
@@ -55,21 +56,22 @@ pub(super) struct Entry {
     /// Whether it is a dead letter because its row was damaged. Such a message is never sent again.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) damaged: bool,
-    /// Whether its last attempt ended without an answer. It may crash its receiver, so it is delivered alone.
+    /// Whether its last attempt was never settled. The message may crash its receiver, so it is delivered
+    /// alone.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) alone: bool,
 }
 
-/// Where a message is.
+/// The queue that a message is in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum MessageState {
     #[default]
     Live,
-    /// It waits for room among the dead letters.
+    /// Waiting for space in the dead-letter queue.
     Stuck(Box<Dead>),
     Dead(Box<Dead>),
-    /// It is deleted. The row has no body, and stays until the id may be used again.
+    /// Deleted. The row has no body, and is kept until the deduplication window ends.
     Done,
 }
 
@@ -100,7 +102,7 @@ pub(super) fn seal(value: &impl Serialize) -> Bytes {
 pub(super) fn append_sealed(value: &impl Serialize, bytes: &mut Vec<u8>) {
     let start = bytes.len();
     append(value, bytes);
-    // The first byte of a map of up to 15 fields counts them.
+    // A map of up to 15 fields has its length in the first byte.
     assert!((0x80..0x8f).contains(&bytes[start]), "an entry is a struct of up to 14 fields");
     bytes[start] += 1;
     bytes.extend_from_slice(CHECK_FIELD);
@@ -120,7 +122,7 @@ pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError>
     }
 }
 
-/// Encodes values into one allocation, which has room for `capacity` bytes at first.
+/// Encodes values into one allocation with an initial size of `capacity` bytes.
 pub(super) fn encode_each<T>(
     values: impl Iterator<Item = T>,
     capacity: usize,

@@ -1,32 +1,32 @@
-//! Why a mailbox did not do what was asked.
+//! The error type for mailbox operations.
 
 use qmesh::{CallError, Failure, Outcome};
 use serde::{Deserialize, Serialize};
 
-/// Why a mailbox did not do what was asked. [`outcome`](Self::outcome) says whether it may have done it.
+/// An error from a mailbox operation. [`outcome`](Self::outcome) reports whether the operation may have run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum MailboxError {
-    /// A bound is reached, or the disk is nearly full.
+    /// A limit was reached, or the disk is nearly full.
     #[error("not executed: full: {0}")]
     Full(String),
-    /// The caller has no right to do this.
+    /// The caller lacks permission.
     #[error("not executed: refused: {0}")]
     Refused(String),
     /// A name, a size or a setting is not valid.
     #[error("not executed: {0}")]
     Invalid(String),
-    /// The node of this name has the mailbox, or some of its messages, and is away.
+    /// The named node holds the mailbox or some of its messages, and is unavailable.
     #[error("not executed: the mailbox is on {0}, which is away")]
     Away(String),
-    /// The lease had ended. Nothing has changed, and the message comes again.
+    /// The lease had expired. Nothing changed, and the message will be redelivered.
     #[error("not executed: lease lost")]
     LeaseLost,
-    /// The mailbox is at the instance on this node. Clients follow by themselves.
+    /// The instance on the named node owns the mailbox. Clients follow the redirect automatically.
     #[error("not executed: the mailbox is on {0}; ask that node")]
     Elsewhere(String),
-    /// The mailbox moves between instances, or its instance starts. Clients try again for ten seconds.
+    /// The mailbox is moving between instances, or its instance is starting. Clients retry for ten seconds.
     #[error("not executed: the mailbox moves to another node, or its node starts")]
     Moving,
     /// The store failed. It may have stored the change.
@@ -38,7 +38,7 @@ pub enum MailboxError {
 }
 
 impl MailboxError {
-    /// What is known of the execution. A send may always be repeated with the same id.
+    /// Returns whether the operation may have run. A send is always safe to retry with the same id.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {

@@ -1,7 +1,8 @@
 //! Moves the rows of a mailbox to the instance that owns it.
 //!
-//! The holder deletes rows only after the owner has synced them. The owner serves the mailbox only after
-//! the holder has synced that it has none left. So a crash loses no message, and repeats no acknowledged one.
+//! The holder deletes rows only after the owner has synced them. The owner serves the mailbox only after the
+//! holder has durably recorded that it has no rows left. A crash therefore neither loses a message nor
+//! redelivers an acknowledged one.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::mailbox::{
     parts::{join, pieces},
 };
 
-/// The most bytes of rows that arrive at a time.
+/// Maximum bytes of rows in one transfer.
 const ROWS_BYTES_MAX: usize = 32 << 20;
 
 impl Instance {
@@ -61,7 +62,8 @@ impl Instance {
                 }
             }
             self.with(|state| {
-                // If the mailbox belongs here again, the rows stay. Those that come back are known then.
+                // If this instance owns the mailbox again, keep the rows. Rows that are sent back are then
+                // deduplicated.
                 if state.members.owner(mailbox) != Some(owner) {
                     return;
                 }
@@ -98,7 +100,7 @@ impl Instance {
             if rows.is_empty() {
                 state.end_taking(mailbox, holder, list.is_whole);
             } else {
-                // If the holder crashes before it has deleted the rows, it brings them again.
+                // If the holder crashes before it has deleted the rows, it sends them again.
                 state.begin_to_take(mailbox, holder, list.is_whole);
                 state.import(mailbox, rows, self.now())?;
             }
@@ -110,12 +112,12 @@ impl Instance {
 }
 
 impl InstanceState {
-    /// Checks that the instance has its store. Otherwise it cannot say what it holds.
+    /// Checks that the instance has not lost its store, without which it cannot report what it holds.
     fn check_store(&self) -> Result<(), MailboxError> {
         if self.has_lost_store() { Err(MailboxError::Away(self.name.clone())) } else { Ok(()) }
     }
 
-    /// Takes the list of members of another instance.
+    /// Merges another instance's member list.
     pub(super) fn learn(&mut self, list: &Meeting) -> Result<(), MailboxError> {
         if self.is_shared {
             return Err(MailboxError::Invalid(format!(

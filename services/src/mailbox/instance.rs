@@ -1,6 +1,6 @@
-//! One instance while it runs: its mailboxes in memory, its store, and the loop that writes the one to the other.
+//! A running instance: its in-memory mailboxes, its store, and the loop that persists changes.
 //!
-//! The loop takes all changes that have gathered into one batch. So many senders share one sync.
+//! The loop uses group commit: it writes all pending changes as one batch, so many senders share one sync.
 
 use std::{
     pin::pin,
@@ -30,10 +30,10 @@ use crate::{
 
 /// Time that a call waits for a mailbox that is being handed over. The client then retries.
 const ARRIVAL_MAX: Duration = Duration::from_secs(5);
-/// The pause before another instance is asked again.
+/// The delay before a request to another instance is retried.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
 
-/// A store that outlives restarts of the service.
+/// A store that survives restarts of the service.
 pub(super) type SharedStore = Arc<tokio::sync::Mutex<Box<dyn Store>>>;
 
 /// One run of an instance.
@@ -44,19 +44,19 @@ pub(super) struct Instance {
     state: Mutex<InstanceState>,
     pub(super) store: SharedStore,
     store_busy_since: Mutex<Option<Instant>>,
-    /// The date at `started`. A jump of the system's clock does not change the times of a running instance.
+    /// The wall-clock time at `started`. Later jumps of the system clock do not affect a running instance.
     started_ms: u64,
     started: Instant,
-    /// Wakes the loop that writes.
+    /// Wakes the write loop.
     work: Notify,
     /// Notified when the phase, the members or the directory have changed, or a mailbox has arrived.
     pub(super) changed: Notify,
-    /// Whether the log has said that another instance has another kind of store.
+    /// Ensures that a peer with a different kind of store is logged only once.
     pub(super) warned_of_stores: Once,
 }
 
 impl Instance {
-    /// Opens the store. If it is the instance's own, reads all mailboxes.
+    /// Opens the store. If the store is not shared, loads all mailboxes.
     pub(super) async fn open(
         node: NodeRef,
         shared: SharedStore,
@@ -83,12 +83,12 @@ impl Instance {
         Ok(instance)
     }
 
-    /// Milliseconds since 1970, by a clock that never jumps.
+    /// Returns Unix milliseconds, advanced by a monotonic clock.
     pub(super) fn now(&self) -> u64 {
         self.started_ms + millis(self.started.elapsed())
     }
 
-    /// Works on the state, and wakes the loop that writes if there is something new for it.
+    /// Runs `work` on the state, and wakes the write loop if there is new work for it.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut InstanceState) -> T) -> T {
         let mut state = self.state.lock();
         let timer = state.next_timer();
@@ -132,7 +132,7 @@ impl Instance {
         }
     }
 
-    /// Gives the store all changes that have gathered.
+    /// Writes all pending changes to the store.
     pub(super) async fn flush(&self, store: &mut dyn Store, is_synced: bool) -> Result<(), StoreError> {
         let mut work = {
             let mut state = self.state.lock();
@@ -165,13 +165,13 @@ impl Instance {
         self.watched(self.store.lock().await.mailboxes()).await
     }
 
-    /// Ends the instance, since its store has failed.
+    /// Stops the instance after a store failure.
     pub(super) fn fail(&self, why: &StoreError) {
         self.with(|state| state.fail(why));
         self.work.notify_one();
     }
 
-    /// Waits for the store, so that reports can say for how long.
+    /// Awaits a store operation, tracking its duration for reports.
     pub(super) async fn watched<T>(&self, operation: impl Future<Output = T>) -> T {
         *self.store_busy_since.lock() = Some(Instant::now());
         let result = operation.await;
@@ -179,12 +179,12 @@ impl Instance {
         result
     }
 
-    /// How long the present operation of the store has taken.
+    /// How long the current store operation has been running.
     pub(super) fn store_wait(&self) -> Duration {
         self.store_busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Works on a mailbox, once this instance has all of it.
+    /// Runs an operation on a mailbox, once this instance holds all of its rows.
     pub(super) async fn enter<T>(
         self: &Arc<Self>,
         mailbox: &str,
@@ -192,7 +192,7 @@ impl Instance {
     ) -> Result<T, MailboxError> {
         let (mut work, mut until) = (Some(work), None);
         loop {
-            // Made before the look, or a change between the two would be missed.
+            // Create this before checking the state, so that a change in between is not missed.
             let changed = pin!(self.changed.notified());
             let mut result = None;
             let place = self.with(|state| {
@@ -221,7 +221,7 @@ impl Instance {
     /// Asks another instance to hand a mailbox over.
     async fn claim(&self, holder: &str, mailbox: &str) {
         let claimed = async {
-            // A version that others have heard of has to be on disk.
+            // A version must be on disk before other instances see it.
             let (list, commit) = self.with(|state| (state.members.list(), state.commit(MEMBERS, [], true)));
             commit.wait().await?;
             self.client.at(holder).claim(list.clone(), mailbox).fail_fast().await?;
@@ -240,7 +240,7 @@ impl Instance {
     }
 }
 
-/// The date by the node's clock, in milliseconds since 1970.
+/// The node's wall-clock time in Unix milliseconds.
 pub(super) fn unix_ms(node: &NodeRef) -> u64 {
     millis(node.now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }

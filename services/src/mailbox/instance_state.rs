@@ -1,5 +1,5 @@
-//! All mailboxes of one instance in memory, and the batch of changes that the store gets next. Pure but for
-//! the channels that wake its callers.
+//! The in-memory state of all mailboxes of one instance, and the next batch of changes for the store. Pure,
+//! except for the channels that wake callers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,12 +35,12 @@ pub(super) struct InstanceState {
     pub(super) members: Members,
     pub(super) marks: Marks,
     pub(super) store: Option<StoreRecord>,
-    /// Whether the shared store is another one than the node had before.
+    /// Whether the shared store differs from the store that the node used before.
     pub(super) has_lost_database: bool,
-    /// The mailboxes that are being read from a shared store, and whether the instance still has each.
+    /// The mailboxes being loaded from a shared store, and whether the instance still owns each.
     pub(super) loading: BTreeMap<String, bool>,
     pub(super) mailboxes: BTreeMap<Arc<str>, MailboxState>,
-    /// When mailboxes may have a timer. A mailbox has one entry that is not later than its next timer.
+    /// Timer deadlines. Each mailbox with a timer has one entry, no later than its next timer.
     timers: BTreeSet<(u64, Arc<str>)>,
     scheduled: BTreeMap<Arc<str>, u64>,
     /// The rows of all mailboxes.
@@ -58,13 +58,13 @@ pub(super) enum InstancePhase {
     /// The instance does not know the other instances yet.
     Starting,
     Serving,
-    /// The node drains.
+    /// The node is draining.
     Stopping,
     /// The store is closed or has failed.
     Ended(MailboxError),
 }
 
-/// A batch, and who waits for it.
+/// A batch and the callers waiting for it.
 #[derive(Debug, Default)]
 pub(super) struct Work {
     pub(super) batch: Batch,
@@ -79,7 +79,7 @@ struct Waiter {
     done: oneshot::Sender<Result<Vec<Option<Row>>, MailboxError>>,
 }
 
-/// Resolves when the store has all changes up to now, with the rows that were asked for.
+/// Resolves to the requested rows once all earlier changes are in the store.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Commit(oneshot::Receiver<Result<Vec<Option<Row>>, MailboxError>>);
@@ -108,10 +108,10 @@ impl InstanceState {
         }
     }
 
-    /// What has to happen before this instance serves a mailbox.
+    /// Returns where a mailbox is, or the step needed before this instance can serve it.
     pub(super) fn place(&self, mailbox: &str) -> Result<Place, MailboxError> {
         match &self.phase {
-            // Nothing is changed, whatever has ended the instance.
+            // The call has changed nothing, regardless of why the instance stopped.
             InstancePhase::Ended(_) => Err(MailboxError::Moving),
             InstancePhase::Starting => Ok(Place::Wait),
             InstancePhase::Serving | InstancePhase::Stopping if !self.is_shared => {
@@ -137,7 +137,7 @@ impl InstanceState {
         self.mailboxes.get(mailbox).map_or(&NONE, |queues| &queues.settings)
     }
 
-    /// Checks that the instance has a mailbox, or room for it.
+    /// Checks that the mailbox exists here, or that there is capacity to create it.
     pub(super) fn check_mailbox(&self, mailbox: &str) -> Result<(), MailboxError> {
         if self.mailboxes.len() >= self.limits.mailboxes && !self.mailboxes.contains_key(mailbox) {
             return Err(MailboxError::Full(format!("{} has {} mailboxes", self.name, self.mailboxes.len())));
@@ -145,7 +145,8 @@ impl InstanceState {
         Ok(())
     }
 
-    /// Does a step of a mailbox, which is made if it is missing, and wakes its receivers if a message is ready.
+    /// Runs a state transition on a mailbox, creating it if needed, and wakes its receivers if a message is
+    /// ready.
     pub(super) fn step<T>(
         &mut self,
         mailbox: &str,
@@ -159,8 +160,8 @@ impl InstanceState {
         })
     }
 
-    /// As [`step`](Self::step), but wakes receivers only if a row has changed. Otherwise receivers that find
-    /// nothing to take would wake each other for ever.
+    /// Like [`step`](Self::step), but wakes receivers only if a row changed. Otherwise receivers that find no
+    /// message would wake each other forever.
     pub(super) fn look<T>(
         &mut self,
         mailbox: &str,
@@ -196,7 +197,7 @@ impl InstanceState {
         result
     }
 
-    /// Stores messages, except those whose id is known. Says for each message whether its id was known.
+    /// Stores messages, skipping duplicates. Returns whether each message was a duplicate.
     pub(super) fn accept(
         &mut self,
         mailbox: &str,
@@ -238,7 +239,7 @@ impl InstanceState {
         if self.rows >= self.limits.rows { Err(self.no_rows()) } else { self.check_disk(bytes) }
     }
 
-    /// Whether the instance has no room for rows, and most of them only remember an id.
+    /// Whether the row limit is reached, mostly with rows kept only for deduplication.
     pub(super) fn is_full_of_ids(&self) -> bool {
         self.rows >= self.limits.rows
             && self.mailboxes.values().map(|queues| queues.done).sum::<usize>() > self.rows / 2
@@ -273,7 +274,7 @@ impl InstanceState {
         self.next.bytes += bytes;
     }
 
-    /// Takes a page of a mailbox from the store. The last page is empty.
+    /// Loads a page of a mailbox from the store. The last page is empty.
     pub(super) fn restore(&mut self, mailbox: &str, rows: &[Row], now: u64) {
         self.follow(rows);
         self.step(mailbox, now, |queues, turn| {
@@ -284,7 +285,7 @@ impl InstanceState {
         });
     }
 
-    /// Takes rows of a mailbox from another instance.
+    /// Imports rows of a mailbox from another instance.
     pub(super) fn import(&mut self, mailbox: &str, rows: Vec<Row>, now: u64) -> Result<(), MailboxError> {
         let bytes = rows.iter().map(|row| row.body.len() as u64).sum();
         self.check_disk(bytes)?;
@@ -294,9 +295,9 @@ impl InstanceState {
         Ok(())
     }
 
-    /// Lets later messages come after these rows, whatever the clocks say.
+    /// Orders later messages after these rows, regardless of clock skew.
     fn follow(&mut self, rows: &[Row]) {
-        // No clock comes near this, so that a peer cannot use the numbers up.
+        // Cap far beyond any real timestamp, so that a peer cannot exhaust the sequence numbers.
         self.last_at = rows.iter().map(|row| row.seq.at.min(1 << 62)).fold(self.last_at, u64::max);
     }
 
@@ -308,7 +309,8 @@ impl InstanceState {
         }
     }
 
-    /// Changes the members, stores them if they differ, and lets all receivers look where their mailbox is.
+    /// Updates the members, stores them if they changed, and wakes all receivers to recheck their mailbox's
+    /// owner.
     pub(super) fn change_members<T>(&mut self, change: impl FnOnce(&mut Members) -> T) -> T {
         let before = self.members.stored.clone();
         let result = change(&mut self.members);
@@ -336,7 +338,7 @@ impl InstanceState {
         self.mailboxes.values().for_each(|queues| queues.changed.notify_waiters());
     }
 
-    /// The mailboxes that have rows, or whose move has not ended.
+    /// The mailboxes that have rows or an unfinished handover.
     pub(super) fn held(&self) -> impl Iterator<Item = &str> {
         let with_rows =
             self.mailboxes.values().filter(|queues| queues.rows() > 0).map(|queues| &*queues.name);
@@ -347,7 +349,7 @@ impl InstanceState {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Runs the timers of one mailbox whose time has come.
+    /// Runs the timers of one mailbox that is due.
     pub(super) fn run_timer(&mut self, now: u64) {
         if self.next_timer().is_some_and(|at| at <= now)
             && self.next.batch.changes.len() < TIMED_CHANGES
@@ -368,7 +370,8 @@ impl InstanceState {
         }
     }
 
-    /// Asks to be told when the store has all changes up to now, and for some rows as they are then.
+    /// Returns a [`Commit`] that resolves once all earlier changes are stored, with the given rows as of that
+    /// point.
     pub(super) fn commit(
         &mut self,
         mailbox: &str,
@@ -385,7 +388,7 @@ impl InstanceState {
         let Work { batch, waiters, .. } = &mut self.next;
         let first = batch.reads.len();
         batch.reads.extend(reads.into_iter().map(|seq| RowKey { mailbox: Arc::clone(&mailbox), seq }));
-        // A shared store has to confirm that the mailbox is still here, also if nothing has changed.
+        // A shared store must confirm that this instance still owns the mailbox, even if nothing changed.
         if self.is_shared
             && batch.reads.len() == first
             && batch.changes.last().is_none_or(|(key, _)| key.mailbox != mailbox)
@@ -407,7 +410,7 @@ impl InstanceState {
         std::mem::take(&mut self.next)
     }
 
-    /// Answers those who wait for a batch. After an error, the instance has ended.
+    /// Completes the callers waiting for a batch. An error stops the instance.
     pub(super) fn finish_work(&mut self, work: Work, applied: &mut Result<Applied, StoreError>) {
         self.unstored_bytes -= work.bytes;
         let Applied { rows, lost, free_bytes } = match applied {
@@ -423,12 +426,12 @@ impl InstanceState {
         }
     }
 
-    /// Ends the instance. Nothing is stored any more.
+    /// Stops the instance. No further changes are stored.
     pub(super) fn close(&mut self) {
         self.end(&MailboxError::Moving, Vec::new());
     }
 
-    /// Ends the instance, since its store has failed.
+    /// Stops the instance after a store failure.
     pub(super) fn fail(&mut self, why: &StoreError) {
         self.end(&MailboxError::Store(why.to_string()), Vec::new());
     }

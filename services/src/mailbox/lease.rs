@@ -1,4 +1,4 @@
-//! Leases: how a receiver asks for messages, and how it ends their deliveries.
+//! Leases: how a receiver requests messages and settles their deliveries.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mailbox::{Acting, MailboxError, Seq, limits::millis};
 
-/// How many messages a receiver holds, unless it says otherwise.
+/// Default number of messages that a receiver may hold.
 const PREFETCH: u32 = 16;
 /// The largest prefetch.
 pub(super) const PREFETCH_MAX: u32 = 4096;
@@ -19,7 +19,7 @@ const LEASE_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 /// Maximum length of the failure reason that a receiver gives. Longer reasons are truncated.
 const WHY_BYTES_MAX: usize = 512;
 
-/// From which mailbox to receive, and how. A name alone converts to it.
+/// The mailbox and options for receiving. A mailbox name converts into this type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[must_use]
 pub struct Receive {
@@ -32,35 +32,36 @@ pub struct Receive {
     pub(super) acting: Option<Acting>,
 }
 
-/// The right to end one delivery. Only its receiver knows it.
+/// The right to settle one delivery. Only the receiver has this token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Lease {
     pub(super) seq: Seq,
     pub(super) token: u64,
 }
 
-/// What becomes of a lease.
+/// The way in which a lease is settled or renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ending {
-    /// The message is handled, and is deleted.
+    /// Deletes the message, which was handled.
     Ack,
-    /// The message comes again at once. The attempt does not count.
+    /// Redelivers the message immediately. The attempt does not count.
     Release,
-    /// The attempt counts. The message comes again after a pause, or is a dead letter with this text.
+    /// Counts a failed attempt. The message is redelivered after a backoff, or becomes a dead letter with
+    /// this reason.
     Fail(String),
-    /// The message is a dead letter with this text.
+    /// Makes the message a dead letter with this reason.
     Reject(String),
-    /// The lease begins anew.
+    /// Restarts the lease's duration.
     Renew,
 }
 
-/// A lease and what becomes of it.
+/// A request to settle or renew a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
     /// The lease.
     pub lease: Lease,
-    /// What becomes of it.
+    /// The action to apply.
     pub ending: Ending,
 }
 
@@ -103,13 +104,14 @@ impl Receive {
         Self { mailbox: mailbox.into(), prefetch: PREFETCH, lease_ms: lease_ms(), acting: None }
     }
 
-    /// How many deliveries may be open at a time; for a fetch, the size of the batch (default 16, at most 4096).
+    /// Sets the maximum number of unsettled deliveries, or the batch size of a fetch (default 16, at most
+    /// 4096).
     pub const fn prefetch(mut self, messages: u32) -> Self {
         self.prefetch = messages;
         self
     }
 
-    /// How long a delivery lasts after its receiver has vanished (default 30 s).
+    /// Sets the lease duration: how long a message stays leased after its receiver disappears (default 30 s).
     pub fn lease(mut self, time: Duration) -> Self {
         self.lease_ms = millis(time);
         self

@@ -1,4 +1,4 @@
-//! The hand-over of all mailboxes by an instance whose node drains.
+//! Hands over all of an instance's mailboxes when its node drains.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::mailbox::{
     instance_state::InstanceState,
 };
 
-/// The part of the drain that is left for closing the store.
+/// The part of the drain timeout reserved for closing the store.
 const TIME_TO_CLOSE: Duration = Duration::from_secs(1);
 
 /// Whether the instance owns no share, and holds no mailbox.
@@ -30,7 +30,8 @@ impl Instance {
             return;
         }
         let why = if let Some(away) = away {
-            // A change of the own entry would void the word of that member, and close empty mailboxes after a restart.
+            // Changing this instance's entry would invalidate that member's confirmation, and make empty
+            // mailboxes unavailable after a restart.
             format!("{away} is away")
         } else {
             let time = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
@@ -48,7 +49,7 @@ impl Instance {
         }
     }
 
-    /// Moves mailboxes as long as another member takes some.
+    /// Hands over mailboxes for as long as another member can accept them.
     async fn hand_all_over(&self) {
         if !self.with(|state| state.members.has_heir()) {
             return;

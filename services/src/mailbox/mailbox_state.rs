@@ -1,6 +1,7 @@
-//! One mailbox in memory: what happens to its messages, and which rows that changes. Pure.
+//! The state machine of one mailbox: message transitions and the row changes that they cause. Pure.
 //!
-//! Memory runs ahead of the store. Nobody gets an answer before the store has the changes behind it.
+//! The in-memory state runs ahead of the store. A reply is sent only after the changes it depends on are
+//! stored.
 
 mod backup;
 mod damage;
@@ -40,7 +41,7 @@ use crate::{
 pub(super) const SETTINGS: Seq = Seq { at: 0, origin: 0 };
 /// The longest reason of a dead letter in bytes.
 const DETAIL_BYTES_MAX: usize = 1024;
-/// How many timers of a mailbox are handled at a time.
+/// Maximum timers of a mailbox handled in one step.
 const TIMERS_PER_TURN: usize = 4096;
 
 /// A mailbox with its dead letters.
@@ -55,11 +56,11 @@ pub(super) struct MailboxState {
     stuck: BTreeSet<Seq>,
     senders: BTreeMap<Arc<str>, Usage>,
     recent: RecentIds,
-    /// How many rows only remember an id.
+    /// The number of rows kept only for deduplication.
     pub(super) done: usize,
     /// How many dead letters are damaged messages.
     damaged: u64,
-    /// Why a message found no room, unless one has left since.
+    /// Why the mailbox last rejected a message as full. Cleared when a message leaves.
     refusal: Option<String>,
     receivers: BTreeMap<u64, Receiving>,
     sent: Rate,
@@ -76,16 +77,16 @@ pub(super) struct Arrival {
     pub(super) change: Change,
 }
 
-/// What a step of a mailbox may use.
+/// The context of a mailbox state transition.
 pub(super) struct Turn<'a> {
-    /// Milliseconds since 1970, by a clock that never jumps.
+    /// Unix milliseconds, advanced by a monotonic clock.
     pub(super) now: u64,
     pub(super) limits: &'a Limits,
     pub(super) changes: &'a mut Vec<(RowKey, Change)>,
     pub(super) counts: &'a mut Counts,
 }
 
-/// What has happened to the messages of an instance.
+/// Counters of an instance's message events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) accepted: u64,
@@ -133,7 +134,8 @@ impl MailboxState {
         }
     }
 
-    /// Stores a new message if the instance has `room`, unless its id is known. Returns whether the id was known.
+    /// Stores a new message if the instance has `room` and the message is not a duplicate. Returns whether it
+    /// was a duplicate.
     pub(super) fn accept(
         &mut self,
         seq: Seq,
@@ -147,7 +149,7 @@ impl MailboxState {
         }
         room.clone()?;
         if let Err(full) = self.check_room(&entry, turn.limits) {
-            // A message that is larger than the bound says nothing about the mailbox.
+            // A single oversized message does not mean that the mailbox is full.
             if let (MailboxError::Full(why), false) = (&full, self.live.items.is_empty()) {
                 self.refusal = Some(why.clone());
             }
@@ -183,7 +185,7 @@ impl MailboxState {
     pub(super) fn first(&self, side: Side, after: Seq, count: usize, mut bytes: u64) -> Vec<Seq> {
         let mut fits = |item: &queue::Item| {
             let has_room = bytes > 0;
-            // An entry that could not be read has left no size.
+            // The size is unknown if the entry was unreadable.
             let is_unknown = item.entry.damaged && item.entry.bytes == 0;
             bytes =
                 bytes.saturating_sub(if is_unknown { PAYLOAD_BYTES_MAX as u64 } else { item.entry.bytes });
@@ -203,7 +205,8 @@ impl MailboxState {
         self.bury_stuck(turn);
     }
 
-    /// Sends a dead letter again if it has this id, with all its attempts and its time to live. Returns whether it did.
+    /// Requeues a dead letter if it has this id, resetting its attempts and time to live. Returns whether it
+    /// was requeued.
     pub(super) fn retry(
         &mut self,
         seq: Seq,
@@ -214,7 +217,8 @@ impl MailboxState {
         if entry.damaged || id.is_some_and(|id| *entry.id != *id) {
             return Ok(false);
         }
-        // A message that waits for this room makes room in turn, so a full mailbox cannot block both.
+        // A stuck message will take the freed dead-letter slot and free a live slot. Skipping the check
+        // avoids a deadlock when both queues are full.
         if self.stuck.is_empty() {
             self.check_room(entry, turn.limits)?;
         }
@@ -237,7 +241,7 @@ impl MailboxState {
         [self.live.next_timer(), self.dead.next_timer(), self.recent.next_timer()].into_iter().flatten().min()
     }
 
-    /// Ends the delays, pauses, leases and times to live that are over.
+    /// Handles expired delays, backoffs, leases and times to live.
     pub(super) fn run_timers(&mut self, turn: &mut Turn<'_>) {
         for side in [Side::Live, Side::Dead] {
             for _ in 0..TIMERS_PER_TURN {
@@ -268,7 +272,7 @@ impl MailboxState {
         }
         self.senders.entry(Arc::clone(&entry.sender)).or_default().add(entry.bytes);
         if entry.attempts > 0 {
-            // A clock that was set back must not make the pause longer.
+            // Setting the clock back must not extend the backoff.
             entry.due = entry.due.min(turn.now.saturating_add(millis(turn.limits.longest_pause)));
         }
         let is_stuck = matches!(entry.fate, MessageState::Stuck(_));
@@ -280,7 +284,7 @@ impl MailboxState {
         }
     }
 
-    /// Puts a message that no receiver has into the phase that its entry and the time call for.
+    /// Moves an unleased message to the phase implied by its entry and the current time.
     fn line_up(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
         self.unlease(side, seq);
         let Entry { due, ends, attempts, .. } = self.queue(side).items[seq].entry;
@@ -298,7 +302,8 @@ impl MailboxState {
         self.queue_mut(side).enter(seq, phase, Some(ends.map_or(due, |ends| ends.min(due))));
     }
 
-    /// Makes a live message a dead letter. If there is no room, it stays, and is not delivered.
+    /// Makes a live message a dead letter. If the dead-letter queue is full, the message stays but is not
+    /// delivered.
     fn kill(&mut self, seq: Seq, reason: DeadReason, detail: &str, turn: &mut Turn<'_>) {
         self.unlease(Side::Live, seq);
         let dead = Dead { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() };
@@ -308,7 +313,7 @@ impl MailboxState {
         self.bury_stuck(turn);
     }
 
-    /// Moves the messages that wait for it to the dead letters, as far as there is room.
+    /// Moves stuck messages to the dead-letter queue until it is full.
     fn bury_stuck(&mut self, turn: &mut Turn<'_>) {
         let Limits { dead_messages, dead_bytes, .. } = *turn.limits;
         while let Some(seq) = self.stuck.first().copied()
@@ -325,7 +330,7 @@ impl MailboxState {
         }
     }
 
-    /// Deletes a message. Its row stays while its id is remembered.
+    /// Deletes a message. Its row is kept for the deduplication window.
     fn finish(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
         let Some(entry) = self.remove(side, seq) else { return };
         if !self.recent.has_row(seq) {
@@ -397,7 +402,7 @@ impl MailboxState {
             .chain(self.stuck.first().copied())
             .chain(self.live.first_ready())
             .chain(self.live.first_paused());
-        // Its time to live has begun when it was first due, or was sent again.
+        // The time to live started when the message first became due, or was requeued.
         let due_at = |item: &queue::Item| item.entry.at.max(item.entry.ends.saturating_sub(item.entry.ttl));
         let oldest_ms = due
             .filter_map(|seq| self.live.items.get(seq))

@@ -1,14 +1,16 @@
-//! Which instance has which mailbox, where each instance has a store of its own. Pure.
+//! Membership and mailbox ownership when each instance has its own store. Pure.
 //!
-//! A mailbox belongs to the serving member with the highest rank for its name. The list of members is
-//! stored, so a member that is away keeps its mailboxes. Each member changes its own entry alone.
+//! A mailbox is owned by the serving member with the highest rank for its name (rendezvous hashing). The
+//! member list is stored, so an unavailable member keeps its mailboxes. Each member changes only its own
+//! entry.
 //!
-//! An owner serves a mailbox once no other member can have rows of it. A member says so for all mailboxes
-//! for which the owner outranks it, or for one mailbox after it has handed that over. The first statement
-//! stays true until the entry of one of the two changes: only then can the member own such a mailbox again.
+//! An owner serves a mailbox once no other member can hold rows of it. A member confirms this in one of two
+//! ways: it reports that it is *clear* of all mailboxes for which the owner outranks it, or it finishes the
+//! handover of one mailbox. A clear report stays valid until either member's entry changes, since only then
+//! can the member own such a mailbox again.
 //!
-//! An entry also names the member's store. A node that comes back with another store, or with an older copy, counts
-//! as away until an operator forgets it.
+//! An entry also identifies the member's store. A node that returns with a different store, or an older copy,
+//! counts as away (unavailable) until an operator forgets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,33 +21,33 @@ use crate::mailbox::store_record::StoreId;
 
 /// Maximum instances in the member list, including those that left. Further ones are ignored.
 const MEMBERS_MAX: usize = 1100;
-/// How many single mailboxes are remembered for a member that still has others.
+/// Maximum completed handovers tracked for a member that still holds other mailboxes.
 const HANDED_MAX: usize = 100_000;
 
 /// The entry of an instance in the list of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
     version: u64,
-    /// Whether it owns mailboxes.
+    /// Its membership status.
     pub standing: Standing,
-    /// The identity of its store. Earlier versions name none.
+    /// The identity of its store. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     store: Option<StoreId>,
 }
 
-/// Whether a member owns mailboxes.
+/// The membership status of an instance, which determines whether it owns mailboxes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
     /// It owns its share.
     Serving,
-    /// It owns none, and hands its messages over.
+    /// It owns no mailboxes, and is handing its messages over.
     Leaving,
-    /// It has no messages any more.
+    /// It has handed over all its messages.
     Left,
 }
 
-/// What two instances tell each other.
+/// The membership state that two instances exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meeting {
     members: BTreeMap<String, Member>,
@@ -57,31 +59,32 @@ pub struct Meeting {
     /// Hashes of the mailboxes that the sender serves while their owner is away.
     #[serde(default)]
     pub(super) kept: BTreeSet<u64>,
-    /// With rows: whether the sender had the whole mailbox until now. Without: whether all of it is at the receiver now.
+    /// In a transfer with rows: whether the sender held the whole mailbox until now. Without rows: whether
+    /// the receiver now holds all of it.
     #[serde(default)]
     pub(super) is_whole: bool,
 }
 
-/// The members as one instance knows them.
+/// One instance's view of the members.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     own: String,
     store: Option<StoreId>,
     pub(super) stored: Stored,
-    /// The other instances that take calls.
+    /// The other instances that accept calls.
     live: BTreeSet<String>,
-    /// The other instances in the directory, also those that drain.
+    /// The other instances in the directory, including draining ones.
     present: BTreeSet<String>,
     peers: BTreeMap<String, Peer>,
 }
 
-/// What outlives a restart.
+/// The state that survives a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stored {
     pub(super) members: BTreeMap<String, Member>,
-    /// Under which entries each member has last said that it is clear.
+    /// The entry versions at which each member last reported that it is clear.
     settled: BTreeMap<String, Versions>,
-    /// Whether each mailbox of which the store has only a part is marked. Earlier versions marked none.
+    /// Whether every partial mailbox in the store is marked. Older versions marked none.
     #[serde(default)]
     pub(super) marks_parts: bool,
 }
@@ -92,19 +95,19 @@ struct Versions {
     theirs: u64,
 }
 
-/// What another instance has said since it was last absent.
+/// The state that a peer has reported since it was last absent.
 #[derive(Debug, Default)]
 struct Peer {
-    /// A member that is settled may still have kept messages for this one while it was away.
+    /// Even a settled member may have stored messages for this instance while this instance was away.
     is_clear: bool,
     handed: BTreeSet<String>,
     is_lost: bool,
     kept: BTreeSet<u64>,
-    /// What it was last told.
+    /// The state last sent to the peer.
     told: Option<Meeting>,
 }
 
-/// What has to happen before an instance serves a mailbox.
+/// The location of a mailbox, or the step needed before this instance can serve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     Here,
@@ -129,7 +132,8 @@ pub(super) fn short_name(mailbox: &str) -> u64 {
 }
 
 impl Member {
-    /// Whether it has another store than at an earlier entry, or was forgotten while it served: leaving takes two versions.
+    /// Whether the member has changed its store since the earlier entry, or was forgotten while serving.
+    /// Leaving gracefully takes two versions.
     pub(super) fn has_lost_rows_since(&self, earlier: &Self) -> bool {
         let is_next = self.version == earlier.version.saturating_add(1);
         are_different(self.store, earlier.store)
@@ -142,7 +146,8 @@ impl Members {
         Self { own: own.to_owned(), store, stored, ..Self::default() }
     }
 
-    /// Completes the own entry at the start. `earlier` is the store that the node had at this location.
+    /// Completes this instance's entry at startup. `earlier` is the store that the node last had at this
+    /// location.
     pub(super) fn recognize_store(&mut self, earlier: Option<StoreId>) {
         if let Some(own) = self.stored.members.get_mut(&self.own) {
             own.store = own.store.or(self.store);
@@ -166,15 +171,15 @@ impl Members {
         })
     }
 
-    /// Takes the other instances in the directory: those that take calls, and all.
+    /// Updates the peers from the directory: `live` peers accept calls, and `present` lists all peers.
     pub(super) fn see(&mut self, live: BTreeSet<String>, present: BTreeSet<String>) {
-        // An instance that drained and takes calls again has restarted.
+        // An instance that drained and now accepts calls again has restarted.
         self.peers
             .retain(|name, _| present.contains(name) && (self.live.contains(name) || !live.contains(name)));
         (self.live, self.present) = (live, present);
     }
 
-    /// Forgets what an instance has said in its last run.
+    /// Discards what an instance reported in its previous run.
     pub(super) fn restarted(&mut self, node: &str) {
         self.peers.remove(node);
     }
@@ -239,7 +244,7 @@ impl Members {
         self.live.iter().find(|node| self.peers.get(*node).is_some_and(|peer| peer.kept.contains(&name)))
     }
 
-    /// Where a mailbox is by what the members have said. `sharers` have a part of it, if they have not left.
+    /// Locates a mailbox from the members' reports. `sharers` hold part of it, unless they have left.
     pub(super) fn place(&self, mailbox: &str, sharers: &BTreeSet<String>) -> Place {
         match self.owner(mailbox) {
             None => self.away().next().cloned().map_or(Place::Wait, Place::Away),
@@ -249,7 +254,8 @@ impl Members {
                     let shares = member.standing != Standing::Left && sharers.contains(*name);
                     shares || self.may_hold(name, **member, mailbox)
                 });
-                // A live holder may complete the mailbox, so that the word of the others is not needed.
+                // Prefer a live holder: it may complete the mailbox, which makes the other members' reports
+                // unnecessary.
                 let holder = holders.map(|(name, _)| name).min_by_key(|name| !self.is_live(name));
                 holder.map_or(Place::Here, |holder| self.reach(holder, Place::Claim))
             }
@@ -276,7 +282,7 @@ impl Members {
         let (Some(now), Some(then)) = (self.versions(name), self.stored.settled.get(name)) else {
             return true;
         };
-        // A member that begins to leave has only what it had while it served.
+        // A member that starts to leave holds only the rows it had while serving.
         let has_begun_to_leave = member.standing == Standing::Leaving && then.theirs + 1 == now.theirs;
         let is_settled = then.own == now.own
             && (then.theirs == now.theirs
@@ -288,7 +294,7 @@ impl Members {
         versions_in(&self.stored.members, &self.own, peer)
     }
 
-    /// Sets the standing of a member.
+    /// Sets the membership status of a member.
     pub(super) fn set(&mut self, node: &str, standing: Standing) {
         let known = self.stored.members.get(node);
         let version = known.map_or(1, |member| member.version.saturating_add(1));
@@ -303,28 +309,29 @@ impl Members {
         }
     }
 
-    /// What to tell a peer. `held` are the mailboxes of which this instance has rows.
+    /// Builds the state to send to a peer. `held` lists the mailboxes of which this instance has rows.
     pub(super) fn meeting<'a>(&self, peer: &str, mut held: impl Iterator<Item = &'a str>) -> Meeting {
         let serves = self.own_standing() == Some(Standing::Serving);
         let is_clear = !held.any(|mailbox| !serves || rank(mailbox, peer) > rank(mailbox, &self.own));
         Meeting { is_clear: is_clear && !self.is_lost(&self.own), ..self.list() }
     }
 
-    /// The list of members, and no statement.
+    /// Returns only the member list, without a report on held rows.
     pub(super) fn list(&self) -> Meeting {
         let (mut members, is_lost) = (self.stored.members.clone(), self.is_lost(&self.own));
-        // Without its store, a node knows less of its own entry than the others.
+        // A node that has lost its store has a less reliable copy of its own entry than its peers do.
         members.retain(|name, _| !is_lost || *name != self.own);
         Meeting { members, is_lost, ..Meeting::default() }
     }
 
-    /// Takes the newer entries of another list.
+    /// Merges the newer entries of another list.
     pub(super) fn merge(&mut self, meeting: &Meeting) {
         for (name, member) in &meeting.members {
             let known = self.stored.members.get(name);
             let is_own = *name == self.own;
             let is_newer = match known {
-                // Two stores claim the name. The second has it once the first was forgotten: two versions later.
+                // Two stores claim this name. The second wins only after the first was forgotten, two
+                // versions later.
                 Some(known)
                     if are_different(known.store, member.store)
                         && ![known.standing, member.standing].contains(&Standing::Left) =>
@@ -340,7 +347,8 @@ impl Members {
             };
             if is_newer {
                 let mut member = *member;
-                // Only the node itself makes such an entry, and stores it first. So the store is new, or an older copy.
+                // Only the node itself creates such an entry, and it stores the entry first. So this store is
+                // new or an older copy.
                 if is_own && member.standing != Standing::Left && !are_different(member.store, self.store) {
                     member.store = self.store.map(StoreId::other);
                 }
@@ -349,7 +357,7 @@ impl Members {
         }
     }
 
-    /// Whether a peer's list has the entries of both instances as this one has them.
+    /// Returns the versions of both instances' entries, if the peer's list matches the local list.
     fn agrees(&self, peer: &str, meeting: &Meeting) -> Option<Versions> {
         let store = |members: &BTreeMap<String, Member>| members.get(peer).and_then(|member| member.store);
         let has_its_store = !are_different(store(&self.stored.members), store(&meeting.members));
@@ -357,7 +365,7 @@ impl Members {
             .filter(|now| has_its_store && versions_in(&meeting.members, &self.own, peer) == Some(*now))
     }
 
-    /// Takes what a peer says of itself. Returns whether it has no rows of the mailboxes that belong here.
+    /// Records a peer's report. Returns whether the peer holds no rows of mailboxes owned here.
     pub(super) fn hear(&mut self, peer: &str, meeting: &Meeting) -> bool {
         self.merge(meeting);
         let settled = self.agrees(peer, meeting).filter(|_| meeting.is_clear);
@@ -368,12 +376,12 @@ impl Members {
         peer.is_clear
     }
 
-    /// Notes that a peer has heard this.
+    /// Records that a peer has received this state.
     pub(super) fn told(&mut self, peer: &str, meeting: Meeting) {
         self.peers.entry(peer.to_owned()).or_default().told = Some(meeting);
     }
 
-    /// Notes whether a peer has rows of a mailbox left, as of its list.
+    /// Records whether a peer still has rows of a mailbox, as of its member list.
     pub(super) fn note_rows(&mut self, peer: &str, meeting: &Meeting, mailbox: &str, has_rows: bool) {
         let agrees = self.agrees(peer, meeting).is_some();
         let peer = self.peers.entry(peer.to_owned()).or_default();
@@ -388,7 +396,7 @@ impl Members {
         }
     }
 
-    /// The live instances with which there is something to settle, or that do not know what this one has `kept`.
+    /// Returns the live peers that need an exchange: they are unsettled, or lack the current `kept` set.
     pub(super) fn to_meet(&self, kept: &BTreeSet<u64>) -> Vec<String> {
         let is_settled = |name: &String| {
             let Some(Peer { is_clear, told: Some(told), .. }) = self.peers.get(name) else { return false };
@@ -400,19 +408,19 @@ impl Members {
         self.live.iter().filter(|name| !is_settled(name)).cloned().collect()
     }
 
-    /// Whether every live instance has heard the present list.
+    /// Whether every live instance has received the current list.
     pub(super) fn is_known_to_all(&self) -> bool {
         let told = |name: &String| self.peers.get(name).and_then(|peer| peer.told.as_ref());
         self.live.iter().all(|name| told(name).is_some_and(|told| told.members == self.stored.members))
     }
 
-    /// Whether an instance that does not serve may begin to. While a member is away, that would take
-    /// mailboxes from members that can serve them, to an instance that could not.
+    /// Whether a non-serving instance may start serving. While a member is away, joining would move mailboxes
+    /// from members that can serve them to an instance that cannot.
     pub(super) fn may_join(&self) -> bool {
         self.is_known_to_all() && self.away().next().is_none()
     }
 
-    /// Whether another member can take the mailboxes of this one.
+    /// Whether another member can take over this instance's mailboxes.
     pub(super) fn has_heir(&self) -> bool {
         self.serving().any(|name| name != self.own && self.is_live(name))
     }

@@ -1,4 +1,4 @@
-//! A message as its sender writes it, the receipt for it, and the envelope that its receiver gets.
+//! Messages, their receipts, and the envelopes in which they are delivered.
 
 use std::{collections::BTreeMap, fmt, ops::Deref, time::Duration};
 
@@ -19,30 +19,31 @@ const LABEL_BYTES_MAX: usize = 256;
 /// Maximum total size in bytes of the headers and the signature. Larger messages are rejected.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
-/// A message as its sender writes it.
+/// A message to send to a mailbox.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Message {
     /// The name of the mailbox.
     pub recipient: String,
-    /// A mailbox accepts the same id of the same sender once within ten minutes.
+    /// The message id. A mailbox deduplicates messages with the same id and sender for ten minutes.
     pub id: String,
     /// The payload.
     #[serde(default)]
     pub payload: Bytes,
-    /// After how many milliseconds the message is a dead letter. The time begins when the delay is over.
+    /// The time to live in milliseconds, after which the message becomes a dead letter. It starts after the
+    /// delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// For how many milliseconds the message is held back.
+    /// The delivery delay in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
     /// Messages with the same key are delivered one at a time, in order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// What the payload is, such as `application/json`.
+    /// The payload's media type, such as `application/json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Texts by name.
+    /// String headers, keyed by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
     /// The sender's signature: see [`Mailboxes::signing`](super::Mailboxes::signing).
@@ -51,81 +52,81 @@ pub struct Message {
     /// Whether the receipt may come before the message is on disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_buffered: bool,
-    /// Whether a second node keeps the message while the node of its mailbox is away.
+    /// Whether a second (fallback) node may store the message while the mailbox's node is unavailable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_second_node: bool,
 }
 
-/// A message as its receiver gets it. It dereferences to the [`Message`].
+/// A received message with its delivery metadata. It dereferences to the [`Message`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Envelope {
-    /// Who sent the message, as the mailbox has verified it: `node/NAME` or `client/NAME`.
+    /// The sender, as verified by the mailbox: `node/NAME` or `client/NAME`.
     pub sender: String,
     /// When the message was stored, or else signed, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// How many deliveries have counted, the present one included.
+    /// The number of delivery attempts, including the current one.
     pub attempts: u32,
     /// Why the message is a dead letter, or waits to become one.
     pub dead: Option<Dead>,
-    /// What the sender wrote.
+    /// The message as it was sent.
     pub message: Message,
 }
 
-/// Why a message is a dead letter.
+/// The reason why a message is a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Dead {
-    /// What happened.
+    /// The kind of failure.
     pub reason: DeadReason,
-    /// What the receiver said, or how the last attempt ended.
+    /// The receiver's reason, or a description of how the last attempt failed.
     pub detail: String,
 }
 
-/// What made a message a dead letter.
+/// The kind of failure that made a message a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum DeadReason {
     /// All attempts failed.
     Attempts,
-    /// Its time to live was over.
+    /// Its time to live expired.
     Expired,
     /// A receiver rejected it.
     Rejected,
-    /// A second node kept it, and the mailbox does not allow its sender.
+    /// A second (fallback) node accepted it, but the mailbox does not allow its sender.
     Refused,
 }
 
-/// What became of a message that was sent.
+/// The confirmation that a message was accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Receipt {
     /// The id of the message.
     pub id: String,
-    /// How safe the message is.
+    /// The durability of the message.
     pub durability: Durability,
     /// The node that stored it.
     pub node: String,
-    /// Whether the mailbox had accepted this id before. It keeps the earlier message.
+    /// Whether the message was a duplicate. The mailbox keeps the earlier message.
     pub is_repeat: bool,
-    /// Whether the node of the mailbox is away, and a second node keeps the message until it is back.
+    /// Whether a second (fallback) node holds the message until the mailbox's node returns.
     pub is_on_second_node: bool,
 }
 
-/// How safe a message is.
+/// The durability of an accepted message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Durability {
-    /// It is stored, and the disk has confirmed that.
+    /// The message has been synced to disk.
     Synced,
     /// It is not on disk yet, and is lost if the node crashes within a second.
     Buffered,
 }
 
 impl Message {
-    /// A message for a mailbox, with a new random id. Clones have the same id.
+    /// Creates a message for a mailbox, with a new random id. Clones have the same id.
     #[must_use]
     pub fn to(recipient: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         Self {
@@ -143,7 +144,7 @@ impl Message {
         }
     }
 
-    /// Sets the id, for example to the number of an order.
+    /// Sets the id, for example to an order number.
     #[must_use]
     pub fn id(self, id: impl Into<String>) -> Self {
         Self { id: id.into(), ..self }
@@ -155,7 +156,7 @@ impl Message {
         Self { ttl_ms: Some(millis(time)), ..self }
     }
 
-    /// Holds the message back. Later messages pass it meanwhile.
+    /// Delays delivery. Later messages may overtake this message.
     #[must_use]
     pub fn delay(self, time: Duration) -> Self {
         Self { delay_ms: Some(millis(time)), ..self }
@@ -167,7 +168,7 @@ impl Message {
         Self { key: Some(key.into()), ..self }
     }
 
-    /// Says what the payload is.
+    /// Sets the payload's media type.
     #[must_use]
     pub fn content_type(self, name: impl Into<String>) -> Self {
         Self { content_type: Some(name.into()), ..self }
@@ -186,7 +187,7 @@ impl Message {
         Self { is_buffered: true, ..self }
     }
 
-    /// Lets a second node keep the message while the node of its mailbox is away.
+    /// Lets a second (fallback) node store the message while the mailbox's node is unavailable.
     #[must_use]
     pub fn or_second_node(self) -> Self {
         Self { allows_second_node: true, ..self }
@@ -224,13 +225,13 @@ impl Message {
         }
     }
 
-    /// The span in which the message was sent, as its headers `traceparent` and `tracestate` say.
+    /// Returns the span in which the message was sent, from its `traceparent` and `tracestate` headers.
     #[must_use]
     pub fn trace_parent(&self) -> TraceParent {
         TraceParent::from_headers(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())))
     }
 
-    /// Adds all of these headers, or none. A header that the message has stays.
+    /// Adds all of these headers if they fit, or none. Existing headers are kept.
     pub(super) fn add_headers_if_they_fit(&mut self, headers: Vec<(&str, String)>) {
         let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
         if self.header_bytes() + bytes <= HEADER_BYTES_MAX {
@@ -255,7 +256,7 @@ impl Message {
 }
 
 impl Receipt {
-    /// The receipt for a message that the node of its mailbox has stored as it was asked to.
+    /// The receipt for a message that the mailbox's own node stored with the requested durability.
     pub(super) fn of(message: Message, node: &str, is_repeat: bool) -> Self {
         let durability = if message.is_buffered { Durability::Buffered } else { Durability::Synced };
         Self { id: message.id, durability, node: node.to_owned(), is_repeat, is_on_second_node: false }
@@ -264,7 +265,7 @@ impl Receipt {
 
 // === impl Message, Envelope, Dead ===
 
-/// Shows the size of the payload, which may be secret.
+/// Shows only the size of the payload, since its contents may be secret.
 impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut message = f.debug_struct("Message");

@@ -1,7 +1,7 @@
-//! `mailbox.Messages`: mailboxes for programs in other languages, at a gateway and by requests of NATS.
+//! `mailbox.Messages`: the mailbox API for external clients, through a gateway or NATS requests.
 //!
-//! Every instance serves it beside `mailbox.Mailbox`. Its methods have no streams and only described types, and any
-//! instance answers for any mailbox.
+//! Every instance serves it alongside `mailbox.Mailbox`. Its methods use no streams and only described types,
+//! and any instance handles calls for any mailbox.
 
 mod handler;
 mod lease_text;

@@ -1,8 +1,8 @@
-//! Marks the mailboxes of which an instance has only a part. Pure.
+//! Marks the mailboxes that an instance holds only in part. Pure.
 //!
-//! A mark is stored before the first row of a mailbox leaves, and with the first row that arrives. So an instance
-//! that has rows of a mailbox and no mark has all of it, and is the only such instance. It serves the mailbox even if
-//! the owner, or a member whose word is missing, is away.
+//! A mark is stored before the first row of a mailbox leaves, and together with the first row that arrives.
+//! An instance that has rows of an unmarked mailbox therefore has all of them, and is the only such instance.
+//! It serves the mailbox even while the owner, or a member that has not reported, is away.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ struct Mark {
     extent: Extent,
 }
 
-/// What is known of the other parts of a mailbox.
+/// The known location of a mailbox's other parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Extent {
@@ -41,7 +41,7 @@ enum Extent {
     Unknown,
     /// The mailbox was whole when it began to move between this instance and the sharers.
     Split,
-    /// The mailbox is whole here, and the sharers add what they have kept as second nodes.
+    /// The mailbox is complete here, and the sharers are adding messages that they stored as second nodes.
     Growing,
 }
 
@@ -61,7 +61,7 @@ impl Marks {
         self.by_mailbox.keys().map(String::as_str)
     }
 
-    /// Whether this instance and the peer have all of a mailbox between them.
+    /// Whether this instance and the peer together hold the whole mailbox.
     pub(super) fn is_split_with(&self, mailbox: &str, peer: &str) -> bool {
         let mark = self.by_mailbox.get(mailbox);
         mark.is_some_and(|mark| mark.extent != Extent::Unknown && mark.sharers.iter().eq([peer]))
@@ -69,7 +69,7 @@ impl Marks {
 }
 
 impl InstanceState {
-    /// Where a mailbox is, if each instance has a store of its own.
+    /// Locates a mailbox when each instance has its own store.
     pub(super) fn place_among_members(&self, mailbox: &str) -> Place {
         match self.place_by_statements(mailbox) {
             Place::Away(_) | Place::Wait if self.has_whole(mailbox) => Place::Here,
@@ -101,7 +101,7 @@ impl InstanceState {
         self.held().filter(is_orphan).filter(|mailbox| self.has_whole(mailbox)).map(short_name).collect()
     }
 
-    /// Marks a mailbox that gets rows without being here, as at a second node.
+    /// Marks a mailbox that receives rows but is not served here, as on a second node.
     pub(super) fn mark_stray(&mut self, mailbox: &str) {
         self.mark(mailbox, None, |extent| extent);
     }
@@ -135,14 +135,15 @@ impl InstanceState {
         }
     }
 
-    /// Marks all mailboxes of an instance that was forgotten: other members may have begun them again.
+    /// Marks all mailboxes of a forgotten instance, since other members may have recreated them.
     pub(super) fn mark_all_as_stale(&mut self) {
         for mailbox in Vec::from_iter(self.held().map(str::to_owned)) {
             self.mark(&mailbox, None, |_| Extent::Unknown);
         }
     }
 
-    /// Marks a mailbox whose rows are about to arrive from a peer, which says whether it had all of it.
+    /// Marks a mailbox whose rows are about to arrive from a peer. `was_whole` is whether the peer held all
+    /// of it.
     pub(super) fn begin_to_take(&mut self, mailbox: &str, peer: &str, was_whole: bool) {
         let least = match (was_whole, self.has_whole(mailbox)) {
             (true, _) => Extent::Split,
@@ -178,7 +179,8 @@ impl InstanceState {
         }
     }
 
-    /// Notes that a peer has no rows of a mailbox left, and whether it says that the mailbox is whole here now.
+    /// Records that a peer has no rows of a mailbox left. `is_whole` is whether it reported the mailbox as
+    /// complete here.
     pub(super) fn end_taking(&mut self, mailbox: &str, peer: &str, is_whole: bool) {
         let is_whole = is_whole && self.marks.is_split_with(mailbox, peer);
         let Some(mark) = self.marks.by_mailbox.get_mut(mailbox) else { return };
@@ -205,7 +207,8 @@ impl InstanceState {
         }
     }
 
-    /// Removes the marks of mailboxes that are whole by what the members have said, or have nothing to move.
+    /// Removes the marks of mailboxes that are complete according to the members' reports, or have nothing to
+    /// move.
     pub(super) fn remove_spent_marks(&mut self) {
         let spent = self.marks.by_mailbox.values().filter(|Mark { mailbox, sharers, .. }| {
             (sharers.is_empty() && !self.has_rows(mailbox))

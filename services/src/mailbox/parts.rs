@@ -1,4 +1,4 @@
-//! Large payloads travel in pieces, so that no call and no item of a stream exceeds the node's size limit.
+//! Splits large payloads into pieces, so that no call or stream item exceeds the node's size limit.
 
 use bytes::{Bytes, BytesMut};
 use qmesh::Receiver;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mailbox::{Envelope, Lease, MailboxError, PAYLOAD_BYTES_MAX};
 
-/// The size of a piece. It fits into an item also as JSON, which takes four bytes for each.
+/// The size of a piece. It fits in a stream item even as JSON, which uses up to four bytes per byte.
 const PIECE_BYTES: usize = 512 << 10;
 
 /// An item of a stream of messages.
@@ -19,25 +19,25 @@ pub enum Part {
     Message(Box<Leased>),
 }
 
-/// A message as a mailbox hands it out.
+/// A message returned by a mailbox, with its lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leased {
     /// The message.
     pub envelope: Envelope,
-    /// Its lease. `None` if the message is only shown.
+    /// Its lease, or `None` for a peeked message.
     pub lease: Option<Lease>,
 }
 
-/// Joins the parts of a stream to messages.
+/// Reassembles messages from the parts of a stream.
 #[derive(Debug, Default)]
 pub struct Assembler(BytesMut);
 
-/// Cuts bytes into the pieces of a stream. A payload of more than one piece does not fit into a call.
+/// Splits bytes into pieces for a stream. A payload of more than one piece does not fit in a call.
 pub fn pieces(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(PIECE_BYTES))))
 }
 
-/// Joins the pieces of a stream, which may have `limit` bytes.
+/// Reassembles a stream of pieces, up to `limit` bytes.
 pub(super) async fn join(mut pieces: Receiver<Bytes>, limit: usize) -> Result<Bytes, MailboxError> {
     let mut whole = BytesMut::new();
     while let Some(piece) = pieces.recv().await? {
@@ -63,10 +63,10 @@ impl Leased {
 }
 
 impl Assembler {
-    /// Takes the next part. Returns the message that it completes.
+    /// Adds the next part. Returns the message if the part completes it.
     ///
     /// # Errors
-    /// The payload is larger than any message's.
+    /// The payload exceeds the maximum size.
     pub fn take(&mut self, part: Part) -> Result<Option<Leased>, MailboxError> {
         match part {
             Part::Piece(piece) => append(&mut self.0, &piece, PAYLOAD_BYTES_MAX).map(|()| None),

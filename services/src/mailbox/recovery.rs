@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Instance {
-    /// Checks the identity of the open store. If the store is the instance's own, reads all mailboxes.
+    /// Checks the identity of the open store. If the store is not shared, loads all mailboxes.
     pub(super) async fn recover(
         &self,
         store: &mut dyn Store,
@@ -44,15 +44,15 @@ impl Instance {
         };
         self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
-        // The own entry in a file says by now whether that is the right one.
+        // For a file, this instance's member entry now shows whether it is the right store.
         match record.filter(|_| !is_lost) {
             Some(record) => remembered.set(&self.node, record).await,
             None => Ok(()),
         }
     }
 
-    /// Whether all other instances on this shared store have had another one before, if there are such instances.
-    /// Fails if one serves from another store.
+    /// Whether all other instances on this shared store previously used a different store, or `None` if there
+    /// are no such instances. Fails if an instance is serving from a different store.
     async fn is_lost_to_peers(&self, id: Option<StoreId>) -> Result<Option<bool>, StoreError> {
         let Some(id) = id.map(|id| id.to_string()) else { return Ok(None) };
         self.node.knows_mesh().await;
@@ -101,7 +101,7 @@ impl Instance {
         })
     }
 
-    /// Reads the rows after a place, and stores what that changes. Returns the last row, unless there are none.
+    /// Loads the rows after a sequence number and stores the resulting changes. Returns the last row, if any.
     async fn restore_page(
         &self,
         store: &mut dyn Store,
@@ -116,7 +116,8 @@ impl Instance {
         Ok(rows.last().map(|row| row.seq))
     }
 
-    /// Takes a mailbox of a shared store, and reads it. A task does that: it must not stop halfway.
+    /// Takes ownership of a mailbox in a shared store and loads it. Runs in a task, since it must not be
+    /// cancelled halfway.
     pub(super) async fn load(self: &Arc<Self>, mailbox: &str) -> Result<(), MailboxError> {
         self.with(|state| state.check_mailbox(mailbox))?;
         let (instance, mailbox) = (Arc::clone(self), mailbox.to_owned());
@@ -136,7 +137,7 @@ impl Instance {
             return Ok(());
         }
         let mut after = None;
-        // The batches of other mailboxes get the store between the pages.
+        // Other mailboxes' batches can use the store between pages.
         while let Some(last) = self.restore_page(&mut **self.store.lock().await, mailbox, after).await?
             && self.with(|state| state.loading[mailbox])
         {

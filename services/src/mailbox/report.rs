@@ -1,4 +1,4 @@
-//! What an instance says of its mailboxes, for the console, the command line and metrics.
+//! Reports on an instance's mailboxes, for the console, the CLI and metrics.
 
 use std::{
     cmp::Reverse,
@@ -25,76 +25,76 @@ const ROWS_MAX: usize = 1000;
 pub struct NodeReport {
     /// The name of the node.
     pub node: String,
-    /// Why the node gave no report, if it gave none.
+    /// The error, if the node did not return a report.
     pub silent: Option<String>,
     /// Its mailboxes.
     pub mailboxes: Vec<MailboxRow>,
-    /// How many further mailboxes it has.
+    /// The number of mailboxes omitted from the list.
     pub unlisted: u64,
-    /// Why it refuses all sends, if it does.
+    /// The reason, if the instance is rejecting all sends.
     pub full: Option<String>,
-    /// Whether that is because of the ids that it remembers, and not because of messages.
+    /// Whether the instance is full of deduplication ids rather than messages.
     #[serde(default)]
     pub is_full_of_ids: bool,
     /// The identity of its store, if that has one.
     #[serde(default)]
     pub store: Option<String>,
-    /// Whether it has another store than before, and so serves no mailbox.
+    /// Whether its store was replaced, in which case it serves no mailboxes.
     #[serde(default)]
     pub has_lost_store: bool,
-    /// How long the present operation of its store has taken, in milliseconds.
+    /// How long the current store operation has been running, in milliseconds.
     #[serde(default)]
     pub store_wait_ms: u64,
-    /// Whether its store is one that all instances share. `None` if the node did not say.
+    /// Whether all instances share its store. `None` if the node did not report this.
     #[serde(default)]
     pub is_shared: Option<bool>,
     /// The instances that share the mailboxes. Empty if the store is shared.
     pub members: BTreeMap<String, Member>,
-    /// The members that have mailboxes, and are away.
+    /// The members that hold mailboxes and are unavailable.
     pub away: Vec<String>,
 }
 
-/// A mailbox.
+/// The statistics of one mailbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MailboxRow {
     /// Its name.
     pub name: String,
-    /// How many messages it has, without the dead letters.
+    /// The number of messages, excluding dead letters.
     pub messages: u64,
-    /// Their size.
+    /// The size of these messages in bytes.
     pub bytes: u64,
-    /// How many messages receivers have at the moment.
+    /// The number of messages currently leased.
     pub leased: u64,
-    /// How many receivers wait for messages.
+    /// The number of receivers waiting for messages.
     pub receivers: u64,
     /// How long its first message has been due, in milliseconds.
     pub oldest_ms: u64,
-    /// The same for people.
+    /// The same duration in human-readable form.
     pub oldest_text: String,
-    /// How many messages came in the last second.
+    /// The number of messages received in the last second.
     pub sent_per_second: u64,
-    /// How many were acknowledged in the last second.
+    /// The number of messages acknowledged in the last second.
     pub acked_per_second: u64,
-    /// How many dead letters it has.
+    /// The number of dead letters.
     pub dead: u64,
-    /// How many messages wait for room among the dead letters, and are not delivered.
+    /// The number of messages that are undeliverable and waiting for space in the dead-letter queue.
     pub stuck: u64,
-    /// How many of the dead letters stand for rows that the store has damaged.
+    /// The number of dead letters that represent damaged rows.
     #[serde(default)]
     pub damaged: u64,
     /// Whether its settings were damaged, so that only its owner may use it.
     #[serde(default)]
     pub has_lost_settings: bool,
-    /// How many of its messages wait for the end of their delay.
+    /// The number of delayed messages.
     #[serde(default)]
     pub delayed: u64,
-    /// Why it has refused a message for lack of room, unless a message has left since.
+    /// Why the mailbox last rejected a message as full. Cleared when a message leaves.
     #[serde(default)]
     pub full: Option<String>,
 }
 
-/// The present run of an instance, for its metrics.
+/// The currently running instance, for metrics.
 pub(super) type Observed = Arc<Mutex<Weak<Instance>>>;
 
 impl Instance {
@@ -133,7 +133,7 @@ impl Instance {
     }
 }
 
-/// Exports the metrics of an instance with those of its node.
+/// Registers an instance's metrics with its node.
 pub(super) fn observe(node: &NodeRef, observed: &Observed) {
     let observe = |name, unit, kind, description, read: fn(&Instance) -> Vec<Reading>| {
         let observed = Arc::clone(observed);

@@ -1,4 +1,4 @@
-//! The service that keeps mailboxes: how a program sets it up, its life, and its handlers.
+//! The mailbox service: its configuration, lifecycle and handlers.
 
 use std::{
     fmt,
@@ -52,10 +52,10 @@ const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
 /// How often the subscriptions are compared with the mailboxes that are here.
 const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
 
-/// An instance that keeps mailboxes. Give its [`server`](Self::server) to a node.
+/// A mailbox instance. Pass its [`server`](Self::server) to a node.
 ///
-/// Several nodes may serve it. With a store of their own each, they share the mailboxes, and a node that
-/// shuts down hands its mailboxes to the others. With a shared store, any of them takes over.
+/// Several nodes may serve it. If each has its own store, the mailboxes are partitioned among them, and a
+/// node that shuts down hands its mailboxes over. With a shared store, any instance can take over.
 #[must_use]
 pub struct MailboxService {
     store: SharedStore,
@@ -74,7 +74,7 @@ struct Handler {
     running: Option<Running>,
 }
 
-/// What outlives restarts of the service.
+/// The state that survives restarts of the service.
 struct Setup {
     service: MailboxService,
     observed: Observed,
@@ -90,11 +90,11 @@ struct Running {
     has_left: oneshot::Receiver<()>,
 }
 
-/// Ends a run of the instance when the service ends, in whichever way.
+/// Stops the running instance when the service exits for any reason.
 struct Ends(Arc<Instance>);
 
 impl MailboxService {
-    /// An instance with this store: [`Embedded`](super::Embedded) or [`Postgres`](super::Postgres).
+    /// Creates an instance with this store: [`Embedded`](super::Embedded) or [`Postgres`](super::Postgres).
     pub fn new(store: impl Store) -> Self {
         let is_shared = store.is_shared();
         let store = Arc::new(tokio::sync::Mutex::new(Box::new(store) as Box<dyn Store>));
@@ -111,52 +111,52 @@ impl MailboxService {
         }
     }
 
-    /// Changes the bounds.
+    /// Changes the limits.
     pub fn limits(mut self, change: impl FnOnce(&mut Limits)) -> Self {
         change(&mut self.limits);
         self
     }
 
-    /// Makes callers owners of mailboxes that do not have their name: `.owners("node/worker-*", "jobs/*")`.
-    /// Each pattern is a name, or the beginning of names and a `*`.
+    /// Makes callers owners of mailboxes that are not named after them: `.owners("node/worker-*", "jobs/*")`.
+    /// Each pattern is a name, or a prefix followed by `*`.
     pub fn owners(mut self, callers: impl Into<String>, mailboxes: impl Into<String>) -> Self {
         self.owners.push(Owners { callers: vec![callers.into()], mailboxes: vec![mailboxes.into()] });
         self
     }
 
-    /// Takes only these nodes for instances, and those of further calls of this method:
-    /// `.instances("node/post-*")`. Instances trust each other with all messages. By default, every node that
-    /// serves mailboxes is one.
+    /// Restricts which nodes are accepted as instances: `.instances("node/post-*")`. Call it again to allow
+    /// more nodes. Instances trust each other with all messages. By default, every node that serves mailboxes
+    /// is accepted.
     pub fn instances(mut self, nodes: impl Into<String>) -> Self {
         self.instances.0.push(nodes.into());
         self
     }
 
-    /// Keeps the mailboxes in the instance's own store when its node shuts down, for a restart. They are away until
-    /// it is back. By default, they move to the other instances.
+    /// Keeps the mailboxes in the instance's own store when its node shuts down, for a restart. They are
+    /// unavailable until the node returns. By default, they move to the other instances.
     pub const fn keep_on_stop(mut self) -> Self {
         self.keeps_on_stop = true;
         self
     }
 
-    /// Adds nodes that are trusted to name the callers for whom their gateways and
-    /// NATS ports call `mailbox.Messages`: `.gateways("node/front-*")`. Such a node can act as any client. By default,
-    /// only the instances are trusted.
+    /// Trusts these nodes to identify the external clients for which their gateways and NATS ports call
+    /// `mailbox.Messages`: `.gateways("node/front-*")`. Such a node can act as any client. By default, only
+    /// the instances are trusted.
     pub fn gateways(mut self, nodes: impl Into<String>) -> Self {
         self.gateways.push(nodes.into());
         self
     }
 
-    /// Lets mailboxes [subscribe](Settings::topic) by the topics that the same node serves.
+    /// Lets mailboxes [subscribe](Settings::topic) through the topics service on the same node.
     pub fn topics(mut self, topics: &Topics) -> Self {
         self.topics = Some(topics.clone());
         self
     }
 
-    /// The service, for a node to [serve](qmesh::NodeBuilder::serve). It is in the directory once its store
-    /// is open. The node does not start if a setting is not valid.
+    /// Returns the service for a node to [serve](qmesh::NodeBuilder::serve). It appears in the directory once
+    /// its store is open. The node does not start if a setting is invalid.
     pub fn server(self) -> Server<MailboxContract, impl Mailbox> {
-        // A database may be away for long. A file that has failed is not opened again.
+        // A database may be down for a long time. A file is never reopened after a failure.
         let restart = if self.is_shared {
             RestartPolicy::forever()
         } else {
@@ -250,7 +250,7 @@ impl Handler {
 
     async fn stop(&mut self, _cx: &Context) -> Result<(), StoreError> {
         let Some(Running { instance, has_left, .. }) = &mut self.running else { return Ok(()) };
-        // An error says that the loop has failed: there is nothing to wait for.
+        // An error means that the loop has failed, so there is nothing to wait for.
         let _has_ended = has_left.await;
         instance.close().await
     }
@@ -267,7 +267,7 @@ impl Handler {
         Rights::of(cx, Name::parse(mailbox)?, acting, &self.setup.service.owners, &self.instance().instances)
     }
 
-    /// Does a step of a mailbox, and waits until the store has its changes.
+    /// Runs a state transition on a mailbox, and waits until its changes are stored.
     async fn change<T>(
         &self,
         mailbox: &str,

@@ -1,4 +1,4 @@
-//! The signature of a sender over all of an envelope.
+//! A sender's signature over a whole envelope.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::mailbox::{Envelope, Message};
 
-/// Precedes the digest, so that the signature is worth nothing elsewhere.
+/// The domain separator that precedes the digest, so that the signature is not valid in any other context.
 const PURPOSE: &[u8] = b"mailbox envelope 1\0";
 
-/// A signature, with the certificates that prove whose key has made it.
+/// A signature, with the certificate chain that identifies the signer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
     pub(super) unix_ms: u64,
@@ -28,7 +28,7 @@ impl Signature {
 }
 
 impl Message {
-    /// Signs the message as it is now, with its sender and this date in milliseconds since 1970.
+    /// Signs the message's current contents, its sender, and this time in Unix milliseconds.
     #[must_use]
     pub fn signed_by(self, credentials: &Credentials, unix_ms: u64) -> Self {
         let sender = Caller::from(credentials.peer_identity()).to_string();
@@ -39,11 +39,11 @@ impl Message {
 }
 
 impl Envelope {
-    /// Checks the signature, with the authorities and revocations of `credentials`. Returns who has signed,
-    /// or `None` if the message has no signature. The certificate has to be valid at the time of the message.
+    /// Verifies the signature against the CAs and revocations in `credentials`. Returns the signer, or `None`
+    /// if the message is unsigned. The certificate must be valid at the message's timestamp.
     ///
     /// # Errors
-    /// Why the signature is not valid.
+    /// The reason why the signature is invalid.
     pub fn verify(&self, credentials: &Credentials) -> Result<Option<PeerIdentity>, String> {
         let Some(signature) = &self.signature else { return Ok(None) };
         let chain: Vec<_> = signature.chain.iter().map(|der| CertificateDer::from(&der[..])).collect();
@@ -60,7 +60,7 @@ impl Envelope {
     }
 }
 
-/// What is signed. `docs/protocol/formats.md` describes it.
+/// Returns the bytes to sign, as specified in `docs/protocol/formats.md`.
 fn signed_bytes(message: &Message, sender: &str, unix_ms: u64) -> Vec<u8> {
     let mut digest = Context::new(&SHA256);
     let mut add = |field: Option<&[u8]>| {

@@ -1,4 +1,5 @@
-//! The store that a node had when it last ran. This tells a missing store from a first start, also without peers.
+//! Records which store a node last used. This distinguishes a lost store from a first start, even without
+//! peers.
 
 use std::{
     fmt,
@@ -13,18 +14,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::mailbox::{Store, StoreError};
 
-/// The name of the record in the node's folder.
+/// The record's file name in the node's data directory.
 const FILE: &str = "mailboxes.json";
 /// The version of the record.
 const FORMAT: u32 = 1;
-/// The location of every shared store. Its address may change in a failover, and has a password.
+/// The location recorded for every shared store. The real address may change in a failover, and may contain a
+/// password.
 const DATABASE: &str = "the database";
 
-/// The [identity of a store](Store::id). It is text in encodings, since JavaScript would round the number.
+/// The [identity of a store](Store::id). Serialized as a string, since JavaScript would round the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StoreId(u64);
 
-/// A store, and where it is.
+/// A store's identity and location.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoreRecord {
     format: u32,
@@ -32,7 +34,8 @@ pub(super) struct StoreRecord {
     location: String,
 }
 
-/// The last record of a node. It outlives restarts of the service, and is in the node's folder if there is one.
+/// A node's latest record. It survives service restarts, and is saved in the node's data directory if there
+/// is one.
 #[derive(Debug, Default)]
 pub(super) struct Remembered(Mutex<Option<StoreRecord>>);
 
@@ -52,7 +55,7 @@ impl StoreRecord {
 }
 
 impl Remembered {
-    /// The store that the node last had at the location of this one. Warns if it leaves another location behind.
+    /// Returns the store that the node last had at this store's location. Warns if the location has changed.
     pub(super) async fn earlier(
         &self,
         node: &NodeRef,
@@ -90,7 +93,7 @@ impl Remembered {
     }
 }
 
-/// Works on the record's file, if the node has a folder.
+/// Runs an operation on the record's file, if the node has a data directory.
 async fn in_folder<T: Send + 'static>(
     node: &NodeRef,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Mailboxes that subscribe to topics: each published message is stored.
+//! Topic subscriptions of mailboxes, which store each published message.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,13 +17,13 @@ use crate::{
 
 /// The header with the topic of a stored message.
 const TOPIC: &str = "qmesh-topic";
-/// The header of an empty message that stands for missing ones: their number, or `unknown`.
+/// The header of an empty message that marks a gap. Its value is the number of missed messages, or `unknown`.
 const MISSED: &str = "qmesh-missed";
-/// How many messages of a topic share a wait for the store.
+/// Maximum topic messages stored in one batch.
 const STORED_TOGETHER: usize = 256;
-/// The pause before a full mailbox is tried again.
+/// The delay before a full mailbox is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
-/// The least time between two warnings about one full mailbox.
+/// The minimum time between two warnings about one full mailbox.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
 /// The subscriptions of the mailboxes of one instance.
@@ -38,9 +38,9 @@ struct Storing {
     writer: Arc<Mutex<Writer>>,
 }
 
-/// What the subscriptions of one mailbox share. They store in turn.
+/// The state shared by one mailbox's subscriptions, which take turns storing messages.
 struct Writer {
-    /// Also the mark of the publications that the mailbox has stored.
+    /// Also used to mark the publications that the mailbox has already stored.
     mailbox: Arc<str>,
     warned_at: Option<Instant>,
 }
@@ -63,8 +63,8 @@ impl Subscriptions {
         Self { topics, running: Mutex::default() }
     }
 
-    /// Changes the settings of a mailbox by `configure`, and then begins and ends subscriptions as the
-    /// settings of all mailboxes say. Any that begins for another reason has missed messages.
+    /// Changes a mailbox's settings through `configure`, then starts and stops subscriptions to match the
+    /// settings of all mailboxes. A subscription that starts for any other reason has missed messages.
     pub(super) async fn update(
         &self,
         instance: &Arc<Instance>,
@@ -169,7 +169,7 @@ async fn store_all(
 }
 
 impl Writer {
-    /// Publishers wait meanwhile.
+    /// Publishers are blocked during this wait (backpressure).
     async fn wait_for_room(&mut self, why: &str) {
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
             self.warned_at = Some(Instant::now());

@@ -1,4 +1,4 @@
-//! The trace of a message: its sender's span travels in the headers `traceparent` and `tracestate`.
+//! Trace propagation for messages, through the headers `traceparent` and `tracestate`.
 
 use qmesh::{
     NodeRef,
@@ -7,8 +7,8 @@ use qmesh::{
 
 use crate::mailbox::{Envelope, MailboxError, Message};
 
-/// Begins the span of a send, if the present code runs in a trace. The span becomes the message's creation context,
-/// unless the message has one, is signed, or has no room for it.
+/// Starts the span of a send, if the current code runs in a trace. The span becomes the message's creation
+/// context, unless the message already has one, is signed, or has no space for the headers.
 pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
     if TraceParent::current().is_none() {
         return None;
@@ -21,7 +21,7 @@ pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<Me
     Some(Box::new(span))
 }
 
-/// As [`begin_send`], at an instance: for senders that give their messages no context, such as a command line.
+/// Like [`begin_send`], but on an instance, for senders such as the CLI that add no trace context.
 pub(super) fn begin_send_for_caller(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
     if takes_context(message) { begin_send(node, message) } else { None }
 }
@@ -43,7 +43,7 @@ pub(super) fn begin_receiving(
     node.message_span(operation.id(&envelope.id).created(created)).map(Box::new)
 }
 
-/// Does `work` below the span, and ends the span with the result.
+/// Runs `work` inside the span, and ends the span with the result.
 pub(super) async fn run<T>(
     span: Box<MessageSpan>,
     work: impl Future<Output = Result<T, MailboxError>>,

@@ -39,15 +39,15 @@ pub use self::{block::services_block, page::services_page, record::services_jour
 pub(super) use self::{file::Disk, verify::salvage};
 use crate::store::{Applied, Batch, Row, Seq, Store, StoreError};
 
-/// The name of the file in a node's folder.
+/// The file name in a node's data directory.
 const FILE: &str = "mailboxes.db";
 /// How long to wait for a file that another process, or an earlier run of the service, still has open.
 const IN_USE_MAX: Duration = Duration::from_secs(3);
 
-/// A store in one file, without a server. Each instance has a file of its own.
+/// An embedded store in a single file. Each instance has its own file.
 ///
-/// After a failed write or sync, the store does not open again in this process: the system may have
-/// dropped the bytes that it could not write, and a second sync would succeed without them.
+/// After a failed write or sync, the store cannot be reopened in this process. The OS may have dropped the
+/// unwritten bytes, and a second sync would succeed without them.
 ///
 /// A row whose entry or body is damaged is returned as it is, or with an empty entry. If rows may be missing or out of
 /// date, the store does not open; see [`verify`](Self::verify).
@@ -60,18 +60,18 @@ pub struct Embedded {
 }
 
 impl Embedded {
-    /// The file `mailboxes.db` in the node's folder of the data directory.
+    /// Uses the file `mailboxes.db` in the node's subdirectory of the data directory.
     #[must_use]
     pub fn in_data_dir() -> Self {
         Self { path: None, opened: None, open: Arc::default(), failure: None }
     }
 
-    /// This file. It is made if it is missing. An empty file counts as damaged.
+    /// Uses this file, creating it if it is missing. An empty file counts as damaged.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         Self { path: Some(path.into()), ..Self::in_data_dir() }
     }
 
-    /// An open store on any bytes.
+    /// Opens a store on an arbitrary storage backend.
     #[cfg(test)]
     pub(super) fn on(backend: impl redb::StorageBackend, is_new: bool) -> Result<Self, StoreError> {
         let (disk, path) = (Disk::new(backend), PathBuf::from(FILE));
@@ -92,8 +92,8 @@ impl Embedded {
         done.ok_or_else(|| StoreError::new("the store is closed"))
     }
 
-    /// Does work that blocks. Damage closes the store, so that the next `open` finds its extent. Any other error closes it
-    /// for good.
+    /// Runs blocking work. Corruption closes the store, so that the next `open` can assess it. Any other
+    /// error closes it permanently.
     async fn run<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Option<Rows>) -> Result<T, redb::Error> + Send + 'static,
@@ -121,7 +121,7 @@ fn is_damage(error: &redb::Error) -> bool {
         || matches!(error, redb::Error::Io(why) if matches!(why.kind(), InvalidData | UnexpectedEof))
 }
 
-/// Says what has happened to a file, and what to do.
+/// Builds an error that describes the problem with a file and how to fix it.
 fn explain(path: &Path, error: &redb::Error) -> StoreError {
     let path = path.display();
     let why = if let redb::Error::Io(why) = error { why.to_string() } else { error.to_string() };
@@ -159,7 +159,7 @@ impl Store for Embedded {
     async fn open(&mut self, folder: Option<&Path>) -> Result<(), StoreError> {
         self.failure.clone().map_or(Ok(()), Err)?;
         let open = Arc::clone(&self.open);
-        // Waits for work that an earlier run of the service has left.
+        // Waits for work left over from an earlier run of the service.
         if blocking(move || open.lock().is_some()).await? {
             return Ok(());
         }

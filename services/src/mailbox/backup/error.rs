@@ -1,21 +1,21 @@
-//! Why an export, an import or the check of a backup has failed.
+//! The error type for backup export, import and verification.
 
 use std::io;
 
 use crate::mailbox::{MailboxError, backup::SERVICE};
 
-/// Why an export, an import or the check of a backup has failed. What an export has written is then no backup,
-/// and what an import has stored stays. Both are safe to repeat.
+/// An error from exporting, importing or verifying a backup. A failed export leaves an invalid backup, and a
+/// failed import keeps what it has stored. Both are safe to retry.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The backup cannot be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The input does not begin as a backup does.
+    /// The input does not start with a backup header.
     #[error("this is no backup of mailboxes")]
     NoBackup,
-    /// A later version of qmesh has written the backup.
+    /// The backup was written by a newer version of qmesh.
     #[error("the backup has format {found}, and this version reads up to {latest}; use a later version")]
     LaterFormat {
         /// The format of the backup.
@@ -26,47 +26,47 @@ pub enum BackupError {
     /// The backup ends before its trailer.
     #[error("the backup is truncated after line {line}")]
     Truncated {
-        /// The last whole line.
+        /// The last complete line.
         line: u64,
     },
-    /// A line is not as it was written, or is not valid.
+    /// A line is corrupt or invalid.
     #[error("the backup is damaged in line {line}: {why}")]
     Damaged {
         /// The line, counted from 1.
         line: u64,
-        /// What is wrong with it.
+        /// The problem with the line.
         why: String,
     },
     /// The directory has no instance, or cannot be read.
     #[error(transparent)]
     Directory(MailboxError),
-    /// The node of this name has mailboxes, and is away.
+    /// The named node holds mailboxes and is unavailable.
     #[error("{0} has mailboxes, and is away")]
     Away(String),
-    /// The node of this name serves mailboxes with a version that has no backups.
+    /// The named node runs a version that does not support backups.
     #[error("{0} does not serve {SERVICE}; update it to a version of qmesh with backups")]
     Unsupported(String),
-    /// The nodes of these names do not share their mailboxes.
+    /// The named nodes disagree about their store or their member list.
     #[error("{0} and {1} differ in their stores, or in the instances that they know")]
     Divided(String, String),
-    /// The node of this name has messages of another node, and they do not move.
+    /// The named node holds another node's messages, and the handover has stalled.
     #[error("{0} does not finish its hand-over")]
     HandOver(String),
-    /// The node of this name was forgotten during the export, or has another store now.
+    /// The named node was forgotten during the export, or its store was replaced.
     #[error("{0} was forgotten during the export, or has another store now")]
     Lost(String),
-    /// An instance has refused a call, or has not answered.
+    /// An instance rejected a call or did not reply.
     #[error("{node}: {error}")]
     Instance {
         /// The name of its node.
         node: String,
-        /// What it has answered.
+        /// The error of the call.
         error: MailboxError,
     },
 }
 
 impl BackupError {
-    /// The node that has stopped the export or import, if one has.
+    /// Returns the node that caused the export or import to fail, if any.
     #[must_use]
     pub fn node(&self) -> Option<&str> {
         match self {

@@ -1,7 +1,7 @@
-//! Writes a backup: lists all mailboxes, and reads each in order from the instance that has it.
+//! Writes a backup: lists all mailboxes, then reads each in order from its owner.
 //!
-//! A message keeps its place when its mailbox moves, and when it turns into a dead letter or back. So an export can
-//! go on from a place at any instance, and misses nothing.
+//! A message keeps its sequence number when its mailbox moves, and when it is dead-lettered or requeued. An
+//! export can therefore resume at any instance without missing messages.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,19 +21,19 @@ use crate::mailbox::{
 /// The mailboxes that an export has yet to read.
 struct Remaining {
     mailboxes: VecDeque<String>,
-    /// Where to go on in the first.
+    /// The resume position in the first mailbox.
     cursor: Option<Cursor>,
 }
 
 impl<T: Transport> Backups<T> {
-    /// Writes a backup of all mailboxes, and flushes `output`. It has every message that had a receipt before this
-    /// call and is not deleted before its end, unless the store has [damaged](Contents::damaged) it.
+    /// Writes a backup of all mailboxes and flushes `output`. The backup contains every message that had a
+    /// receipt before this call and is not deleted during it, except [damaged](Contents::damaged) messages.
     ///
     /// # Errors
-    /// [`BackupError`]. What is written lacks the trailer, so no import takes it for a whole backup.
+    /// [`BackupError`]. The output then has no trailer, so an import cannot mistake it for a complete backup.
     ///
     /// # Cancel safety
-    /// As after an error.
+    /// Cancellation has the same effect as an error.
     pub async fn export(&mut self, mut output: impl AsyncWrite + Unpin) -> Result<Contents, BackupError> {
         let retry_deadline = &mut RetryDeadline::default();
         let mut survey = self.survey(retry_deadline).await?;
@@ -69,7 +69,7 @@ impl<T: Transport> Backups<T> {
         Ok(writer.contents())
     }
 
-    /// Waits until the export can go on after an error. It cannot if messages were given up meanwhile.
+    /// Waits until the export can resume after an error. Fails if messages were lost in the meantime.
     async fn resume(
         &mut self,
         error: BackupError,
@@ -81,13 +81,13 @@ impl<T: Transport> Backups<T> {
         lost.map_or(Ok(survey), |node| Err(BackupError::Lost(node)))
     }
 
-    /// Reads a page, if the instances are still as the survey has found them.
+    /// Reads a page, provided that the instances still match the survey.
     async fn read(&mut self, node: &str, wanted: Wanted, surveyed: &View) -> Result<Page, MailboxError> {
         let (view, page): (View, Page) = join(self.transport.export(node, wanted).await?).await?;
         if view == *surveyed { Ok(page) } else { Err(MailboxError::Moving) }
     }
 
-    /// The names of all mailboxes, if the instances are still as the survey has found them.
+    /// Lists all mailboxes, provided that the instances still match the survey.
     async fn list(&mut self, view: &View) -> Result<BTreeSet<String>, BackupError> {
         let mut names = BTreeSet::new();
         for node in view.owners.iter().take(if view.shared_store.is_some() { 1 } else { usize::MAX }) {
@@ -106,7 +106,7 @@ impl<T: Transport> Backups<T> {
 }
 
 impl Remaining {
-    /// Puts the mailboxes of each node together, so that they share calls. One that is begun stays first.
+    /// Groups mailboxes by node so that they can share calls. A partly read mailbox stays first.
     fn group(&mut self, view: &View) {
         let begun = usize::from(self.cursor.is_some());
         self.mailboxes.make_contiguous()[begun..].sort_by_cached_key(|mailbox| view.owner(mailbox));

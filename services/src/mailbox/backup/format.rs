@@ -1,7 +1,7 @@
 //! The lines of a backup: a header, records, and a trailer. `docs/protocol/formats.md` specifies them.
 //!
-//! The checksum of each line is the seed of the next one. So a reader knows of each record, before it uses it, that
-//! nothing up to there is changed, missing or out of order.
+//! Each line's checksum seeds the next. Before it uses a record, a reader has therefore verified that no line
+//! so far was changed, dropped or reordered.
 
 use std::collections::BTreeSet;
 
@@ -16,31 +16,31 @@ use crate::mailbox::{
 
 /// The version of the format. Every later version of qmesh reads it.
 const FORMAT: u64 = 1;
-/// How a backup of any format begins. The number of its format follows.
+/// The prefix of a backup in any format version. The version number follows.
 const MAGIC: &str = r#"{"header":{"qmesh_mailbox_backup":"#;
 /// The longest line in bytes. It has room for the largest payload in base64. Longer lines are rejected.
 const LINE_BYTES_MAX: u64 = 6 << 20;
 /// The length of what [`ending`] returns.
 const ENDING_BYTES: usize = r#","checksum":"0123456789abcdef"}"#.len() + 1;
 
-/// What a backup holds.
+/// A summary of a backup's contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Contents {
-    /// How many mailboxes have something in it.
+    /// The number of mailboxes in the backup.
     pub mailboxes: u64,
-    /// How many of them have settings.
+    /// The number of mailboxes with settings.
     pub settings: u64,
-    /// How many messages it has, without the dead letters.
+    /// The number of messages, excluding dead letters.
     pub messages: u64,
-    /// How many dead letters it has.
+    /// The number of dead letters.
     pub dead_letters: u64,
-    /// How many messages it lacks, because they were damaged in the store. It names each of them.
+    /// The number of messages omitted because they were damaged in the store. The backup lists each of them.
     pub damaged: u64,
 }
 
-/// A line that is no record.
+/// A header or trailer line.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Frame {
@@ -56,7 +56,7 @@ struct Tally {
     last: (String, Seq),
 }
 
-/// Makes the lines of a backup. Pure.
+/// Encodes the lines of a backup. Pure.
 #[derive(Default)]
 pub(super) struct Writer {
     tally: Tally,
@@ -74,21 +74,21 @@ pub(super) struct Reader<R> {
     lines: u64,
     /// How many bytes have been read.
     pub(super) bytes: usize,
-    /// Tells this backup from all others.
+    /// Uniquely identifies this backup.
     pub(super) id: u64,
 }
 
-/// Reads a backup to its end and checks all of it, without a node.
+/// Reads and verifies a whole backup, without a node.
 ///
 /// # Errors
-/// The input cannot be read, is no backup, has a later format, or is truncated or damaged.
+/// The input cannot be read, is not a backup, has a newer format, or is truncated or damaged.
 pub async fn verify(input: impl AsyncRead + Unpin) -> Result<Contents, BackupError> {
     let mut reader = Reader::open(input).await?;
     while reader.next().await?.is_some() {}
     Ok(reader.contents())
 }
 
-/// What follows the checked bytes of a line.
+/// The checksum suffix of a line.
 fn ending(checksum: u64) -> String {
     format!(",\"checksum\":\"{checksum:016x}\"}}\n")
 }
@@ -128,7 +128,7 @@ impl Writer {
         writer
     }
 
-    /// Adds a record, if a reader would take it.
+    /// Adds a record, provided that a reader would accept it.
     pub(super) fn add(&mut self, record: &Record) -> Result<(), MailboxError> {
         record.check()?;
         self.tally.add(record).map_err(MailboxError::Invalid)?;
@@ -140,7 +140,7 @@ impl Writer {
         self.line(&Frame::Trailer(self.tally.contents));
     }
 
-    /// Takes the lines that have gathered.
+    /// Takes the buffered lines.
     pub(super) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.lines)
     }
@@ -177,7 +177,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// The next record. `None` at the trailer, if the backup is whole and ends there.
+    /// Returns the next record, or `None` at the trailer of a complete backup.
     pub(super) async fn next(&mut self) -> Result<Option<Record>, BackupError> {
         self.read_line().await?;
         self.check_line()?;

@@ -9,10 +9,10 @@ use crate::mailbox::backup::{
     record::{Record, Restored},
 };
 
-/// Reads the bytes as a backup, and again with right checksums added to their lines, which a fuzzer would not find.
+/// Parses the bytes as a backup, then again with valid line checksums added, which a fuzzer would not find.
 ///
 /// # Panics
-/// If a record that the reader has passed cannot be stored, or is another one after it is stored and exported.
+/// If a record that the reader accepted cannot be stored, or changes when it is stored and exported.
 pub fn services_backup(bytes: &[u8]) {
     let mut writer = Writer::default();
     for line in bytes.split(|byte| *byte == b'\n') {

@@ -1,4 +1,4 @@
-//! Reads a backup, and gives each record to the instance that has its mailbox.
+//! Reads a backup and sends each record to the instance that owns its mailbox.
 
 use std::ops::AddAssign;
 
@@ -14,27 +14,27 @@ use crate::mailbox::backup::{
     transport::Transport,
 };
 
-/// What an import has made of a backup. Dead letters count as messages.
+/// The result of an import. Dead letters count as messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Imported {
-    /// How many messages it has stored.
+    /// The number of messages stored.
     pub stored: u64,
-    /// How many messages their mailbox had already.
+    /// The number of messages that were already in their mailbox.
     pub present: u64,
-    /// How many messages it has left out, because their mailbox remembers that it has had them.
+    /// The number of messages skipped because their mailbox remembers having had them.
     pub handled: u64,
-    /// How many mailboxes have the settings of the backup.
+    /// The number of mailboxes whose settings now match the backup.
     pub settings: u64,
-    /// How many mailboxes had other settings, and keep them.
+    /// The number of mailboxes that kept different existing settings.
     pub other_settings: u64,
-    /// How many messages the backup [lacks](super::Contents::damaged).
+    /// The number of messages [missing](super::Contents::damaged) from the backup.
     pub damaged: u64,
 }
 
-/// An import under way.
+/// An import in progress.
 struct Run {
-    /// Instances remember how far the run of this name has come.
+    /// The name under which instances track this import's progress.
     name: String,
     survey: Survey,
     retry_deadline: RetryDeadline,
@@ -42,14 +42,15 @@ struct Run {
 }
 
 impl<T: Transport> Backups<T> {
-    /// Adds the messages, dead letters and settings of a backup to the mailboxes. A message that is there stays as it
-    /// is, and so do settings.
+    /// Adds the messages, dead letters and settings of a backup to the mailboxes. Existing messages and
+    /// settings are left unchanged.
     ///
-    /// Each instance remembers how far it has come with the latest backup, until it stops. So a repeated import
-    /// leaves out the messages that were acknowledged or purged since the first one.
+    /// Each instance tracks its progress through the latest backup until it stops. A repeated import
+    /// therefore skips messages that were acknowledged or purged since the first import.
     ///
     /// # Errors
-    /// [`BackupError`]. The records before a damaged line are stored: [`verify`](super::verify) checks all first.
+    /// [`BackupError`]. The records before a damaged line are stored. Call [`verify`](super::verify) first to
+    /// check the whole backup.
     ///
     /// # Cancel safety
     /// Some of the records are stored. Repeat the import.
@@ -58,7 +59,7 @@ impl<T: Transport> Backups<T> {
         self.import_as(reader.id, reader).await
     }
 
-    /// As [`import`](Self::import), but brings back messages that an earlier import has stored and that are deleted.
+    /// Like [`import`](Self::import), but also restores messages that were deleted after an earlier import.
     ///
     /// # Errors
     /// As [`import`](Self::import).
@@ -113,7 +114,7 @@ impl<T: Transport> Backups<T> {
     }
 }
 
-/// Reads a page of records. Returns whether the backup goes on.
+/// Reads a page of records. Returns whether more records follow.
 async fn fill(
     page: &mut Vec<Record>,
     reader: &mut Reader<impl AsyncRead + Unpin>,

@@ -1,7 +1,7 @@
-//! The calls by which a client of backups reads and writes the mailboxes of one instance.
+//! The calls with which a backup client reads and writes the mailboxes of one instance.
 //!
-//! Each call names the node that it is meant for, because a command line calls through a node, which may pass the
-//! call on. Records travel as one JSON text in pieces: one message may be larger than an item of a stream.
+//! Each call names its target node, because the CLI calls through a node that may forward the call. Records
+//! are sent as one chunked JSON string, because a message may be larger than a stream item.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,26 +13,28 @@ use crate::mailbox::{
     backup::{Imported, record::Record},
 };
 
-/// How many mailboxes a call reads, and how many records it reads or writes.
+/// Maximum mailboxes that a call reads, and maximum records that it reads or writes.
 pub(super) const PAGE_RECORDS_MAX: usize = 1024;
 /// A page ends with the record that reaches this size.
 pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
-/// The most bytes of a page as JSON, which takes up to six for one.
+/// Maximum size of a page as JSON, where escaping expands a byte to as many as six.
 const PAGE_TEXT_BYTES_MAX: usize = 32 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 /// Timeout for one page. After it, the page is requested again.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(60);
-/// After this time, a page takes no further mailbox: each may have to be read from a shared store first.
+/// After this time, no more mailboxes are added to a page: each may have to be loaded from a shared store
+/// first.
 pub(super) const PAGE_TIME: Duration = Duration::from_secs(1);
 
 /// Reads and writes the mailboxes of one instance. Only operators may call it.
 #[qmesh::service(name = "mailbox.Backup")]
 pub trait Backup {
-    /// Says how the instance shares the mailboxes. With `after`, it also lists the next names of mailboxes.
+    /// Returns the instance's view of mailbox ownership. With `after`, also lists the next mailbox names.
     async fn status(&self, cx: &Context, node: String, after: Option<String>)
     -> Result<Status, MailboxError>;
 
-    /// Returns how the instance shares the mailboxes, and the records of some, as far as they fit into a page.
+    /// Returns the instance's view of mailbox ownership, and as many of the requested records as fit in a
+    /// page.
     async fn export(
         &self,
         cx: &Context,
@@ -50,21 +52,21 @@ pub trait Backup {
     ) -> Result<Written, MailboxError>;
 }
 
-/// What an instance says of itself.
+/// The status of an instance.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {
     pub(super) view: View,
-    /// How many rows it has that belong to other instances.
+    /// The number of rows it holds that belong to other instances.
     pub(super) stray_rows: u64,
-    /// How many messages and dead letters it has in memory.
+    /// The number of messages and dead letters it has in memory.
     pub(super) messages: u64,
     /// The next names in order. Empty after the last one.
     pub(super) names: Vec<String>,
-    /// The date by its clock.
+    /// The current time on its clock.
     pub(super) unix_ms: u64,
 }
 
-/// How an instance shares the mailboxes with the others.
+/// An instance's view of mailbox ownership.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct View {
     /// The identity of the store, if all instances share one.
@@ -75,11 +77,11 @@ pub(super) struct View {
     pub(super) owners: Vec<String>,
 }
 
-/// What an export reads next.
+/// A request for the next page of an export.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Wanted {
     pub(super) mailboxes: Vec<String>,
-    /// Where to go on in the first of them.
+    /// The resume position in the first mailbox.
     pub(super) cursor: Option<Cursor>,
 }
 
@@ -87,31 +89,32 @@ pub struct Wanted {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Cursor {
     pub(super) after: Seq,
-    /// The last message when the export reached the mailbox. Without it, senders could keep an export from ending.
+    /// The last message at the time the export reached the mailbox. Without this limit, senders could keep an
+    /// export from finishing.
     pub(super) until: Seq,
 }
 
-/// The answer to [`Wanted`].
+/// The reply to [`Wanted`].
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Page {
     pub(super) records: Vec<Record>,
-    /// How many of the mailboxes are read to their end.
+    /// The number of mailboxes read completely.
     pub(super) finished: usize,
-    /// Where to go on in the next one.
+    /// The resume position in the next mailbox.
     pub(super) cursor: Option<Cursor>,
 }
 
-/// What an instance has made of a page of records.
+/// The result of importing a page of records.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Written {
-    /// How many of the first records are done.
+    /// The number of leading records that were processed.
     pub(super) done: usize,
     pub(super) counts: Imported,
-    /// Why the next one is not. Without an error, the time of the call was over.
+    /// The error for the next record. If records remain and this is `None`, the call ran out of time.
     pub(super) error: Option<MailboxError>,
 }
 
-/// A value as JSON, in pieces.
+/// Serializes a value as JSON and splits it into chunks.
 pub(super) fn split(value: &impl Serialize) -> Receiver<String> {
     let text = serde_json::to_string(value).expect("texts and numbers have a form in JSON");
     let mut start = 0;
@@ -122,7 +125,7 @@ pub(super) fn split(value: &impl Serialize) -> Receiver<String> {
     }))
 }
 
-/// The value that was [`split`].
+/// Reassembles a value from [`split`].
 pub(super) async fn join<T: DeserializeOwned>(mut pieces: Receiver<String>) -> Result<T, MailboxError> {
     let mut text = String::new();
     while let Some(piece) = pieces.recv().await? {

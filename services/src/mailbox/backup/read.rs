@@ -16,7 +16,7 @@ use crate::mailbox::{
     names::{Name, Side},
 };
 
-/// What a page has room for.
+/// The remaining capacity of a page.
 struct Room {
     records: usize,
     bytes: u64,
@@ -32,7 +32,7 @@ struct Chosen {
 }
 
 impl Instance {
-    /// Reads the first mailbox, and as many of the others as are here and fit. They share their wait for the store.
+    /// Reads the first mailbox, and as many others as are local and fit. Their reads share one store batch.
     pub(super) async fn read_page(self: &Arc<Self>, wanted: Wanted) -> Result<Page, MailboxError> {
         let Wanted { mailboxes, mut cursor } = wanted;
         let (mut room, began) =
@@ -43,7 +43,7 @@ impl Instance {
             match self.enter(mailbox, |state| Ok(choose(state, mailbox, cursor.take(), &mut room))).await {
                 Ok(chosen) => parts.push((mailbox, chosen)),
                 Err(error) if parts.is_empty() => return Err(error),
-                // The next call begins with this mailbox, and gets the error.
+                // The next call starts with this mailbox and returns the error.
                 Err(_) => break,
             }
             if room.is_used() || began.elapsed() >= PAGE_TIME {
@@ -86,10 +86,10 @@ impl Instance {
     }
 }
 
-/// Chooses the next messages of a mailbox, and asks the store for them.
+/// Selects the next messages of a mailbox and requests them from the store.
 fn choose(state: &mut InstanceState, mailbox: &str, cursor: Option<Cursor>, room: &mut Room) -> Chosen {
     let (queues, settings) = (state.mailboxes.get(mailbox), state.settings(mailbox));
-    // The settings in memory have passed their check when they were read.
+    // The in-memory settings were verified when they were loaded.
     let settings = (cursor.is_none() && *settings != Settings::default()).then(|| {
         let Settings { receivers, senders, topics } = settings.clone();
         room.take(receivers.iter().chain(&senders).chain(&topics).map(|text| text.len() as u64).sum());

@@ -1,4 +1,4 @@
-//! What a backup holds of a mailbox. These types are the format: the rows of a store may change without them.
+//! Backup records. These types define the backup format, independently of the store's row format.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// No clock comes near this, and PostgreSQL keeps the order of numbers up to it.
+/// Far beyond any real timestamp, and small enough for PostgreSQL to order correctly.
 const LATEST_AT: u64 = 1 << 62;
 /// The longest sender, and the longest reason of a dead letter, in bytes. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 1024;
@@ -30,7 +30,7 @@ pub(super) enum Record {
         topics: Vec<String>,
     },
     Message(Box<MessageRecord>),
-    /// Names a message that the store did not have as it was written.
+    /// Identifies a message that was damaged in the store.
     Damaged {
         mailbox: String,
         seq: Seq,
@@ -39,7 +39,7 @@ pub(super) enum Record {
     },
 }
 
-/// A message or a dead letter. Dates are milliseconds since 1970.
+/// A message or a dead letter. Times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MessageRecord {
@@ -47,7 +47,7 @@ pub(super) struct MessageRecord {
     seq: Seq,
     sender: String,
     id: String,
-    /// As the receiver sees it.
+    /// The timestamp that the receiver sees.
     unix_ms: u64,
     accepted_ms: u64,
     expires_ms: u64,
@@ -131,7 +131,7 @@ impl Record {
         }))))
     }
 
-    /// The mailbox, and the place in it.
+    /// Returns the mailbox and the sequence number.
     pub(super) fn place(&self) -> (&str, Seq) {
         match self {
             Self::Settings { mailbox, .. } => (mailbox, SETTINGS),
@@ -140,7 +140,7 @@ impl Record {
         }
     }
 
-    /// Checks the record as a send or a change of settings is checked.
+    /// Validates the record like a send or a settings change.
     pub(super) fn check(&self) -> Result<(), MailboxError> {
         self.check_name()?;
         match self {
@@ -149,7 +149,7 @@ impl Record {
         }
     }
 
-    /// As [`check`](Self::check), and returns what an instance stores.
+    /// Like [`check`](Self::check), and returns the form that an instance stores.
     pub(super) fn restored(&self) -> Result<Restored, MailboxError> {
         self.check_name()?;
         match self {

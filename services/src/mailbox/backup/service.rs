@@ -1,4 +1,4 @@
-//! The service that an instance runs for backups: who may call it, and what it says of the instance.
+//! The backup service of an instance: authorization, status and call handlers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,9 +25,9 @@ use crate::{
     topics,
 };
 
-/// How many pages an instance reads or writes at a time. The rest wait.
+/// Maximum pages that an instance reads or writes concurrently. Further calls wait.
 const PAGES_MAX: usize = 4;
-/// How many names of mailboxes one answer lists. The rest take a further call.
+/// Maximum mailbox names in one reply. The rest need another call.
 const NAMES_MAX: usize = 8192;
 
 /// The state of the service.
@@ -40,7 +40,7 @@ struct Handler {
     checkpoints: Arc<Mutex<Checkpoints>>,
 }
 
-/// The companion of an instance.
+/// The backup service that runs alongside an instance.
 pub(in crate::mailbox) fn server(
     instance: &Observed,
     owners: &[Owners],
@@ -53,8 +53,8 @@ pub(in crate::mailbox) fn server(
 }
 
 impl Handler {
-    /// The instance, if the call is meant for it, and the caller is an operator whom the node's rules allow the
-    /// `methods` of mailboxes that do the same.
+    /// Returns the instance if it is the call's target, the caller is an operator, and the node's rules allow
+    /// the caller the equivalent mailbox `methods`.
     fn admit(&self, cx: &Context, node: &str, methods: &[&str]) -> Result<Arc<Instance>, MailboxError> {
         if cx.node() != node {
             return Err(MailboxError::Moving);
@@ -128,7 +128,7 @@ impl Instance {
     }
 }
 
-/// The first of some names in order that come `after` one.
+/// Returns the first page of sorted names that follow `after`.
 fn next_names<'a>(names: impl Iterator<Item = &'a str>, after: &str) -> Vec<String> {
     names.filter(|name| *name > after).take(NAMES_MAX).map(str::to_owned).collect()
 }
@@ -145,7 +145,7 @@ impl Backup for Handler {
         let instance = self.admit(cx, &node, &[])?;
         let mut status = instance.with(|state| instance.status(state, after.as_deref()))?;
         if let Some(after) = after.filter(|_| status.view.shared_store.is_some()) {
-            // A task does that: a store must not stop halfway.
+            // Run this in a task, because a store operation must not be cancelled halfway.
             let listing = cx.node_ref().spawn(async move { instance.stored_mailboxes().await });
             let stored = listing.await.map_err(|_ended| MailboxError::Moving)?;
             let mut stored = stored.map_err(|why| MailboxError::Store(why.to_string()))?;
@@ -180,7 +180,7 @@ impl Backup for Handler {
         let records: Vec<Record> = timeout(CALL_MAX, join(records)).await.map_err(late)??;
         records.iter().try_for_each(|record| self.check_topics(cx, record))?;
         let checkpoints = Arc::clone(&self.checkpoints);
-        // A task does that, so that the checkpoints advance even if the caller has gone.
+        // Run this in a task, so that the checkpoints advance even if the call is cancelled.
         let writing = cx.node_ref().spawn(async move {
             let _place = place;
             instance.write_page(&records, &run, &checkpoints).await

@@ -1,8 +1,8 @@
-//! Finds the instances of a mesh, and waits while they change.
+//! Finds the mailbox instances of a mesh, and waits until their membership is stable.
 //!
-//! Rows only move to the owner of their mailbox. So once all instances have the same list of members and none has
-//! rows of another, every earlier message is at its owner, and stays there for as long as the list does. A second
-//! node that keeps messages has rows of another, too.
+//! Rows only ever move to the owner of their mailbox. Once all instances agree on the member list and none
+//! holds another's rows, every earlier message is at its owner, and stays there until the list changes.
+//! Messages held by a second (fallback) node also count as another instance's rows.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,10 +22,10 @@ use crate::mailbox::{
 /// Time to wait for an instance that serves mailboxes but no backups yet. After it, the operation fails with
 /// an error that names the node.
 const LAG_MAX: Duration = Duration::from_secs(3);
-/// The pause before the instances are asked again.
+/// The delay before the instances are queried again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The instances at a time when no mailbox moved.
+/// A snapshot of the instances, taken while no mailbox was moving.
 pub(super) struct Survey {
     pub(super) view: View,
     /// How many messages and dead letters they have in memory.
@@ -33,19 +33,19 @@ pub(super) struct Survey {
     pub(super) unix_ms: u64,
 }
 
-/// Decides when to give up.
+/// Decides when to stop retrying.
 #[derive(Default)]
 pub(super) struct RetryDeadline {
-    /// Since when nothing has advanced.
+    /// The time at which progress stopped.
     stalled_at: Option<Instant>,
-    /// Since when the last attempts have found an instance without backups.
+    /// The time since which every attempt has found an instance without backup support.
     unsupported_at: Option<Instant>,
     /// The fewest stray rows that each node has reported since then.
     stray_rows: BTreeMap<String, u64>,
 }
 
 impl<T: Transport> Backups<T> {
-    /// Waits until all instances answer, agree, and have only their own mailboxes.
+    /// Waits until all instances reply, agree, and hold only their own mailboxes.
     pub(super) async fn survey(&mut self, retry_deadline: &mut RetryDeadline) -> Result<Survey, BackupError> {
         loop {
             match Box::pin(self.ask_all(retry_deadline)).await {
@@ -55,7 +55,7 @@ impl<T: Transport> Backups<T> {
         }
     }
 
-    /// Surveys again after an error that may pass. Returns any other error.
+    /// Surveys again after a transient error. Returns any other error.
     pub(super) async fn recover(
         &mut self,
         error: BackupError,
@@ -102,7 +102,7 @@ impl<T: Transport> Backups<T> {
     }
 }
 
-/// Waits for a call to a node, but not for ever.
+/// Waits for a call to a node, with a timeout.
 pub(super) fn call<T>(
     node: &str,
     call: impl Future<Output = Result<T, MailboxError>>,
@@ -114,12 +114,12 @@ pub(super) fn call<T>(
 }
 
 impl View {
-    /// The node that has a mailbox.
+    /// The node that owns a mailbox.
     pub(super) fn owner(&self, mailbox: &str) -> &str {
         self.owners.iter().max_by_key(|node| rank(mailbox, node)).expect("a survey has found an owner")
     }
 
-    /// A node that no longer has the messages that it had in an earlier view, and has not handed them over.
+    /// Finds a node that has lost the messages it held in an earlier view, without handing them over.
     pub(super) fn lost_since<'a>(&'a self, earlier: &'a Self) -> Option<&'a String> {
         if self.shared_store != earlier.shared_store {
             return self.owners.first();
@@ -138,7 +138,7 @@ impl View {
 }
 
 impl RetryDeadline {
-    /// Notes that the export or import has advanced.
+    /// Records progress, which resets the deadline.
     pub(super) fn renew(&mut self) {
         *self = Self::default();
     }
@@ -150,7 +150,7 @@ impl RetryDeadline {
         }
     }
 
-    /// Pauses if the error may pass and there is time left. Otherwise returns it.
+    /// Backs off if the error is transient and time remains. Otherwise returns the error.
     async fn wait(&mut self, error: BackupError, limit: Duration) -> Result<(), BackupError> {
         let is_unsupported = matches!(error, BackupError::Unsupported(_));
         self.unsupported_at = is_unsupported.then(|| self.unsupported_at.unwrap_or_else(Instant::now));

@@ -1,4 +1,4 @@
-//! How a client of backups reaches each instance.
+//! The transport over which a backup client reaches each instance.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::mailbox::{
     },
 };
 
-/// Makes the calls of [`Backup`](super::protocol::Backup) at a node that is named.
+/// Calls the methods of [`Backup`](super::protocol::Backup) on a named node.
 #[expect(async_fn_in_trait, reason = "callers know the type, and with it whether its futures are `Send`")]
 pub trait Transport {
-    /// The nodes that take calls for mailboxes, and whether each serves backups.
+    /// Returns the nodes that accept mailbox calls, and whether each serves backups.
     async fn instances(&mut self) -> Result<BTreeMap<String, bool>, MailboxError>;
 
     /// Calls `status`.

@@ -1,7 +1,8 @@
 //! Stores a page of an import in the mailboxes of an instance.
 //!
-//! A message keeps its place, so one that is there is recognised however old it is. One that has been acknowledged
-//! leaves no trace after ten minutes. For those, the instance keeps a checkpoint for each mailbox.
+//! A message keeps its sequence number, so a message that is still present is recognized regardless of age.
+//! An acknowledged message is forgotten after ten minutes. To skip such messages, the instance keeps a
+//! checkpoint per mailbox.
 
 use std::{
     collections::BTreeMap,
@@ -28,8 +29,8 @@ use crate::mailbox::{
 /// import restores acknowledged messages.
 const CHECKPOINTS_MAX: usize = 100_000;
 
-/// Checkpoints of the latest import. They are void once the store may have lost what they stand for: after
-/// a restart of the service, and after a change of the members.
+/// Checkpoints of the latest import. They are discarded whenever the store may have lost the imported rows:
+/// after a service restart or a membership change.
 #[derive(Default)]
 pub(super) struct Checkpoints {
     instance: Weak<Instance>,
@@ -48,7 +49,7 @@ struct Part<'a> {
 }
 
 impl Instance {
-    /// Stores the first records of a page, up to one that has no room or belongs elsewhere.
+    /// Stores the records of a page, stopping at the first that does not fit or belongs to another instance.
     pub(super) async fn write_page(
         self: &Arc<Self>,
         records: &[Record],

@@ -1,4 +1,4 @@
-//! A receiver that goes on: it takes deliveries ahead of its program, and reconnects by itself.
+//! A continuous receiver that prefetches deliveries and reconnects automatically.
 
 use std::{
     collections::VecDeque,
@@ -24,13 +24,13 @@ use crate::mailbox::{
     },
 };
 
-/// The first and the longest pause before a mailbox that is away is asked again.
+/// The initial and maximum backoff for reconnecting to an unavailable mailbox.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
-/// The deliveries of a mailbox. It is also a [`Stream`], whose last item is an error. Dropping it releases
-/// the messages that were taken ahead.
+/// A receiver of a mailbox's messages. It is also a [`Stream`], whose last item is an error. Dropping it
+/// releases the prefetched messages.
 pub struct Deliveries {
-    // Stopped before the messages that it has taken ahead are released.
+    // Aborted before the prefetched messages are released.
     reading: AbortOnDropHandle<()>,
     ahead: Arc<Mutex<Ahead>>,
     leases: Leases,
@@ -44,7 +44,7 @@ struct Ahead {
     waker: Option<Waker>,
 }
 
-/// Ends the deliveries when their task ends.
+/// Closes the deliveries when the reading task exits.
 struct Reader(Arc<Mutex<Ahead>>);
 
 impl Deliveries {
@@ -53,7 +53,8 @@ impl Deliveries {
         let (until, mut pause) = (Instant::now() + PATIENCE, PAUSES[0]);
         let stream = loop {
             match leases.open(&request, None).await {
-                // An instance that starts or warms up is in no directory, like one that has crashed.
+                // An instance that is starting or warming up is missing from the directory, just like a
+                // crashed one.
                 Err(MailboxError::Away(_)) if Instant::now() < until => sleep(pause).await,
                 opened => break opened?,
             }
@@ -64,10 +65,10 @@ impl Deliveries {
         Ok(Self { reading: AbortOnDropHandle::new(reading), ahead, leases, has_ended: false })
     }
 
-    /// The next delivery. It waits while the mailbox is away.
+    /// Returns the next delivery, waiting while the mailbox is unavailable.
     ///
     /// # Errors
-    /// This node may not read the mailbox any more, or has ended.
+    /// This node has lost permission to read the mailbox, or has stopped.
     ///
     /// # Cancel safety
     /// Cancel safe: no delivery is lost.
@@ -75,8 +76,8 @@ impl Deliveries {
         poll_fn(|cx| self.poll(cx)).await
     }
 
-    /// Stops receiving, and waits until the messages that were taken ahead are released. Call it before the
-    /// node shuts down: otherwise their leases run out, which counts as an attempt.
+    /// Stops receiving, and waits until the prefetched messages are released. Call this before the node shuts
+    /// down. Otherwise their leases expire, which counts as an attempt.
     pub async fn close(self) {
         let Self { reading, ahead, leases, .. } = self;
         reading.abort();
@@ -102,7 +103,7 @@ impl Reader {
         loop {
             while let Ok(Some(delivery)) = stream.next().await {
                 self.change(|ahead| {
-                    // The mailbox sends more than the prefetch only after leases have run out.
+                    // The mailbox exceeds the prefetch limit only after leases have expired.
                     if ahead.deliveries.len() >= request.prefetch as usize {
                         ahead.deliveries.pop_front();
                     }
@@ -110,7 +111,7 @@ impl Reader {
                 });
             }
             drop(stream);
-            // Their leases may have ended, and another receiver may have the messages.
+            // These leases may have expired, and another receiver may have the messages.
             self.change(|ahead| ahead.deliveries.clear());
             leases.tell().await;
             let mut pause = PAUSES[0];

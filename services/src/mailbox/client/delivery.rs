@@ -1,4 +1,4 @@
-//! A delivery at its receiver, and the task that renews the leases of all deliveries that live.
+//! The receiver's side of a delivery, and the task that renews the leases of outstanding deliveries.
 
 use std::{
     collections::BTreeSet,
@@ -27,11 +27,11 @@ use crate::mailbox::{
     trace,
 };
 
-/// A message that this node has to handle. It dereferences to its [`Envelope`].
+/// A leased message for this node to handle. It dereferences to its [`Envelope`].
 ///
-/// Its lease is renewed as long as this value lives. End it by [`ack`](Self::ack), [`release`](Self::release),
-/// [`fail`](Self::fail) or [`reject`](Self::reject). Dropping it releases the message; dropping it in a panic
-/// counts as a failure.
+/// The lease is renewed until this value is dropped. Settle it with [`ack`](Self::ack),
+/// [`release`](Self::release), [`fail`](Self::fail) or [`reject`](Self::reject). Dropping it releases the
+/// message; dropping it during a panic counts as a failure.
 ///
 /// If the message belongs to a trace, a span lasts as long as this value: see [`within`](Self::within).
 pub struct Delivery {
@@ -43,7 +43,7 @@ pub struct Delivery {
     span: Option<Box<MessageSpan>>,
 }
 
-/// The leases of one `receive` or `fetch`. Their task ends when the last clone is dropped.
+/// The leases of one `receive` or `fetch`. The renewal task exits when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Leases(Arc<Handle>);
 
@@ -54,7 +54,7 @@ struct Shared {
     mailbox: String,
     state: Mutex<State>,
     changed: Notify,
-    /// Held while the mailbox is told, so that a second teller knows when all is told.
+    /// Held while reporting to the mailbox, so that a concurrent caller waits until everything is reported.
     telling: tokio::sync::Mutex<()>,
 }
 
@@ -63,7 +63,7 @@ struct State {
     held: BTreeSet<Lease>,
     /// The leases of deliveries that were dropped.
     dropped: Vec<Settlement>,
-    /// The receivers whose streams were left before their end. Messages may have been on their way.
+    /// Receivers whose streams were dropped early. Messages may still have been in flight to them.
     left: Vec<u64>,
 }
 
@@ -77,16 +77,16 @@ pub(super) struct LeaseStream {
 }
 
 impl Delivery {
-    /// The message is handled. When this returns `Ok`, the message never comes again.
+    /// Acknowledges the message. Once this returns `Ok`, the message is never redelivered.
     ///
     /// # Errors
-    /// [`MailboxError::LeaseLost`] if the lease had ended; or the mailbox cannot be reached. The message
-    /// may come again then.
+    /// [`MailboxError::LeaseLost`] if the lease has expired, or another error if the mailbox is unreachable.
+    /// The message may then be redelivered.
     pub async fn ack(self) -> Result<(), MailboxError> {
         self.end(Ending::Ack).await
     }
 
-    /// Gives the message back. It comes again at once, and this attempt does not count.
+    /// Releases the message for immediate redelivery. This attempt does not count.
     ///
     /// # Errors
     /// As [`ack`](Self::ack).
@@ -94,8 +94,8 @@ impl Delivery {
         self.end(Ending::Release).await
     }
 
-    /// The attempt has failed. The message comes again after a growing pause, or is a dead letter after
-    /// its last attempt.
+    /// Reports a failed attempt. The message is redelivered with exponential backoff, or becomes a dead
+    /// letter after its last attempt.
     ///
     /// # Errors
     /// As [`ack`](Self::ack).
@@ -103,7 +103,7 @@ impl Delivery {
         self.end(Ending::fail(why)).await
     }
 
-    /// The message cannot be handled at all, and is a dead letter at once.
+    /// Rejects a message that can never be handled. It becomes a dead letter immediately.
     ///
     /// # Errors
     /// As [`ack`](Self::ack).
@@ -111,14 +111,14 @@ impl Delivery {
         self.end(Ending::reject(why)).await
     }
 
-    /// Who has signed the message, as this node has verified it. `None` if the message has no signature.
-    /// A message with a wrong signature is rejected, and only a receiver of dead letters gets it.
+    /// Returns the signer, as verified by this node, or `None` if the message is unsigned. A message with an
+    /// invalid signature is rejected, and is delivered only as a dead letter.
     #[must_use]
     pub const fn signer(&self) -> Option<&PeerIdentity> {
         self.signer.as_ref()
     }
 
-    /// Runs `work` in the trace of the message: its calls and messages are below the span of this delivery.
+    /// Runs `work` in the message's trace. Its calls and messages become children of this delivery's span.
     pub fn within<F: Future>(&self, work: F) -> Within<F> {
         match &self.span {
             Some(span) => span.within(work),
@@ -126,7 +126,7 @@ impl Delivery {
         }
     }
 
-    /// Begins the span, when the program gets the message.
+    /// Starts the span when the application receives the message.
     pub(super) fn begin_processing(&mut self) {
         let node = &self.leases.0.0.mailboxes.node;
         self.span = trace::begin_receiving(node, OperationType::Process, "process", &self.envelope);
@@ -136,13 +136,13 @@ impl Delivery {
         self.lease
     }
 
-    /// Leaves the lease to another program: this node neither renews nor ends it.
+    /// Passes the lease to another program. This node no longer renews or settles it.
     pub(in crate::mailbox) fn hand_on(mut self) {
         self.is_settled = true;
     }
 
     async fn end(mut self, ending: Ending) -> Result<(), MailboxError> {
-        // If this is cancelled, the lease runs out.
+        // If this is cancelled, the lease expires.
         self.note_end(&ending);
         let Shared { mailboxes, mailbox, .. } = &*self.leases.0.0;
         match &self.span {
@@ -158,7 +158,7 @@ impl Delivery {
         }
     }
 
-    /// Ends the lease by the task.
+    /// Settles the lease in the background task.
     pub(in crate::mailbox) fn end_later(&mut self, ending: Ending) {
         self.note_end(&ending);
         let shared = &self.leases.0.0;
@@ -178,7 +178,7 @@ impl Leases {
         Ok(Self(handle))
     }
 
-    /// Calls `fetch` if there is a time to wait, and else `receive`.
+    /// Calls `fetch` if a wait time is given, and `receive` otherwise.
     pub(super) async fn open(
         &self,
         request: &Receive,
@@ -200,7 +200,7 @@ impl Leases {
         Box::pin(self.0.0.mailboxes.at_owner(&request.mailbox, Repeat::Always, &open)).await
     }
 
-    /// Tells the mailbox of all deliveries and streams that were dropped.
+    /// Reports all dropped deliveries and streams to the mailbox.
     pub(super) async fn tell(&self) {
         self.0.0.tell().await;
     }
@@ -234,7 +234,7 @@ impl Shared {
             let kept: Vec<_> = if left.is_empty() { Vec::new() } else { kept.collect() };
             (dropped, left, kept)
         };
-        // First, or the receiver would get the released messages again.
+        // Close these first, or the receiver would get the released messages again.
         for receiver in left {
             let close =
                 |client: MailboxClient| client.close(&self.mailbox, receiver, kept.clone()).fail_fast();
@@ -249,7 +249,7 @@ impl Shared {
         }
     }
 
-    /// A lease that cannot be ended or renewed runs out, and its receiver learns of that when it acks.
+    /// A lease that cannot be settled or renewed expires. Its receiver gets an error when it acks.
     fn note<T>(&self, result: Result<T, MailboxError>) {
         if let Err(error) = result {
             tracing::debug!(target: "qmesh::mailbox", mailbox = self.mailbox, %error, "leases run out");

@@ -1,8 +1,8 @@
-//! Sends to one mailbox that overlap share calls.
+//! Batches concurrent sends to one mailbox.
 //!
-//! A send that finds no other one under way makes its own call. The others gather until a task has its turn, and
-//! leave together. No send waits for a timer, or for the receipt of another send. A handler always makes its own
-//! calls, because they inherit its deadline, its retries and its trace.
+//! If no other send is in flight, a send makes its own call. Otherwise it is queued until the batching task
+//! runs. No send waits for a timer or for another send's receipt. A handler always makes its own calls,
+//! because they inherit its deadline, retries and trace.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -38,9 +38,9 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct State {
     has_own_call: bool,
-    /// The runtime that has started the task. Sends of another runtime cannot count on that one to go on.
+    /// The runtime that started the task. Sends from another runtime cannot rely on it to keep running.
     task: Option<runtime::Id>,
-    /// How many calls the task has under way.
+    /// The number of calls that the task has in flight.
     calls: usize,
     waiting: VecDeque<Waiting>,
 }
@@ -50,9 +50,9 @@ struct Waiting {
     done: oneshot::Sender<Shared>,
 }
 
-/// How a message travels.
+/// How a message is sent.
 pub(super) enum Way {
-    /// In a call of its own. Further sends share calls while the guard lives.
+    /// In its own call. Further sends are batched until the guard is dropped.
     Alone(Message, Option<OwnCall>),
     Together(SharedCall),
 }
@@ -60,17 +60,17 @@ pub(super) enum Way {
 /// Marks that a send makes its own call.
 pub(super) struct OwnCall(Arc<Outbox>);
 
-/// A message in a call that it shares.
+/// A message in a batched call.
 pub(super) struct SharedCall(oneshot::Receiver<Shared>);
 
-/// What became of a message in a shared call.
+/// The result for one message of a batched call.
 pub(super) enum Shared {
     Answered(Result<Receipt, MailboxError>),
     /// The call has failed as a whole.
     Returned(Box<Message>, MailboxError),
 }
 
-/// Makes the calls. If its node ends first, dropping it tells the sends that wait.
+/// The batching task. If the node stops first, dropping this value notifies the waiting sends.
 struct Task(Option<Arc<Outbox>>);
 
 impl Outbox {
@@ -78,7 +78,7 @@ impl Outbox {
         Self { node: node.to_owned(), client, state: Mutex::default(), arrived: Notify::new() }
     }
 
-    /// Takes a message for a shared call, or gives it back.
+    /// Queues a message for a batched call, or returns it to be sent alone.
     pub(super) fn offer(self: Arc<Self>, message: Message, own: &NodeRef) -> Way {
         if message.bytes() > CALL_BYTES || Context::is_in_handler() {
             return Way::Alone(message, None);
@@ -103,7 +103,7 @@ impl Outbox {
         Way::Together(SharedCall(shared))
     }
 
-    /// Sends messages in one call, and answers each send.
+    /// Sends messages in one call, and completes each send.
     async fn call(&self, batch: Vec<Waiting>) {
         let (messages, senders): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|Waiting { message, done }| (message, done)).unzip();

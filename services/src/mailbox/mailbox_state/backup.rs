@@ -1,4 +1,4 @@
-//! What an export and an import ask of a mailbox. Pure.
+//! The mailbox operations that exports and imports use. Pure.
 
 use std::iter;
 
@@ -9,7 +9,7 @@ use crate::mailbox::{
 };
 
 impl MailboxState {
-    /// The messages and dead letters behind a place, together and in order, each with its size.
+    /// Returns the messages and dead letters after a sequence number, merged in order, with their sizes.
     pub(in crate::mailbox) fn all_after(&self, after: Seq) -> impl Iterator<Item = (Seq, u64)> {
         let [mut live, mut dead] = [&self.live, &self.dead]
             .map(|queue| queue.items.after(after).map(|(seq, item)| (seq, item.entry.bytes)).peekable());
@@ -33,7 +33,7 @@ impl MailboxState {
         self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(entry, limits), now)
     }
 
-    /// Checks the bounds for a message or a dead letter.
+    /// Checks the limits for a message or a dead letter.
     pub(in crate::mailbox) fn check_room_for(
         &self,
         entry: &Entry,

@@ -1,4 +1,4 @@
-//! Sets damaged rows aside as dead letters, which keep the report until an operator purges them.
+//! Quarantines damaged rows as dead letters, which stay visible until an operator purges them.
 
 use crate::mailbox::{
     Change, Dead, DeadReason, Seq, Settings, StoreError,
@@ -39,7 +39,7 @@ impl MailboxState {
         self.add_damaged(seq, entry, why, turn);
     }
 
-    /// The strictest settings, in place of some that cannot be read: only the owner may use the mailbox.
+    /// Returns the strictest settings, to replace unreadable ones: only the owner may use the mailbox.
     pub(super) fn settings_after_damage(&mut self, turn: &mut Turn<'_>) -> Settings {
         if self.side_of(LOST_SETTINGS).is_none() {
             let why = "the settings of the mailbox are lost, and only its owner may use it until they are set again";
@@ -48,13 +48,13 @@ impl MailboxState {
         Settings::default().sender(format!("node/{}", self.name.split('/').next().unwrap_or_default()))
     }
 
-    /// The bound on dead letters does not apply: the row is stored already.
+    /// The dead-letter limit does not apply, because the row is already stored.
     fn add_damaged(&mut self, seq: Seq, entry: Entry, why: &str, turn: &mut Turn<'_>) {
         if self.damaged == 0 {
             let mailbox = &*self.name;
             tracing::error!(target: "qmesh::mailbox", mailbox, why, "a stored row is damaged, and is set aside as a dead letter");
         }
-        // Earlier versions know no further reason.
+        // Older versions cannot decode a new `DeadReason`, so reuse an existing variant.
         let dead = Dead { reason: DeadReason::Rejected, detail: format!("damaged in the store: {why}") };
         let entry = Entry { fate: MessageState::Dead(Box::new(dead)), damaged: true, key: None, ..entry };
         self.write(seq, Change::Set { entry: seal(&entry), body: None }, turn);

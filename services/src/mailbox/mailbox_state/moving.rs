@@ -1,4 +1,4 @@
-//! The rows of a mailbox as they come from the store or from another instance, and as they leave. Pure.
+//! Loads a mailbox's rows from the store, and imports and exports them during a handover. Pure.
 
 use crate::mailbox::{
     Change, DeadReason, Row, Seq, Settings,
@@ -7,13 +7,13 @@ use crate::mailbox::{
     names::Side,
 };
 
-/// How many rows move at a time.
+/// Maximum rows per handover batch.
 const MOVED_ROWS: usize = 2048;
-/// How many bytes of messages move at a time, and one message more.
+/// Maximum message bytes per handover batch. The last message may exceed it.
 const MOVED_BYTES: u64 = 4 << 20;
 
 impl MailboxState {
-    /// Takes a row that the store has.
+    /// Loads a row from the store.
     pub(in crate::mailbox) fn restore(&mut self, row: &Row, turn: &mut Turn<'_>) {
         if row.seq == SETTINGS {
             self.restore_settings(row, turn);
@@ -26,13 +26,13 @@ impl MailboxState {
         }
     }
 
-    /// Lets the messages in that were stuck when the mailbox was loaded, if the bounds allow that now.
+    /// Dead-letters the messages that were stuck when the mailbox was loaded, if the limits now allow it.
     pub(in crate::mailbox) fn end_restore(&mut self, turn: &mut Turn<'_>) {
         self.bury_stuck(turn);
     }
 
     fn place(&mut self, seq: Seq, mut entry: Entry, turn: &mut Turn<'_>) {
-        // Its node ended during an attempt, perhaps because of this message.
+        // The node stopped during an attempt, possibly because of this message.
         entry.alone |= entry.attempts > 0 && entry.due == 0;
         let is_remembered =
             self.recent.insert(seq, self.recent.id_of(&entry, turn.limits), turn.now, turn.limits);
@@ -44,7 +44,7 @@ impl MailboxState {
         }
     }
 
-    /// Takes a row from another instance. A row that comes twice, or whose id is known, is taken once.
+    /// Imports a row from another instance. Duplicate rows and duplicate ids are stored only once.
     pub(in crate::mailbox) fn import(&mut self, row: Row, turn: &mut Turn<'_>) {
         let seq = row.seq;
         if seq == SETTINGS {
@@ -79,7 +79,7 @@ impl MailboxState {
         self.check_sender(seq, turn);
     }
 
-    /// Applies the rule for senders to a message that a second node has taken without knowing the rule.
+    /// Applies the sender rules to a message that a second (fallback) node accepted without knowing them.
     fn check_sender(&mut self, seq: Seq, turn: &mut Turn<'_>) {
         let Some(item) = self.live.items.get(seq).filter(|item| item.entry.unchecked) else { return };
         // The settings may still come from a third instance.
@@ -93,12 +93,13 @@ impl MailboxState {
         }
     }
 
-    /// The rows that move next: the settings, the messages in order, the dead letters, the remembered ids.
+    /// Returns the next rows to hand over: settings, then messages in order, dead letters and deduplication
+    /// ids.
     pub(in crate::mailbox) fn next_to_move(&self) -> Vec<Seq> {
         let mut rows = Vec::from_iter((self.settings != Settings::default()).then_some(SETTINGS));
         let side = if self.live.items.is_empty() { Side::Dead } else { Side::Live };
         rows.extend(self.first(side, SETTINGS, MOVED_ROWS, MOVED_BYTES));
-        // Among many messages, the search for rows that only remember an id would take long.
+        // With many messages, scanning for deduplication-only rows would be slow.
         if self.live.items.len() + self.dead.items.len() <= MOVED_ROWS {
             let done = self.recent.rows().filter(|seq| self.side_of(*seq).is_none());
             rows.extend(done.take(MOVED_ROWS.saturating_sub(rows.len())));

@@ -15,7 +15,7 @@ use crate::{
 pub(super) struct Queue {
     pub(super) items: Sorted<Seq, Item>,
     pub(super) usage: Usage,
-    /// The messages that may be delivered now. Of each key, one at most.
+    /// The messages that may be delivered now, at most one per key.
     ready: Sorted<Seq>,
     keys: BTreeMap<Arc<str>, KeyLine>,
     /// When the phase of a message ends.
@@ -34,16 +34,16 @@ pub(super) struct Item {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Its delay is not over, or it waits for room among the dead letters. It holds up nothing.
+    /// Delayed, or waiting for space in the dead-letter queue. It blocks no other message.
     Aside,
     /// It waits for a receiver, or for the messages before it with its key.
     Waiting,
-    /// It waits for its next attempt, and holds up the messages with its key.
+    /// Backing off before its next attempt. It blocks other messages with the same key.
     Paused,
     Leased(Holder),
 }
 
-/// Who has a message.
+/// The receiver that holds a message's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Holder {
     pub(super) receiver: u64,
@@ -133,7 +133,7 @@ impl Queue {
         self.timers.first().map(|((at, _), ())| at)
     }
 
-    /// A message whose phase is over.
+    /// Returns a message whose timer has expired.
     pub(super) fn first_due(&self, now: u64) -> Option<Seq> {
         self.timers.first().and_then(|((at, seq), ())| (at <= now).then_some(seq))
     }
@@ -162,7 +162,7 @@ impl Usage {
         self.bytes -= bytes;
     }
 
-    /// Whether one more message of this size stays within the bounds.
+    /// Whether one more message of this size stays within the limits.
     pub(super) const fn fits(self, bytes: u64, messages_max: u64, bytes_max: u64) -> bool {
         self.messages < messages_max && self.bytes + bytes <= bytes_max
     }

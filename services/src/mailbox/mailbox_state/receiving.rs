@@ -20,7 +20,7 @@ const ROUND_BYTES: u64 = 8 << 20;
 #[derive(Debug)]
 pub(super) struct Receiving {
     pub(super) usage: Usage,
-    /// Whether it takes further messages.
+    /// Whether it accepts more messages.
     pub(super) is_open: bool,
     pub(super) leased: BTreeSet<Seq>,
     /// Whether it has held several messages since it last held none.
@@ -29,7 +29,7 @@ pub(super) struct Receiving {
     is_exclusive: bool,
 }
 
-/// What a receiver asks for.
+/// The parameters of a receiver's request.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::mailbox) struct Asked {
     pub(in crate::mailbox) receiver: u64,
@@ -39,7 +39,7 @@ pub(in crate::mailbox) struct Asked {
 }
 
 impl MailboxState {
-    /// Adds a receiver. Returns whether its number is new.
+    /// Adds a receiver. Returns whether its id is new.
     pub(in crate::mailbox) fn open(&mut self, receiver: u64) -> bool {
         let is_new = !self.receivers.contains_key(&receiver);
         if is_new {
@@ -69,7 +69,7 @@ impl MailboxState {
         }
     }
 
-    /// Releases the leases of a receiver, but for those that it keeps.
+    /// Releases all leases of a receiver except those in `kept`.
     pub(in crate::mailbox) fn release_others(&mut self, receiver: u64, kept: &[Lease], turn: &mut Turn<'_>) {
         let kept: BTreeSet<_> = kept.iter().map(|lease| lease.seq).collect();
         let leased = self
@@ -90,7 +90,7 @@ impl MailboxState {
         }
     }
 
-    /// Leases the next messages, `most` at most, and counts their attempts. `None` if the receiver is closed.
+    /// Leases up to `most` messages and counts an attempt for each. Returns `None` if the receiver is closed.
     pub(in crate::mailbox) fn lease(
         &mut self,
         asked: Asked,
@@ -163,8 +163,8 @@ impl MailboxState {
         self.line_up(side, seq, turn);
     }
 
-    /// Ends a lease that has run out. Any message of its receiver may have crashed that, so each comes alone next
-    /// time, and only an attempt of its own can be its last.
+    /// Handles an expired lease. Any of the receiver's messages may have crashed it, so each is redelivered
+    /// alone. Only an attempt in which a message was alone can be its last.
     pub(super) fn lose_lease(&mut self, side: Side, seq: Seq, holder: Holder, turn: &mut Turn<'_>) {
         let is_one_of_several =
             self.receivers.get(&holder.receiver).is_some_and(|receiving| receiving.has_several);
@@ -179,7 +179,7 @@ impl MailboxState {
         self.fail(side, seq, None, turn);
     }
 
-    /// Counts an attempt as failed, for the reason that the receiver gave if it gave one.
+    /// Counts an attempt as failed, with the receiver's reason if it gave one.
     fn fail(&mut self, side: Side, seq: Seq, why: Option<&str>, turn: &mut Turn<'_>) {
         turn.counts.failed += 1;
         let attempts = self.queue(side).items[seq].entry.attempts;
@@ -193,7 +193,8 @@ impl MailboxState {
         self.line_up(side, seq, turn);
     }
 
-    /// Gives a receiver its credit back, if it has the message. The caller puts the message into its next phase.
+    /// Returns the credit to the receiver that holds the message, if any. The caller moves the message to its
+    /// next phase.
     pub(super) fn unlease(&mut self, side: Side, seq: Seq) {
         let Some(item) = self.queue(side).items.get(seq) else { return };
         let (Phase::Leased(Holder { receiver, .. }), bytes) = (item.phase, item.entry.bytes) else { return };

@@ -10,7 +10,8 @@ use crate::{
     sorted::Sorted,
 };
 
-/// Hashes of senders and ids. They have a secret key, so no sender can take the id of another one.
+/// Hashes of sender and id pairs. The hash has a secret key, so a sender cannot force a collision with
+/// another sender's id.
 #[derive(Debug, Default)]
 pub(super) struct RecentIds {
     key: RandomState,
@@ -18,7 +19,7 @@ pub(super) struct RecentIds {
     rows: Sorted<Seq, Id>,
 }
 
-/// The sender and id of a message, and until when they count.
+/// The sender and id of a message, and the end of their deduplication window.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Id {
     hash: IdHash,
@@ -52,11 +53,11 @@ impl RecentIds {
         self.rows.contains(seq)
     }
 
-    /// Remembers the id of a row, unless its time is over. Returns whether it does.
+    /// Records the id of a row, unless its window has expired. Returns whether it was recorded.
     pub(super) fn insert(&mut self, seq: Seq, Id { hash, until }: Id, now: u64, limits: &Limits) -> bool {
         let is_new = until > now && self.hashes.insert(hash);
         if is_new {
-            // A clock that was set back must not make the time longer.
+            // Setting the clock back must not extend the window.
             self.rows
                 .insert(seq, Id { hash, until: until.min(now.saturating_add(millis(limits.deduplication))) });
         }
@@ -73,7 +74,7 @@ impl RecentIds {
         self.rows.keys()
     }
 
-    /// When the first id may be used again, rounded up to a second, so that many are forgotten together.
+    /// When the first id expires, rounded up to a second so that ids expire in batches.
     pub(super) fn next_timer(&self) -> Option<u64> {
         self.rows.first().map(|(_, first)| first.until.next_multiple_of(1000))
     }

@@ -1,4 +1,4 @@
-//! The row with the settings of a mailbox, and which of two such rows holds.
+//! The row that stores a mailbox's settings, and conflict resolution between two such rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,7 @@ impl MailboxState {
         self.store_settings(settings, Origin { set_at, is_lost: false }, turn);
     }
 
-    /// Takes the settings from the store.
+    /// Loads the settings from the store.
     pub(super) fn restore_settings(&mut self, row: &Row, turn: &mut Turn<'_>) {
         let (settings, origin, is_sound) = self.read_settings(row, turn);
         if is_sound {
@@ -44,7 +44,8 @@ impl MailboxState {
         }
     }
 
-    /// Takes settings from another instance, unless those here are later. Returns whether it has.
+    /// Adopts settings from another instance, unless the local settings are newer. Returns whether it adopted
+    /// them.
     pub(super) fn merge_settings(&mut self, row: &Row, turn: &mut Turn<'_>) -> bool {
         let (settings, origin, _) = self.read_settings(row, turn);
         let has_own = self.settings != Settings::default();
@@ -66,7 +67,7 @@ impl MailboxState {
         }
     }
 
-    /// Also returns whether the row is sound.
+    /// Decodes the settings, and also returns whether the row is intact.
     fn read_settings(&mut self, row: &Row, turn: &mut Turn<'_>) -> (Settings, Origin, bool) {
         match unseal(&row.entry) {
             Ok(SettingsRow { receivers, senders, topics, set_at, is_lost }) => {

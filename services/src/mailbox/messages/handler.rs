@@ -1,4 +1,5 @@
-//! The handlers of `mailbox.Messages`. They name their caller to the instance that has the mailbox, whose rules decide.
+//! The handlers of `mailbox.Messages`. They pass the caller's identity to the mailbox's owner, which
+//! authorizes the call.
 
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// How many calls may be under way. Each worker that waits for a message has one.
+/// Maximum calls in flight. Each worker that waits for a message uses one.
 const QUEUE: usize = 8192;
 /// Maximum messages per fetch. Larger requests are rejected.
 const FETCHED_MAX: u32 = 256;
@@ -26,7 +27,7 @@ const FETCHED_MAX: u32 = 256;
 const BATCH_BYTES_MAX: usize = 1000 << 10;
 /// Maximum size of one message as JSON, so that it fits into a reply. Delivery of a larger message fails.
 const FETCHED_BYTES_MAX: usize = 4090 << 10;
-/// How long before the end of its call a fetch stops waiting, or else a quarter of the call's time.
+/// How long before its deadline a fetch stops waiting, capped at a quarter of the call's timeout.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 struct Handler {
@@ -34,14 +35,15 @@ struct Handler {
     mailboxes: OnceLock<Mailboxes>,
 }
 
-/// The companion of an instance.
+/// The `mailbox.Messages` service that runs alongside an instance.
 pub(in crate::mailbox) fn server(gateways: Gateways) -> Server<MessagesContract, impl Messages> {
     let make = move || Handler { gateways: gateways.clone(), mailboxes: OnceLock::new() };
     MessagesServer::new(make).version(env!("CARGO_PKG_VERSION")).queue(QUEUE)
 }
 
 impl Handler {
-    /// A client that calls for the caller, who has to have the right to call this method of `mailbox.Mailbox`.
+    /// Returns a client that acts for the caller, which needs permission to call this method of
+    /// `mailbox.Mailbox`.
     fn client(&self, cx: &Context, method: &str) -> Result<Mailboxes, MailboxError> {
         let acting = self.gateways.acting(cx, method)?;
         Ok(self.mailboxes.get_or_init(|| Mailboxes::new(cx)).acting(acting))
@@ -124,7 +126,7 @@ impl Messages for Handler {
     }
 }
 
-/// The messages that fit into one answer. Their leases are the caller's from now on. The others are released.
+/// Returns the messages that fit in one reply and passes their leases to the caller. Releases the rest.
 fn hand_out(cx: &Context, mailbox: &str, batch: Vec<Delivery>) -> Vec<Fetched> {
     let (node, mut answer, mut answer_bytes) = (cx.node_ref(), Vec::new(), 0);
     for mut delivery in batch {

@@ -1,16 +1,17 @@
-//! A lease as a text that callers only pass back. It names its mailbox, so that any instance can settle it.
+//! Encodes a lease as an opaque string. The string includes the mailbox, so any instance can settle the
+//! lease.
 
 use data_encoding::BASE64URL_NOPAD;
 
 use crate::mailbox::{Lease, Seq, names::Name};
 
-/// The text of a lease on a message of this mailbox.
+/// Encodes a lease on a message of this mailbox.
 pub(super) fn write(mailbox: &str, Lease { seq, token }: Lease) -> String {
     let (at, origin, token) = (seq.at.to_be_bytes(), seq.origin.to_be_bytes(), token.to_be_bytes());
     BASE64URL_NOPAD.encode(&[&at[..], &origin, &token, mailbox.as_bytes()].concat())
 }
 
-/// The mailbox and the lease of a text.
+/// Decodes a lease string into its mailbox and lease.
 pub(super) fn read(text: &str) -> Option<(String, Lease)> {
     let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
     let (at, rest) = bytes.split_first_chunk()?;
@@ -21,10 +22,10 @@ pub(super) fn read(text: &str) -> Option<(String, Lease)> {
     Some((mailbox.to_owned(), Lease { seq, token: u64::from_be_bytes(*token) }))
 }
 
-/// The text of a lease, as a fuzz target.
+/// The fuzz target for lease strings.
 ///
 /// # Panics
-/// If a lease changes when it is written again.
+/// If a lease does not round-trip.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_lease(bytes: &[u8]) {
     if let Some((mailbox, lease)) = str::from_utf8(bytes).ok().and_then(read) {

@@ -1,6 +1,7 @@
-//! A block: neighbouring rows of a mailbox in one value of redb. Pure.
+//! Blocks, which pack adjacent rows of a mailbox into one redb value. Pure.
 //!
-//! For a small message, an insert into redb takes longer than all other work. So the store inserts many rows as one value.
+//! For a small message, the redb insert takes longer than all other work, so the store inserts many rows as
+//! one value.
 
 use std::io;
 
@@ -54,7 +55,7 @@ impl<'a> Packed<'a> {
         block.extend_from_slice(self.tail);
     }
 
-    /// Takes the entry and the tail of the row with this head.
+    /// Consumes the entry and tail of the row with this head.
     pub(super) fn take(head: &[u8], bytes: &mut &'a [u8]) -> Option<Self> {
         let (seq, tail) = (Seq { at: u64_at(head, 0)?, origin: u32_at(head, 8)? }, u32_at(head, 16)?);
         let has_pieces = tail.cast_signed() < 0;
@@ -84,7 +85,7 @@ fn unpack(mut bytes: &[u8], head_bytes: usize) -> io::Result<Vec<Packed<'_>>> {
     Ok(rows)
 }
 
-/// Reads any bytes as a block, and as the parts of a row.
+/// Parses arbitrary bytes as a block, and as the parts of a row.
 ///
 /// # Panics
 /// If writing and reading disagree.

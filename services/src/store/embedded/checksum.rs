@@ -1,8 +1,8 @@
 //! The checksums of rows, and the digest of the tables. Pure.
 //!
-//! redb's checksums say that a page has changed, but not what in it. The *digest* is a sum over all that the tables hold,
-//! except the bytes of entries and bodies. While it is right, the tables have the right rows in their latest versions,
-//! and the checksums in the head of each row say whose bytes are damaged.
+//! redb's checksums detect that a page has changed, but not which data. The *digest* is a sum over the
+//! contents of the tables, except the bytes of entries and bodies. If it matches, the tables contain the
+//! latest version of every row, and the checksums in each row's head identify the damaged rows.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -12,8 +12,8 @@ use super::{
 };
 use crate::store::Seq;
 
-/// The seed of the checksums in one mailbox. It depends on the file's *salt*, a random number that never leaves the
-/// file, so no payload can pass for a row.
+/// The checksum seed of one mailbox. It depends on the file's *salt*, a random number that never leaves the
+/// file, so a payload cannot forge a row.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Seed(u64);
 
@@ -27,17 +27,17 @@ impl Seed {
         low_half(self.hash(seq, bytes))
     }
 
-    /// What a row adds to the digest.
+    /// A row's contribution to the digest.
     pub(super) fn row(self, row: &Packed<'_>) -> u64 {
         self.hash(row.seq, &row.head())
     }
 
-    /// What the key of a block adds to the digest.
+    /// A block key's contribution to the digest.
     pub(super) fn block(self, last: Seq) -> u64 {
         self.hash(last, &[])
     }
 
-    /// What a piece of a body adds to the digest.
+    /// A body piece's contribution to the digest.
     pub(super) fn piece(self, seq: Seq, number: u8, piece: &[u8]) -> u64 {
         let [first, second, third, fourth] = length_bytes(piece.len());
         self.hash(seq, &[number, first, second, third, fourth])

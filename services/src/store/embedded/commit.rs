@@ -1,4 +1,4 @@
-//! Puts changes of rows into the tables: it rewrites the blocks that have them.
+//! Applies row changes to the tables by rewriting the affected blocks.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::store::{SMALL_BODY_BYTES, Seq};
 
-/// What a page needs beside a block or a piece of a body: its own header, and the key.
+/// The bytes that a page needs in addition to a block or body piece: its header and the key.
 const PAGE_OVERHEAD: usize = 192;
 /// A block of this size fills a page.
 const BLOCK_BYTES: usize = (32 << 10) - PAGE_OVERHEAD;
@@ -81,7 +81,7 @@ impl<'t> Writer<'t> {
         Ok(Self { blocks, bodies, totals, mailbox, seed, open: Vec::new(), last: Seq::default() })
     }
 
-    /// Makes the changes of one mailbox, which come in order.
+    /// Applies the changes of one mailbox, which are sorted.
     pub(super) fn change<'a>(
         &mut self,
         mailbox: &str,
@@ -157,7 +157,7 @@ impl<'t> Writer<'t> {
         self.add(Packed { seq, entry, has_pieces: tail.len() < body.len(), tail, entry_sum, body_sum })
     }
 
-    /// Writes a row that the digest does not have yet.
+    /// Writes a row that is not yet included in the digest.
     fn add(&mut self, row: Packed<'_>) -> Result<(), redb::Error> {
         self.totals.add(self.seed.row(&row), 0);
         self.keep(row)
@@ -230,8 +230,8 @@ impl<'t> Writer<'t> {
     }
 }
 
-/// Takes a piece that fills its page, unless the body is small enough for a block. As a whole, a body of 16 KiB would
-/// take 32 KiB. A small tail would take a page of its own between two large pieces.
+/// Splits off a piece that fills a page, unless the body fits in a block. Stored whole, a 16 KiB body would
+/// use 32 KiB, and a small tail would use its own page between two large pieces.
 fn take_piece<'a>(body: &mut &'a [u8]) -> Option<&'a [u8]> {
     if body.len() <= SMALL_BODY_BYTES {
         return None;

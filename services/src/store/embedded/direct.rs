@@ -1,7 +1,8 @@
-//! Writes that bypass the system's cache of files.
+//! Direct I/O: writes that bypass the page cache.
 //!
-//! Every written byte is synced soon, so a copy in that cache only costs time: for large messages, more time than
-//! the disk takes. But a direct write waits for the disk, so the pages of a commit are gathered and joined first.
+//! Every write is synced soon, so copying it to the page cache only adds time: for large messages, more than
+//! the disk takes. A direct write blocks on the disk, though, so a commit's pages are buffered and coalesced
+//! first.
 
 use std::{
     collections::BTreeMap,
@@ -23,18 +24,18 @@ use super::file::PAGE_BYTES;
 const GATHERED_BYTES_MAX: usize = 8 << 20;
 /// Shorter runs of pages go through the cache, from where the sync writes them all at once.
 const RUN_BYTES_MIN: usize = 32 << 10;
-/// How many pieces the system takes in one write.
+/// Maximum buffers that the OS accepts in one vectored write.
 const PIECES_MAX: usize = 1024;
 
-/// The pages that are not written yet.
+/// The buffered pages.
 #[derive(Debug)]
 pub(super) struct Direct {
-    /// `None` once the file system has refused a direct write.
+    /// `None` once the file system has rejected a direct write.
     direct: Option<File>,
     cached: File,
     /// Never grows beyond its capacity, so its pages stay aligned.
     buffer: Vec<u8>,
-    /// Where the bytes for each offset of the file are in the buffer.
+    /// Maps file offsets to ranges of the buffer.
     pieces: BTreeMap<u64, Range<usize>>,
 }
 
@@ -67,13 +68,13 @@ impl Direct {
         Ok(())
     }
 
-    /// Whether any of these bytes of the file is not written yet.
+    /// Whether any byte in this range of the file is still buffered.
     pub(super) fn has_any(&self, offset: u64, length: usize) -> bool {
         let before_end = self.pieces.range(..offset + length as u64).next_back();
         before_end.is_some_and(|(start, piece)| start + piece.len() as u64 > offset)
     }
 
-    /// Gives all pages to the system. They still need a sync.
+    /// Writes all buffered pages. They still need a sync.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         let pieces = Vec::from_iter(std::mem::take(&mut self.pieces));
         for run in pieces.chunk_by(|(offset, piece), (next, _)| offset + piece.len() as u64 == *next) {
@@ -83,7 +84,7 @@ impl Direct {
                 write_all(file, &mut Vec::from_iter(slices), run[0].0)
             };
             match self.direct.as_ref().filter(|_| pieces.len() == 1 || bytes >= RUN_BYTES_MIN).map(write_to) {
-                // Some file systems open a file for direct writes, and then refuse pages of this size.
+                // Some file systems allow opening a file for direct I/O, but then reject this page size.
                 Some(Err(refused)) if refused.kind() == io::ErrorKind::InvalidInput => {
                     write_to(&self.cached)?;
                     self.direct = None;
@@ -116,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_file_has_the_last_write_of_each_byte() {
-        // The folder for temporary files may be in memory, and have no direct writes.
+        // The temporary directory may be in memory, without support for direct I/O.
         let folder = std::env::current_exe().unwrap().parent().unwrap().to_owned();
         let file = tempfile::NamedTempFile::new_in(folder).unwrap();
         let mut model = vec![0; 24 << 20];
@@ -126,7 +127,7 @@ mod tests {
             direct.write(offset as u64, &data).unwrap();
             model[offset..][..data.len()].copy_from_slice(&data);
         };
-        // More pieces than one write takes, and more bytes than are gathered.
+        // More pieces than fit in one write, and more bytes than fit in the buffer.
         (0..3000_u16)
             .rev()
             .for_each(|page| write(usize::from(page) * PAGE_BYTES, page.to_le_bytes().repeat(2048)));

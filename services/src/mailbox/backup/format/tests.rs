@@ -1,4 +1,4 @@
-//! No change of a backup goes unnoticed, and no record passes that a send would not.
+//! Tests that every modification of a backup is detected, and that records are validated like sends.
 
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ fn sound() -> Vec<u8> {
     writer.take()
 }
 
-/// Why the reader refuses lines whose checksums are right.
+/// The error with which the reader rejects lines that have valid checksums.
 fn refusal(records: &[Value]) -> String {
     let mut writer = Writer::new(7, 8);
     for record in records {
