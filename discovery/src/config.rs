@@ -66,9 +66,9 @@ impl fmt::Display for Protocol {
 
 /// The timing and the limits of gossip.
 ///
-/// With chitchat, a silent node counts as dead after `silence_min` to about
-/// `interval * (phi_threshold + 2)`; the fewer nodes, the sooner. Every node sends about `6 * nodes
-/// * 53 / interval` bytes per second.
+/// With chitchat, a silent node is declared dead after `silence_min` to about
+/// `interval * (phi_threshold + 2)`, and sooner in a smaller mesh. Every node sends about
+/// `6 * nodes * 53 / interval` bytes per second.
 ///
 /// With [pulses](Protocol::Pulse), a silent node counts as dead after `interval * phi_threshold`,
 /// and at least `silence_min + interval`. Every node sends about `3.6 * (nodes + 7 + 10 * buckets)

@@ -254,6 +254,7 @@ impl GopherMap {
     /// Declares a peer dead on this node immediately. Call it only if the peer's process has certainly
     /// exited, for example because the OS reports that its socket has no listener. The peer becomes alive
     /// again when it is [greeted](Self::greet) or sends a message directly.
+    #[doc(alias = "declare_dead")]
     pub fn bury(&self, peer: NodeId) {
         self.node.membership.bury(peer);
     }

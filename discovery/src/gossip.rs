@@ -391,8 +391,8 @@ impl Shared {
         }
     }
 
-    /// The minimum silence before a node is declared dead. Heartbeats are rarer in a large mesh, so the limit
-    /// grows with `pauses`, a number of its longer delays between exchanges.
+    /// The minimum silence before a node is declared dead. A large mesh adds a delay between exchanges, so
+    /// the limit grows by `pauses` times that delay.
     fn silence_min(&self, pauses: u32) -> Duration {
         self.config.silence_min + self.slowdown() * pauses
     }

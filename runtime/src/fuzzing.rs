@@ -1,8 +1,7 @@
 //! The entry points for fuzzers, one function for each decoder of this crate. They exist only in
 //! tests and with the feature `__fuzzing`, which is for `fuzz/` alone.
 //!
-//! Each function takes any bytes. It panics if the decoder accepts bytes that it would not write
-//! again in the same form.
+//! Each function accepts arbitrary bytes, and panics if a decoded value does not round-trip.
 
 mod served;
 
@@ -52,11 +51,11 @@ use crate::{
     },
 };
 
-/// A peer that sends `bytes` in pieces, and then ends its stream.
+/// A fake peer that sends `bytes` in chunks, and then closes its stream.
 #[derive(Debug)]
 pub(crate) struct Peer {
     bytes: Bytes,
-    /// The sizes of the pieces, used over and over.
+    /// The chunk sizes, used cyclically.
     pieces: Vec<usize>,
     sent: usize,
 }
@@ -72,20 +71,20 @@ struct Sink {
 const LIMIT: usize = 1024;
 
 impl Peer {
-    /// Reads the frames of a peer that sends pieces of this size.
+    /// A frame reader for a peer that sends chunks of this size.
     pub(crate) fn frames(bytes: &[u8], piece: usize) -> Frames {
         Self::frames_in(bytes, &[piece.max(1)], LIMIT)
     }
 
-    /// Reads the frames of a peer that sends pieces of these sizes. A payload may have `limit` bytes.
+    /// A frame reader for a peer that sends chunks of these sizes. Payloads are limited to `limit` bytes.
     pub(crate) fn frames_in(bytes: &[u8], pieces: &[usize], limit: usize) -> Frames {
         let peer = Self { bytes: Bytes::copy_from_slice(bytes), pieces: pieces.to_vec(), sent: 0 };
         Frames::new(ChannelReader::new(peer), limit)
     }
 }
 
-/// Reads the frames of a channel twice, in pieces of the first byte's size and as a whole. Both
-/// must give the same.
+/// Reads a channel's frames twice: in chunks whose size is the first byte, and in one piece. The results must
+/// match.
 pub fn runtime_frames(bytes: &[u8]) {
     let Some((piece, bytes)) = bytes.split_first() else { return };
     let cut = run(all_frames(Peer::frames(bytes, (*piece).into())));
@@ -108,7 +107,7 @@ pub(crate) async fn all_frames(mut frames: Frames) -> (Vec<(u8, Bytes)>, Option<
     }
 }
 
-/// The text of a reference.
+/// The string form of a reference.
 pub fn runtime_remote(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let Ok(remote) = text.parse::<Remote<()>>() else { return };
@@ -131,7 +130,7 @@ pub fn runtime_control(bytes: &[u8]) {
     message::<Relay>(bytes);
 }
 
-/// A claim to a key, or the answer to one.
+/// A key claim, or its response.
 pub fn runtime_claim(bytes: &[u8]) {
     message::<Claim>(bytes);
     message::<Yielded>(bytes);
@@ -179,12 +178,12 @@ pub fn runtime_head(bytes: &[u8]) {
     assert_eq!(same.labels.key().map(CallKey::text), head.labels.key().map(CallKey::text));
 }
 
-/// The answer to it.
+/// The response to the first frame of a call channel.
 pub fn runtime_opened(bytes: &[u8]) {
     message::<Opened>(bytes);
 }
 
-/// The body of a reply that has notes.
+/// The body of a reply with response metadata.
 pub fn runtime_notes(bytes: &[u8]) {
     let mut body = Bytes::copy_from_slice(bytes);
     let Ok(read) = notes::take(&mut body) else { return };
@@ -214,7 +213,7 @@ impl ChannelCaller {
         Arc::new(Self::new(opened, codec, Arc::default(), Arc::default(), Arc::default()))
     }
 
-    /// Starts a call that has ten seconds. Its result wakes no task until one polls the call.
+    /// Starts a call with a ten-second timeout. Its result wakes no task until the call is polled.
     pub(crate) fn start_unwatched(
         self: &Arc<Self>,
         method: usize,
@@ -227,7 +226,7 @@ impl ChannelCaller {
     }
 }
 
-/// What a service sends on a call channel to a caller with two calls and a one-way send under way.
+/// The bytes that a service sends on a call channel, to a caller with two calls and a one-way send in flight.
 pub fn runtime_caller(bytes: &[u8]) {
     let opened = Opened {
         methods: vec![OpenedMethod::default(); 2],
@@ -248,14 +247,14 @@ pub fn runtime_caller(bytes: &[u8]) {
         for call in calls {
             let answer = call.expect("two calls may be under way").await;
             if let Ok(reply) = answer.result {
-                // Whatever it is, it is the typed caller's to read.
+                // Decode the reply as a typed caller would. Errors are acceptable.
                 drop(Codec::MessagePack.decode::<Value>(&reply.body));
             }
         }
     });
 }
 
-/// What a service sends to a call with a stream in each direction.
+/// The bytes that a service sends on a bidirectional streaming call.
 pub fn runtime_stream(bytes: &[u8]) {
     let sink = Sink::default();
     let said = sink.said.clone();
@@ -325,7 +324,7 @@ struct Value {
     fraction: f32,
 }
 
-/// What only some codecs can represent.
+/// Values that only some codecs can represent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Exact {
@@ -365,7 +364,7 @@ pub fn runtime_msgpack(bytes: &[u8]) {
 pub fn runtime_exact(bytes: &[u8]) {
     value::<Value>(Codec::Exact, bytes);
     value::<Exact>(Codec::Exact, bytes);
-    // Any value can be an argument that a service moves.
+    // Any value can be an argument that a service reorders.
     let (sent, moved) = ([&[0x92, 7], bytes].concat(), [&[0x92], bytes, &[7]].concat());
     match Codec::Exact.rearrange(&sent, 2, &[Some(1), Some(0)]) {
         Ok(arranged) => assert_eq!(arranged, moved),
@@ -386,7 +385,7 @@ fn value<T: Serialize + DeserializeOwned + Debug>(codec: Codec, bytes: &[u8]) {
     }
 }
 
-/// A question of a command line, or the answer to one.
+/// A control client's query, or its response.
 pub fn runtime_question(bytes: &[u8]) {
     json::<Query>(bytes);
     json::<Answer>(bytes);
@@ -484,7 +483,7 @@ mod tests {
     #[test]
     fn no_bytes_break_a_decoder() {
         let target = |name, run, held_max| Target { name, run, held_max };
-        // The node that it takes is no input's.
+        // Start the node first, so that its memory is not attributed to any input.
         runtime_served(b"");
         try_all(
             "runtime_",

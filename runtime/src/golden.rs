@@ -228,7 +228,7 @@ fn openings() -> Vec<Vector> {
     ]
 }
 
-/// What a caller writes that has called, cancelled, and sent one way.
+/// The frames that a caller writes for a call, a cancellation and a one-way send.
 async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let opened = Opened { methods: vec![OpenedMethod::default(); 2], ..answer() };
     let caller = ChannelCaller::alone(opened, Codec::MessagePack);
@@ -291,7 +291,7 @@ fn trace() -> Trace {
     Trace::take(&mut said)
 }
 
-/// A position in a trace that nodes keep and that is not sampled.
+/// A position in a trace that is retained by nodes but not sampled.
 fn kept() -> Trace {
     let kept = Some((1..=24).collect());
     Trace::take(&mut CallHead { trace: Some(Vec::new()), kept, ..CallHead::default() })
@@ -368,7 +368,7 @@ where
     frames.into_bytes().into()
 }
 
-/// The reasons by their numbers, from 1 on.
+/// The reasons in the order of their wire numbers, starting at 1.
 const REASONS: [Reason; 21] = [
     Reason::NoEndpoint,
     Reason::DeadlineExceeded,

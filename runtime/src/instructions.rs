@@ -9,7 +9,7 @@ use crate::{
     wire::frame::{self, Chunk, RawFrame, kind},
 };
 
-/// The bytes of a number of frames with the same payload.
+/// Encodes `count` frames with the same payload.
 #[must_use]
 pub fn encode_frames(count: usize, payload: &[u8]) -> Bytes {
     let mut buffer = BytesMut::new();
@@ -35,13 +35,13 @@ pub fn decode_frames(bytes: Bytes) -> usize {
 pub struct Queue<C: Contract>(Inbox<C>);
 
 impl<C: Contract> Queue<C> {
-    /// A queue with a number of places.
+    /// Creates a queue with `capacity` slots.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self(Inbox::new(C::NAME.into(), capacity, std::sync::Arc::default()))
     }
 
-    /// Takes a place and gives it back, repeatedly. Returns how often there was one.
+    /// Repeatedly acquires and releases a slot. Returns the number of successes.
     #[must_use]
     pub fn admit(&self, count: usize) -> usize {
         let admitted = (0..count).filter(|_| {
@@ -55,7 +55,7 @@ impl<C: Contract> Queue<C> {
     }
 }
 
-/// Picks an endpoint repeatedly. Returns how often there was one on another node.
+/// Repeatedly picks an endpoint. Returns how often a remote endpoint was picked.
 #[must_use]
 pub fn pick<T: ServiceClient>(client: &T, count: usize) -> usize {
     let client = client.as_client();

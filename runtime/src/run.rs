@@ -1,14 +1,13 @@
-//! `main` in a few lines: reads settings, starts a node, and ends it in order.
+//! A ready-made `main`, which reads settings, starts a node, and shuts it down gracefully.
 //!
-//! Only this room of the library does what programs do: it reads the environment, the command line
-//! and the settings file, installs a log, and listens for signals. The command line `qmesh` shares
-//! it.
+//! This is the only module that touches process-wide state: it reads the environment, the command line and
+//! the settings file, installs a logger, and handles signals. The `qmesh` CLI also uses it.
 //!
-//! In reading order: `parse` reads single values, `args` has the flags, `settings` puts the
-//! environment and the file beneath them, and `show` prints them, without their `secrets`. `identity`,
-//! `hosting`, `web`, `rules`, `console`, `telemetry` and `logs` do what the settings say. `start` reads the command
-//! line of a program, `program` is what the program holds, and `lifetime` goes from its start to its
-//! end, with `signals`, `reload` and `service_manager`.
+//! In reading order: `parse` parses single values, `args` defines the flags, `settings` merges them with the
+//! environment and the file, and `show` prints the result with `secrets` redacted. `identity`, `hosting`,
+//! `web`, `rules`, `console`, `telemetry` and `logs` apply the settings. `start` parses the command line,
+//! `program` is the application's handle, and `lifetime` runs the program from startup to exit, using
+//! `signals`, `reload` and `service_manager`.
 
 pub mod args;
 pub mod console;
@@ -54,10 +53,10 @@ pub use self::{
     program::Program,
 };
 
-/// How the work of a program ends. `?` takes every error, and the work ends with `Ok(())`.
+/// The result of a program's work. `?` converts any error into it.
 pub type ProgramResult = Result<(), Box<dyn Error + Send + Sync>>;
 
-/// Runs a node with the services that `serve` adds, until a signal comes:
+/// Runs a node with the services that `serve` adds, until the process receives a signal:
 ///
 /// ```no_run
 /// # #[qmesh::service(name = "guests.Book")] pub trait Book { async fn sign(&mut self, line: String) -> usize; }
@@ -68,16 +67,16 @@ pub type ProgramResult = Result<(), Box<dyn Error + Send + Sync>>;
 /// }
 /// ```
 ///
-/// The program then has the settings of `qmesh serve`: as flags, as variables of the environment and
-/// in the file `qmesh.toml`. `PROGRAM --help` lists them, and `PROGRAM config show` says which apply,
-/// and why. The program writes its log to standard error, exports telemetry as the variables
-/// `OTEL_*` say (with the feature `telemetry`), and tells systemd that it is ready.
+/// The program accepts the same settings as `qmesh serve`: as flags, as environment variables, and in the
+/// file `qmesh.toml`. `PROGRAM --help` lists them, and `PROGRAM config show` prints their effective values
+/// and sources. The program logs to standard error, exports telemetry according to the `OTEL_*` variables
+/// (with the `telemetry` feature), and notifies systemd when it is ready.
 ///
-/// SIGINT (Ctrl-C) and SIGTERM drain the node: running calls may finish. A second signal ends the
-/// program at once. On SIGHUP the program reads its settings again.
+/// SIGINT (Ctrl-C) and SIGTERM drain the node, so that calls in flight can finish. A second signal exits
+/// immediately. SIGHUP reloads the settings.
 ///
 /// # Panics
-/// If tokio's runtime already runs in this thread: `main` has no `#[tokio::main]` then.
+/// Panics if called from within a tokio runtime. Do not put `#[tokio::main]` on `main`.
 pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
     run_with(async move |program| {
         program.start(serve).await?;
@@ -85,7 +84,7 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
     })
 }
 
-/// As [`run`], for a program that does work of its own beside its node, such as serving HTTP:
+/// Like [`run`], for a program that does its own work alongside the node, such as serving HTTP:
 ///
 /// ```no_run
 /// # #[derive(serde::Deserialize)] struct Shop { port: u16 }
@@ -100,17 +99,17 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
 /// }
 /// ```
 ///
-/// When the work ends, the node is drained, and the program ends. After a signal, the work has until
-/// the drain timeout to end, if it has asked for [`Program::draining`]; other work is dropped when the
-/// calls of the node have ended.
+/// When the work finishes, the node drains and the program exits. After a signal, work that has called
+/// [`Program::draining`] has until the drain timeout to finish. Other work is dropped once the node's calls
+/// have finished.
 ///
 /// # Panics
-/// As [`run`].
+/// See [`run`].
 pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
     launch(|command| command, work)
 }
 
-/// As [`run_with`], for a program that has the flags `F` beside those of its node.
+/// Like [`run_with`], for a program that adds its own flags `F` to the node's.
 pub fn run_with_flags<F: clap::Args>(work: impl AsyncFnOnce(Program, F) -> ProgramResult) -> ExitCode {
     launch(F::augment_args, async move |program| {
         let flags = F::from_arg_matches(program.matches())?;

@@ -1,11 +1,10 @@
-//! The telemetry of a node. It goes to a tracer and a meter that the program provides, and nowhere
-//! without them.
+//! A node's traces and metrics. They are exported only through a tracer and a meter that the program
+//! provides.
 //!
-//! A node installs nothing process-wide and reads nothing process-wide. It passes on the trace
-//! context of incoming calls, with or without a tracer.
+//! A node neither installs nor reads process-wide state. It propagates the trace context of incoming calls,
+//! with or without a tracer.
 //!
-//! Without the feature `opentelemetry`, the program has no tracer and no meter to provide, and `stand_in`
-//! has the types of traces.
+//! Without the `opentelemetry` feature, there is no tracer or meter, and `stand_in` provides the trace types.
 
 mod client;
 pub(crate) mod counters;
@@ -66,31 +65,31 @@ pub(crate) use watch::{Called, CalledMethod, Watch, shown};
 
 use crate::call::{Method, inherited};
 
-/// The telemetry of a node, for [`NodeBuilder::telemetry`](crate::NodeBuilder::telemetry).
+/// A node's telemetry configuration, for [`NodeBuilder::telemetry`](crate::NodeBuilder::telemetry).
 #[derive(Clone, Debug, Default)]
 #[must_use = "telemetry does nothing until a node has it"]
 pub struct Telemetry {
     tracer: Option<Arc<Tracer>>,
-    /// What the program provided, before it belongs to a node.
+    /// The program's meter, before it is bound to a node.
     instruments: Option<Instruments>,
     meter: Option<Arc<Meter>>,
     /// The metrics of calls whose methods are known only by name.
     others: Option<Arc<CallMetrics>>,
-    /// Measures the calls of a node while somebody watches.
+    /// Measures the node's calls while a client is watching them.
     watch: Option<Arc<Watch>>,
 }
 
 impl Telemetry {
-    /// No telemetry.
+    /// Creates a configuration that exports nothing.
     pub const fn none() -> Self {
         Self { tracer: None, instruments: None, meter: None, others: None, watch: None }
     }
 
-    /// Records spans with a tracer of `provider`: for calls that the node makes, with a span per
-    /// attempt, and for calls that its services serve.
+    /// Records spans with a tracer from `provider`, for outgoing calls (with a span per attempt) and incoming
+    /// calls.
     ///
-    /// `sampling` decides which traces that begin at this node are recorded. The node asks
-    /// `provider` for spans of these only, so the sampler of `provider` should accept all of them.
+    /// `sampling` selects which of the traces that start at this node are recorded. The node requests spans
+    /// only for those, so the provider's own sampler should accept all of them.
     ///
     /// Needs the feature `opentelemetry`.
     #[cfg(feature = "opentelemetry")]
@@ -104,8 +103,8 @@ impl Telemetry {
         self
     }
 
-    /// Measures calls, and exports the counts and the state of the node, with instruments of
-    /// `provider`. Nodes of one process may share it.
+    /// Exports call metrics and the node's counters and state through `provider`. Nodes in one process may
+    /// share a provider.
     ///
     /// Needs the feature `opentelemetry`.
     #[cfg(feature = "opentelemetry")]
@@ -114,7 +113,7 @@ impl Telemetry {
         self
     }
 
-    /// The same telemetry for a named node, with the node's own recorder if it has one.
+    /// Binds the telemetry to a named node, and to its recorder if it has one.
     pub(crate) fn of_node(self, name: &str, recorder: Option<Recorder>) -> Self {
         let node = StringValue::from(Arc::<str>::from(name));
         let recorder = recorder.map(Arc::new);
@@ -125,7 +124,7 @@ impl Telemetry {
         Self { tracer, instruments: None, meter, others, watch }
     }
 
-    /// The same telemetry without traces.
+    /// A copy with tracing disabled.
     pub(crate) fn untraced(&self) -> Self {
         Self { tracer: None, ..self.clone() }
     }
@@ -146,7 +145,7 @@ impl Telemetry {
         self.meter.as_ref()
     }
 
-    /// Whether telemetry leaves the process. Then every call is looked at.
+    /// Whether telemetry is exported. If so, every call is inspected.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.meter.is_some() || self.tracer.as_ref().is_some_and(|tracer| tracer.exports())
@@ -164,33 +163,33 @@ impl Telemetry {
         self.tracer.as_ref().and_then(|tracer| tracer.recorder()).map(|recorder| &**recorder)
     }
 
-    /// Whether a call that begins now is kept.
+    /// Decides whether to retain the trace of a call that starts now.
     #[inline]
     pub(crate) fn keeping(&self) -> KeepDecision {
         self.recorder().map_or(KeepDecision::No, Recorder::keeping)
     }
 
-    /// Reports the failure of a call that was not kept.
+    /// Reports the failure of a call whose trace was not retained.
     pub(crate) fn failed(&self, call: UnkeptFailure<'_>) {
         if let Some(recorder) = self.recorder() {
             recorder.failed(call);
         }
     }
 
-    /// The watch over the node's calls, if somebody watches now.
+    /// The node's live call monitor, if a client is watching.
     #[inline]
     pub(crate) fn watched(&self) -> Option<&Arc<Watch>> {
         self.watch.as_ref().filter(|watch| watch.is_open())
     }
 
-    /// The service whose handler makes a call now.
+    /// The service whose handler is making the current call.
     pub(crate) fn calling_service(&self) -> Option<String> {
         let handler = inherited::handler()?;
         let watch = self.watch.as_ref();
         Some(watch.map_or_else(|| (handler.contract)().to_owned(), |watch| watch.service_of(handler)))
     }
 
-    /// The same with its method.
+    /// Like `calling_service`, but includes the method.
     pub(crate) fn calling_method(&self) -> Option<String> {
         Some(format!("{}/{}", self.calling_service()?, inherited::handler()?.method.name))
     }

@@ -1,5 +1,5 @@
-//! Tests a whole mesh within `cargo test`: nodes in one process, virtual time, faults by hand or
-//! from a seed, and checks of what must always hold.
+//! Runs a whole mesh inside `cargo test`: nodes in one process, virtual time, manual or seeded fault
+//! injection, and invariant checks.
 //!
 //! ```sh
 //! cargo add --dev qmesh --features testing
@@ -51,39 +51,40 @@
 //! });
 //! ```
 //!
-//! Nobody waits for the ten seconds. [`simulate`], on which [`each_seed`] is built, runs
-//! everything on one thread. Its clock stands still while any task can run. A [`Mesh`] also works
-//! in `#[tokio::test(start_paused = true)]`.
+//! The ten seconds take no real time. [`each_seed`] is built on [`simulate`], which runs everything on one
+//! thread and advances the clock only when all tasks are idle. A [`Mesh`] also works in
+//! `#[tokio::test(start_paused = true)]`.
 //!
 //! # A seed replays exactly
 //!
-//! Keys, links, choices between endpoints and pauses all derive from the seed, and the gossip
-//! protocol is [pulses](crate::GossipProtocol::Pulse), which use no random numbers. So a seed that
-//! fails will fail again, at the same moment. [`each_seed`] prints it with the last events and the
-//! command that runs only this seed. [`Log`] has all events with their virtual times, and a
-//! fingerprint to compare. Your own code must not use other random numbers either: see
-//! [`simulate`]. [`MeshBuilder::chitchat`] runs the same test with the default gossip protocol,
-//! which cannot be replayed.
+//! Keys, links, endpoint selection and backoff delays all derive from the seed, and the gossip protocol is
+//! [pulses](crate::GossipProtocol::Pulse), which use no random numbers. A failing seed therefore fails again
+//! at the same moment. [`each_seed`] prints the seed with the last events and the command that runs only this
+//! seed. [`Log`] has all events with their virtual times, and a fingerprint to compare. Your own code must
+//! not use other random numbers either: see [`simulate`]. [`MeshBuilder::chitchat`] runs the same test with
+//! the default gossip protocol, which cannot be replayed.
 //!
 //! # What goes wrong
 //!
-//! By hand: [`Mesh::crash`], [`Mesh::restart`], [`Mesh::stop`], [`Mesh::pause`], [`Mesh::resume`], [`Mesh::cut`],
-//! [`Mesh::cut_one_way`], [`Mesh::heal`], or any [`Fault`] with [`Mesh::inject`]: slow links, slow
-//! handlers that call [`Site::be_slow`], a clock that jumps, a link with little bandwidth, a [`Sickness`] of a
-//! program, the loss of all seeds. From a seed: [`FaultPlan::draw`],
-//! [`Mesh::play`], and [`Mesh::mend`] at the end.
+//! Inject faults manually with [`Mesh::crash`], [`Mesh::restart`], [`Mesh::stop`], [`Mesh::pause`],
+//! [`Mesh::resume`], [`Mesh::cut`], [`Mesh::cut_one_way`] and [`Mesh::heal`], or pass any [`Fault`] to
+//! [`Mesh::inject`]. These include slow links, slow
+//! handlers that call [`Site::be_slow`], clock jumps, limited bandwidth, gray failures ([`Sickness`]), and the
+//! loss of all seed nodes. To inject faults from a seed, use [`FaultPlan::draw`] and [`Mesh::play`], then repair
+//! them with [`Mesh::mend`].
 //!
 //! # What is checked
 //!
-//! all the time: no service holds more calls than its queue allows;
-//! - by [`Mesh::agree`]: every node that runs sees exactly those that run;
-//! - by [`Mesh::shutdown`]: no place is taken, no send unacknowledged and no task left when nobody wants anything any more;
-//! - by the [`Ledger`], for callers and handlers that write into it: every call has exactly one end, in its time; what
-//!   was answered was handled; what was *not sent* or *not executed* was not; what may not be repeated was handled once at
-//!   most; what was sent in order was handled in order.
+//! - continuously: no service holds more calls than its queue allows;
+//! - by [`Mesh::agree`]: every running node sees exactly the running nodes;
+//! - by [`Mesh::shutdown`]: once the mesh is idle, no queue slot is held, no send is unacknowledged and no
+//!   task is left;
+//! - by the [`Ledger`], for callers and handlers that record into it: every call finishes exactly once and on
+//!   time; a call with a reply was handled; a call that was *not sent* or *not executed* was not handled; a
+//!   non-idempotent call was handled at most once; ordered items were handled in order.
 //!
-//! Real sockets are not part of it. One-way cuts, delays and losses happen to sessions in memory.
-//! The layers below a session (packets, TLS) are not simulated.
+//! The simulation uses no real sockets. One-way partitions, delays and losses are applied to in-memory
+//! sessions. The layers below a session (packets, TLS) are not simulated.
 
 mod builder;
 mod checks;

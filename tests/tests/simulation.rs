@@ -118,7 +118,7 @@ async fn what_is_left_in_the_end_is_told() {
     let ticket = mesh.ledger().start(CallKind::Once, secs(1));
     let report = mesh.finish().await;
     let told = report.violations.join("; ");
-    assert!(told.contains("1 tasks run on, and 0 ran before"), "{told}");
+    assert!(told.contains("1 tasks are still running, and 0 ran before"), "{told}");
     assert!(told.contains("it has no end"), "{told}");
     assert_eq!(report.lives_held, 1, "by the client");
     forgotten.abort();

@@ -1,5 +1,5 @@
-//! A whole channel from the service's side: a caller's bytes go to a real service on a real node, and what it says to them
-//! is checked against what was asked.
+//! Fuzzes a whole channel from the service's side. A caller's bytes go to a real service on a real node, and
+//! the responses are checked against the requests.
 
 use std::{cell::OnceCell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -90,23 +90,23 @@ impl Shapes for Shaped {
     }
 }
 
-/// A node, and a session by which its caller came.
+/// A node, and the session through which its caller is connected.
 struct Scene {
     runtime: Runtime,
     endpoint: Arc<dyn Endpoint>,
     link: Arc<Link>,
     limits: Limits,
     _node: Node,
-    /// Both ends of the session live as long as this.
+    /// Keeps both ends of the session alive.
     _network: ([MemoryEndpoint; 2], Arc<dyn Session>),
 }
 
 thread_local! {
-    /// Made once: a node costs more than an input.
+    /// Created once, because starting a node is slower than running an input.
     static SCENE: OnceCell<&'static Scene> = const { OnceCell::new() };
 }
 
-/// A caller's bytes on a channel that is agreed on.
+/// A caller's bytes on an established channel.
 pub fn runtime_served(bytes: &[u8]) {
     let scene = SCENE.with(|scene| *scene.get_or_init(|| Box::leak(Box::new(Scene::new()))));
     let (ended, said) = scene.serve(bytes);
@@ -114,7 +114,7 @@ pub fn runtime_served(bytes: &[u8]) {
     let (said, cut) = run(all_frames(Peer::frames(&said, said.len())));
     assert_eq!(cut, None, "what it says are frames");
     match asked.first() {
-        // What comes for a stream that nobody receives any more is not looked at.
+        // Frames for a stream whose receiver is gone are not validated.
         Some((kind::STREAM, _)) => check_stream(&said),
         _ => {
             assert!(broken.is_none() || ended.is_err(), "{broken:?} was not noticed");
@@ -123,13 +123,14 @@ pub fn runtime_served(bytes: &[u8]) {
     }
 }
 
-/// Every call has one answer, unless the caller broke the protocol, and every send is acknowledged once at most.
+/// Checks that every call gets one reply, unless the caller violated the protocol, and that every send is
+/// acknowledged at most once.
 fn check_calls(asked: &[(u8, Bytes)], said: &[(u8, Bytes)], whole: bool) {
     let mut calls = BTreeMap::<u64, u64>::new();
     let mut sends = 0;
     for (kind, payload) in asked {
         match *kind {
-            // Without a number it ends the channel.
+            // A call without an id closes the channel.
             kind::CALL => drop(number(payload).map(|call| *calls.entry(call).or_default() += 1)),
             kind::ONE_WAY => sends += 1,
             _ => {}
@@ -157,7 +158,7 @@ fn check_calls(asked: &[(u8, Bytes)], said: &[(u8, Bytes)], whole: bool) {
     assert!(!whole || open == 0, "{open} calls have no answer");
 }
 
-/// One answer, then items, then the end of them, and nothing behind it.
+/// Checks for one reply, then the items, then the end of the stream, and nothing after it.
 fn check_stream(said: &[(u8, Bytes)]) {
     let mut kinds = said.iter().map(|(kind, _)| *kind);
     assert!(matches!(kinds.next(), Some(kind::REPLY) | None), "{said:?}");
@@ -205,7 +206,7 @@ impl Scene {
         Self { runtime, endpoint, link, limits, _node: node, _network: network }
     }
 
-    /// How the channel ended, and what was said on it.
+    /// Returns the channel's result, and the bytes that the service sent.
     fn serve(&self, bytes: &[u8]) -> (Result<(), FrameError>, Bytes) {
         let caller = Caller::proven(self.link.session().peer().clone());
         let callers = ChannelCallers { caller: caller.clone(), guest: None };

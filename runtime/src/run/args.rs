@@ -1,5 +1,5 @@
-//! The flags of a program that runs a node. Each flag is also a setting of the environment and of
-//! the settings file (`settings`).
+//! The flags of a program that runs a node. Each can also be set in the environment or the settings file (see
+//! `settings`).
 
 use std::{env, path::PathBuf};
 
@@ -18,31 +18,28 @@ use crate::run::{
 /// The settings of a node.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
-    /// The node's name, for example `$(hostname)` (default: the name in its certificate, or else
-    /// that of the program or of the first service, with a number if it is taken). Characters that
-    /// a name cannot have are replaced.
+    /// The node's name, for example `$(hostname)` (default: the name in its certificate, or else the name of
+    /// the program or its first service, numbered if it is taken). Invalid characters are replaced.
     #[arg(long, value_parser = Name::parse)]
     pub name: Option<Name>,
-    /// Find other nodes in the local network, and be found by them. Without --listen, the node
-    /// listens on this host's private address.
+    /// Discover nodes in the local network, and advertise this node there. Without --listen, the node listens
+    /// on this host's private address.
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, value_name = "BOOL")]
     pub mdns: bool,
-    /// A file with rules that say who may call what (default: every member and client of the mesh
-    /// may call everything).
+    /// A file with authorization rules (default: every member and client of the mesh may call everything).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     pub authorize: Option<PathBuf>,
-    /// What to log, for example `info` or `warn,qmesh=debug` (default: RUST_LOG, or else warnings
-    /// and the events of the mesh).
+    /// What to log, for example `info` or `warn,qmesh=debug` (default: RUST_LOG, or else warnings and mesh
+    /// events).
     #[arg(long, value_name = "FILTER", value_parser = logs::parse_filter)]
     pub log: Option<String>,
-    /// The form of each line of the log.
+    /// The log format.
     #[arg(long, value_enum, default_value = "text", value_name = "FORMAT", ignore_case = true)]
     pub log_format: LogFormat,
-    /// The settings file (default: qmesh.toml in this directory, if it is there). It has a key for
-    /// each flag, with `_` for `-`. A variable such as QMESH_LISTEN overrides the file, and a flag
-    /// overrides both.
+    /// The settings file (default: qmesh.toml in this directory, if it exists). It has a key for each flag,
+    /// with `_` for `-`. A variable such as QMESH_LISTEN overrides the file, and a flag overrides both.
     #[arg(long, env = "QMESH_CONFIG", hide_env_values = true, value_name = "FILE")]
     #[arg(value_parser = paths::parser())]
     pub config: Option<PathBuf>,
@@ -89,26 +86,26 @@ pub(super) enum ConfigAction {
 /// How to print the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// For people.
+    /// Human-readable.
     Table,
-    /// For programs.
+    /// Machine-readable.
     Json,
 }
 
 // === impl ProgramArgs ===
 
 impl ProgramArgs {
-    /// The command line. Its settings may also stand after `config show`.
+    /// Builds the command definition. Settings may also follow `config show`.
     pub(super) fn definition(add_flags: fn(Command) -> Command) -> Command {
         let command = Self::command();
-        // Added flags bring the comment of their type along.
+        // Adding flags overwrites the description with their type's doc comment, so save it first.
         let about = command.get_about().cloned().unwrap_or_default();
         lenient(add_flags(command).about(about).long_about(None).mut_args(|arg| arg.global(true)))
     }
 }
 
-/// Ignores empty environment variables, and takes negative numbers for values, so that the error
-/// names the number rather than an unknown flag.
+/// Ignores empty environment variables, and treats negative numbers as values, so that the error names the
+/// number rather than an unknown flag.
 #[must_use]
 pub fn lenient(command: Command) -> Command {
     let command = command.mut_args(|arg| {

@@ -1,4 +1,4 @@
-//! Serves the console, which shows the mesh in a browser, as `--console` says.
+//! Serves the web console, as configured by `--console`.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -25,14 +25,14 @@ pub struct ConsoleArgs {
     #[arg(long, value_name = "ADDRESS", num_args = 0..=1, default_missing_value = "0")]
     #[arg(value_parser = parse_place)]
     console: Option<Place>,
-    /// A file with a token of at least 16 characters that browsers have to give. Needed if other
-    /// hosts can reach the console, where the token travels in plain text, and behind a proxy. A
-    /// proxy has to pass on the browser's Host header (nginx: proxy_set_header Host $http_host;).
+    /// A file with a token of at least 16 characters that browsers must present. Required behind a proxy, or
+    /// if other hosts can reach the console (the token is then sent in plain text). A proxy must forward the
+    /// browser's Host header (nginx: proxy_set_header Host $http_host;).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     console_token_file: Option<PathBuf>,
 }
 
-/// Where the console is served. `console = false` overrides what stands beneath it.
+/// Where the console is served. `console = false` overrides lower-priority sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Nowhere,
@@ -42,7 +42,7 @@ enum Place {
 /// A free port of this host.
 const ANY_PORT: HttpAddress = HttpAddress(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
-/// Parses an address, or whether there is a console at all. A number is a port.
+/// Parses an address or a boolean. A number is a port.
 fn parse_place(text: &str) -> Result<Place, String> {
     let is_number = text.trim().chars().all(|c| c.is_ascii_digit());
     match switches::parse(text) {
@@ -53,10 +53,10 @@ fn parse_place(text: &str) -> Result<Place, String> {
 }
 
 impl ConsoleArgs {
-    /// Serves the console, if `--console` asks for it.
+    /// Serves the console, if `--console` is set.
     ///
     /// # Errors
-    /// The address is taken, or needs a token.
+    /// Fails if the address is in use, or requires a token.
     pub fn open(&self, node: &Node) -> Result<Option<OpenConsole>, ProgramError> {
         let address = match self.console {
             Some(Place::At(HttpAddress(address))) => address,
@@ -75,7 +75,7 @@ impl ConsoleArgs {
         console.serve(node).map(Some).map_err(problem)
     }
 
-    /// The same arguments, with a console on a free port of this host if they name no address.
+    /// Enables the console on a free local port, unless the arguments already configure it.
     #[must_use]
     pub fn by_default(mut self) -> Self {
         self.console.get_or_insert(Place::At(ANY_PORT));

@@ -1,20 +1,19 @@
-//! Decides whether a node is healthy from what it reports about itself.
+//! Liveness and readiness checks, based on a node's own status report.
 
 use crate::supervisor::{ActorInfo, ActorState};
 
-/// The kinds of actors that every node needs. The node restarts them for ever, while a service may
-/// be given up.
+/// The kinds of actors that every node needs. They are restarted indefinitely, unlike services, which can
+/// fail permanently.
 const NODE_PARTS: [&str; 6] = ["node", "gossip", "seeds", "peers", "renewal", "listener"];
 
-/// Whether the node itself works. Its services and peers do not count.
+/// Whether the node itself is healthy, ignoring its services and peers.
 #[must_use]
 pub fn is_alive(tree: &[ActorInfo]) -> bool {
     tree.iter().any(|actor| actor.kind == "node")
         && tree.iter().filter(|actor| is_node_part(actor)).all(is_running)
 }
 
-/// Why the node or one of its services takes no calls, with an entry for each reason. Empty if all
-/// are ready.
+/// The reasons why the node or any of its services does not accept calls. Empty if all are ready.
 #[must_use]
 pub fn reasons_not_ready(state: &str, tree: &[ActorInfo]) -> Vec<String> {
     let of_node = (state != "ready").then(|| format!("the node is {state}"));

@@ -1,4 +1,4 @@
-//! How a node finds others and is reached by them, as its settings say, and its start.
+//! A node's network settings, and starting a node with them.
 
 use std::{net::IpAddr, path::Path};
 
@@ -24,13 +24,13 @@ use crate::{
     telemetry::Telemetry,
 };
 
-/// How a node finds others, and is reached by them.
+/// A node's network settings: addresses, seeds and transport options.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Network")]
 pub struct Hosting {
-    /// The address to listen on, as HOST:PORT (default: only reachable from this host, on a free
-    /// port). The node listens there by UDP, and by TCP where UDP is blocked. This flag and the next
-    /// three may be repeated, or take several values, separated by commas.
+    /// The address to listen on, as HOST:PORT (default: only reachable from this host, on a free port). The
+    /// node listens there on UDP, and on TCP in case UDP is blocked. This flag and the next three may be
+    /// repeated, or take several values, separated by commas.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
     listen: Vec<List<Address>>,
     /// The address at which other nodes reach this node (default: where it listens). Needed if it
@@ -41,7 +41,7 @@ pub struct Hosting {
     /// other without a seed.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
     seed: Vec<List<Address>>,
-    /// Join the mesh through the nodes whose addresses this DNS name has.
+    /// Join the mesh through the nodes that this DNS name resolves to.
     #[arg(long, value_name = "HOST:PORT", value_parser = addresses::parse_dns_names)]
     dns: Vec<List<SeedSource>>,
     /// A label for the location of the node, such as a rack or a region.
@@ -51,7 +51,7 @@ pub struct Hosting {
     /// else `lan`).
     #[arg(long, value_enum, ignore_case = true)]
     preset: Option<Preset>,
-    /// The congestion controller for what this node sends by QUIC (default: `bbr` with the preset `wan`,
+    /// The congestion controller for this node's outgoing QUIC traffic (default: `bbr` with the preset `wan`,
     /// else `cubic`).
     #[arg(long, value_enum, ignore_case = true, value_name = "NAME")]
     congestion_control: Option<Controller>,
@@ -60,14 +60,14 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     show_payloads: bool,
-    /// Whether hosts may join the mesh through this node, with a token of `qmesh ca invite` (default:
-    /// true). Without it, the node's port admits certificates alone.
+    /// Whether hosts may join the mesh through this node with a token from `qmesh ca invite` (default: true).
+    /// If false, the node only accepts peers that have a certificate.
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     invitations: bool,
-    /// Carry the sessions of nodes that cannot reach each other, such as behind NATs with random ports. Both
-    /// have to reach this node, which cannot read what it carries.
+    /// Relay sessions between nodes that cannot reach each other, such as behind NATs with random ports. Both
+    /// must be able to reach this node, which cannot read the relayed traffic.
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
@@ -76,7 +76,7 @@ pub struct Hosting {
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
     pub metrics: Option<HttpAddress>,
-    /// Proxies, and certificates of the web.
+    /// HTTP proxy and web certificates.
     #[cfg(feature = "websocket")]
     #[command(flatten)]
     web: WebArgs,
@@ -85,11 +85,11 @@ pub struct Hosting {
 /// The values of [`CongestionControl`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Controller {
-    /// Takes every loss for congestion.
+    /// Treats every loss as congestion.
     Cubic,
-    /// Withstands random loss.
+    /// Tolerates random loss.
     Bbr,
-    /// Halves its window at a loss.
+    /// Halves its window on loss.
     NewReno,
 }
 
@@ -104,22 +104,22 @@ enum Preset {
     Wan,
 }
 
-/// What a node is started with, apart from its services.
+/// The parameters for starting a node, except its services.
 #[derive(Debug)]
 pub struct Plan<'a> {
     /// The name of the node.
     pub name: &'a str,
-    /// Whether the name gets a number if another process of this host uses it.
+    /// Whether to append a number to the name if another process on this host uses it.
     pub is_numbered: bool,
-    /// Who the node is.
+    /// The node's identity.
     pub identity: &'a Identity,
-    /// What the node keeps.
+    /// The data directory.
     pub data_dir: &'a Path,
     /// Addresses and seeds.
     pub hosting: &'a Hosting,
-    /// Whether to find others by multicast DNS.
+    /// Whether to discover nodes by multicast DNS.
     pub mdns: bool,
-    /// Who may call what. Without rules, everybody may call everything.
+    /// The authorization rules. Without rules, all calls are allowed.
     pub rules: Option<&'a Rules>,
     /// The telemetry of the node.
     pub telemetry: &'a Telemetry,
@@ -131,7 +131,7 @@ impl Plan<'_> {
     /// Starts the node with the services that `serve` adds.
     ///
     /// # Errors
-    /// [`StartError`]; nothing of the node is left.
+    /// Returns [`StartError`] if the node fails to start. Nothing is left running.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, StartError> {
         let node = serve(self.builder()).start().await.map_err(|error| match error {
             // A node without a certificate of its own has its key in the data directory.
@@ -188,7 +188,7 @@ impl Plan<'_> {
 // === impl Hosting ===
 
 impl Hosting {
-    /// The configuration. If all nodes are on this host, a killed peer is noticed sooner.
+    /// Builds the configuration. If all nodes are on this host, it detects failures faster.
     fn config(&self) -> Config {
         let mut addresses = self.listen.iter().chain(&self.advertise).chain(&self.seed).flatten();
         let mut config = match self.preset {
@@ -213,7 +213,7 @@ impl Hosting {
         config
     }
 
-    /// Lets the local network reach the node, unless `--listen` says where to listen.
+    /// Listens on this host's private address, unless `--listen` is set.
     pub fn listen_in_the_network(&mut self) {
         if !self.listen.iter().flatten().all(Address::is_loopback) {
             return;
@@ -246,8 +246,8 @@ impl Hosting {
     }
 }
 
-/// The address of this host in its local network: the first private address, IPv4 before IPv6. A
-/// public address is never chosen without being asked for.
+/// The address of this host in its local network: the first private address, IPv4 before IPv6. A public
+/// address is never chosen automatically.
 fn network_address(interfaces: &[Interface]) -> Option<IpAddr> {
     let is_shared = |interface: &&Interface| {
         interface.is_oper_up()

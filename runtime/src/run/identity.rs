@@ -1,4 +1,4 @@
-//! The identity that this process shows to the mesh, as its settings say.
+//! Loads the identity of this process from its settings.
 
 use std::{
     env,
@@ -11,7 +11,7 @@ use qmesh_transport::{CertificateRefused, Identity, IdentityError, Role};
 
 use crate::run::{parse::paths, problem::ProgramError};
 
-/// The data directory if no setting names another one.
+/// The default data directory.
 pub const DATA_DIR: &str = "./.qmesh";
 
 /// The environment variable that names the certificate.
@@ -20,17 +20,17 @@ const CERT: &str = "QMESH_CERT";
 /// The data directory of this host.
 #[derive(Clone, Debug, Args)]
 pub struct DataDir {
-    /// The data directory: this host's certificate authority, and what its nodes keep.
+    /// The data directory, which holds this host's certificate authority and its nodes' state.
     #[arg(long = "data-dir", env = "QMESH_DATA_DIR", default_value = DATA_DIR, value_name = "DIR")]
     #[arg(hide_env_values = true, value_parser = paths::parser())]
     pub path: PathBuf,
 }
 
-/// Who this process is.
+/// The settings that select the identity of this process.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Identity")]
 pub struct IdentityArgs {
-    /// The directory of the authority.
+    /// The data directory, which contains the CA.
     #[command(flatten)]
     pub data_dir: DataDir,
     /// A certificate from `qmesh ca issue` (default: a new one from the authority in the data
@@ -45,7 +45,7 @@ pub struct IdentityArgs {
     authority: Option<PathBuf>,
 }
 
-/// An identity, and the name and role that its certificate says.
+/// An identity, with the name and role from its certificate.
 #[derive(Clone, Debug)]
 pub struct Certified {
     /// The identity.
@@ -61,26 +61,26 @@ pub struct Certified {
 pub struct NodeIdentity {
     /// The source of the node's credentials.
     pub identity: Identity,
-    /// The node's name, if a certificate says it.
+    /// The node's name, if a certificate determines it.
     pub name: Option<String>,
 }
 
 // === impl IdentityArgs ===
 
 impl IdentityArgs {
-    /// The identity of the data directory.
+    /// Uses the identity from the data directory.
     #[must_use]
     pub const fn of_data_dir(data_dir: DataDir) -> Self {
         Self { data_dir, cert: None, key: None, authority: None }
     }
 
-    /// The identity of a node, and the node's name if a certificate says it.
+    /// Loads a node's identity, and its name if a certificate determines it.
     ///
     /// # Errors
-    /// A file cannot be read or is wrong, or the certificate is for a client.
+    /// Fails if a file is unreadable or invalid, or if the certificate is for a client.
     pub fn of_node(&self) -> Result<NodeIdentity, ProgramError> {
         let Some(certified) = self.certificate()? else {
-            // An empty variable counts as none. The script that failed to fill it probably meant
+            // An empty variable counts as unset. Warn, because the script that left it empty probably meant
             // another mesh.
             if env::var_os(CERT).is_some() {
                 let authority = self.data_dir.authority();
@@ -90,7 +90,7 @@ impl IdentityArgs {
                 );
             }
             let identity = self.data_dir.identity()?;
-            // A host that has joined its mesh is one node, unless it was invited more than once.
+            // A host that joined by invitation has one node identity, unless it was invited more than once.
             let name = identity.owner().map(|(name, _role)| name.to_owned());
             return Ok(NodeIdentity { identity, name });
         };
@@ -102,10 +102,10 @@ impl IdentityArgs {
         Ok(NodeIdentity { identity: certified.identity, name: Some(certified.name) })
     }
 
-    /// The certificate that the settings name, if they name one.
+    /// Loads the configured certificate, if any.
     ///
     /// # Errors
-    /// A file cannot be read or is wrong, or there is a key without its certificate.
+    /// Fails if a file is unreadable or invalid, or if a key is given without its certificate.
     pub fn certificate(&self) -> Result<Option<Certified>, ProgramError> {
         let Some(certificate) = &self.cert else {
             let alone =
@@ -130,16 +130,16 @@ impl IdentityArgs {
 // === impl DataDir ===
 
 impl DataDir {
-    /// The directory of this host's authority.
+    /// The directory of this host's CA.
     #[must_use]
     pub fn authority(&self) -> PathBuf {
         self.path.join("authority")
     }
 
-    /// The identity of the nodes and clients of this host. Makes the authority if there is none.
+    /// Loads the identity for this host's nodes and clients. Creates the CA if there is none.
     ///
     /// # Errors
-    /// The directory cannot be used, or a file in it is wrong.
+    /// Fails if the directory is unusable or contains an invalid file.
     pub fn identity(&self) -> Result<Identity, ProgramError> {
         Identity::dev(&self.path).map_err(|error| match name_authority_file(error, &self.authority()) {
             IdentityError::File { path, source } if source.kind() == ErrorKind::PermissionDenied => {
@@ -155,14 +155,14 @@ impl DataDir {
     }
 }
 
-/// Adds the name of the file that is wrong. The library's errors do not name it, since its texts
-/// may come from anywhere.
+/// Adds the invalid file's path to an error. The library's errors have no path, since its input need not come
+/// from a file.
 #[must_use]
 pub fn name_file(error: IdentityError, path: &Path) -> IdentityError {
     IdentityError::File { path: path.to_owned(), source: io::Error::new(ErrorKind::InvalidData, error) }
 }
 
-/// Adds the name of the file that is wrong to an error of the authority in `dir`.
+/// Adds the invalid file's path to an error from the CA in `dir`.
 #[must_use]
 pub fn name_authority_file(error: IdentityError, dir: &Path) -> IdentityError {
     match error {
@@ -172,7 +172,7 @@ pub fn name_authority_file(error: IdentityError, dir: &Path) -> IdentityError {
     }
 }
 
-/// Adds the name of the file that is wrong to an error of a certificate, its key or its authority.
+/// Adds the invalid file's path to an error about a certificate, its key or its CA.
 #[must_use]
 pub fn name_certificate_file(
     error: IdentityError,
@@ -194,7 +194,7 @@ pub fn name_certificate_file(
     name_file(error, path).into()
 }
 
-/// A file or directory that another user owns.
+/// The error for a file or directory that another user owns.
 #[must_use]
 pub fn permission_denied(path: &Path) -> ProgramError {
     ProgramError::failed(format!("permission denied: {}", path.display())).hint(

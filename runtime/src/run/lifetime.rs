@@ -1,4 +1,4 @@
-//! A program from its start to its end.
+//! Runs a program from startup to exit.
 
 use std::{
     future::pending,
@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// Runs the program with its node, until the work ends or a signal comes, and ends both in order.
+/// Runs the program and its node until the work finishes or a signal arrives, then shuts both down
+/// gracefully.
 pub(super) async fn live(
     read: Read,
     logs: Logs,
@@ -41,7 +42,7 @@ pub(super) async fn live(
     let program = Program::new(Start { args, settings, telemetry: exporting.telemetry(), logs });
     let code = Box::pin(look_after(&program, signals, work(program.clone()))).await;
     if code == ExitCode::from(INTERRUPTED) {
-        // Even its drop would wait for a collector.
+        // Leak it, because even dropping it would wait for the collector.
         std::mem::forget(exporting);
     } else {
         exporting.end().await;
@@ -79,8 +80,8 @@ async fn look_after(
     if hurried == ExitCode::SUCCESS { code } else { hurried }
 }
 
-/// Drains the node while the work goes on. Work that wants to finish keeps the node in the mesh, up
-/// to the drain timeout.
+/// Drains the node while the work continues. Work that opted in to draining keeps the node in the mesh, up to
+/// the drain timeout.
 async fn finish(
     node: &Node,
     work: Pin<&mut impl Future<Output = ProgramResult>>,
@@ -92,7 +93,7 @@ async fn finish(
         match select(work, pin!(waits.cut())).await {
             Either::Left((ended, _)) => ended,
             Either::Right(((), _cut)) => {
-                tracing::warn!(target: "qmesh::run", "the program's own work was cut after the drain timeout");
+                tracing::warn!(target: "qmesh::run", "the program's own work was aborted after the drain timeout");
                 Ok(())
             }
         }
@@ -106,7 +107,7 @@ async fn finish(
     }
 }
 
-/// Waits for a signal to end. Meanwhile, SIGHUP reads the settings again.
+/// Waits for a shutdown signal, and reloads the settings on each SIGHUP.
 async fn wait_for_signal(program: &Program, signals: &mut Signals) {
     let mut is_outdated = false;
     let mut reloader = tokio::select! {

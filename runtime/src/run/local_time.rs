@@ -1,5 +1,5 @@
-//! Formats times for people, in the time zone of `TZ` or of the system. Each time ends with its
-//! offset from UTC, as in `19:33:53-05`, or with a `Z` for UTC itself.
+//! Formats human-readable times in the time zone of `TZ` or of the system. Each time ends with its offset
+//! from UTC, as in `19:33:53-05`, or with a `Z` for UTC itself.
 
 use jiff::{Timestamp, tz::TimeZone};
 
@@ -11,24 +11,24 @@ const TIME_OF_DAY: &str = "%H:%M:%S%.3f";
 const SECOND_OF_DAY: &str = "%H:%M:%S";
 const SECOND_OF_ANOTHER_DAY: &str = "%Y-%m-%d %H:%M:%S";
 
-/// The date and the time, from milliseconds since 1970.
+/// Formats a Unix time in milliseconds as date and time.
 pub fn date_and_time(unix_ms: u64) -> String {
     format_here(unix_ms, DATE_AND_TIME)
 }
 
-/// The time of day to the millisecond, from milliseconds since 1970.
+/// Formats a Unix time in milliseconds as a time of day, to the millisecond.
 pub fn time_of_day(unix_ms: u64) -> String {
     format_here(unix_ms, TIME_OF_DAY)
 }
 
-/// The time to the second, from milliseconds since 1970. The date is added unless it is today.
+/// Formats a Unix time in milliseconds to the second. Includes the date unless it is today.
 pub fn second(unix_ms: u64) -> String {
     let zone = TimeZone::system();
     let is_today = timestamp(unix_ms).to_zoned(zone.clone()).date() == Timestamp::now().to_zoned(zone).date();
     format_here(unix_ms, if is_today { SECOND_OF_DAY } else { SECOND_OF_ANOTHER_DAY })
 }
 
-/// The time of day now, to the second.
+/// Formats the current time of day, to the second.
 pub fn now() -> String {
     format(Timestamp::now(), TimeZone::system(), SECOND_OF_DAY)
 }
@@ -37,8 +37,7 @@ fn format_here(unix_ms: u64, pattern: &str) -> String {
     format(timestamp(unix_ms), TimeZone::system(), pattern)
 }
 
-/// A time that is out of range becomes the beginning of 1970, since other nodes may send any
-/// number.
+/// A time that is out of range becomes the Unix epoch, since other nodes may send any number.
 fn timestamp(unix_ms: u64) -> Timestamp {
     let at = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.unwrap_or_default()

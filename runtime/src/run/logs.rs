@@ -1,4 +1,4 @@
-//! The log of a program, which goes to standard error.
+//! A program's logging, which goes to standard error.
 
 use std::{
     fmt,
@@ -31,12 +31,11 @@ use crate::{
     },
 };
 
-/// What the log of a node shows unless a setting says otherwise: warnings, and the events of the
-/// mesh. mDNS is only one way to find nodes, so a network without multicast is no reason for a
-/// warning.
+/// The default log filter of a node: warnings and mesh events. mDNS is only one way to find nodes, so a
+/// network without multicast causes no warning.
 pub const OF_A_NODE: &str = "warn,qmesh=info,mdns_sd=off";
 
-/// How much a log may show, from the least on.
+/// The log levels, from least to most verbose.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The fields of ordinary events that a terminal does not show: they are long, or only help to
@@ -49,28 +48,28 @@ pub struct Logs(Option<std::sync::Arc<SetFilter>>);
 
 type SetFilter = dyn Fn(EnvFilter) -> bool + Send + Sync;
 
-/// The form of each line.
+/// The log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable.
     #[default]
     Text,
-    /// One object of JSON, for programs.
+    /// One JSON object per line.
     Json,
 }
 
-/// Begins each line with the time of day.
+/// Prefixes each line with the time of day.
 struct TimeOfDay;
 
-/// Writes ordinary events of the mesh without their [`DETAILS`] on a terminal.
+/// Formats ordinary mesh events for a terminal, without their [`DETAILS`].
 struct Brief<E> {
     /// Writes all other lines.
     full: E,
     is_terminal: bool,
 }
 
-/// Installs the log, unless the program has one of its own. `filter` says what is logged, and is
-/// ignored if it is wrong: [`parse_filter`] checks it.
+/// Installs the logger, unless the program already has one. An invalid `filter` is ignored; validate it with
+/// [`parse_filter`].
 pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
     let is_terminal = io::stderr().is_terminal();
     let writer = if is_terminal && format == LogFormat::Text {
@@ -81,7 +80,7 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new(OF_A_NODE)))
         .with_writer(writer)
-        // Its own complaints go to standard error as well, and would end the process there.
+        // The subscriber would report its own errors to standard error too, and panic if that fails.
         .log_internal_errors(false);
     match format {
         LogFormat::Text => {
@@ -106,16 +105,16 @@ where
     }))
 }
 
-/// Parses what to log: a level, or levels for parts of the program.
+/// Parses a log filter: a level, or levels per target.
 ///
 /// # Errors
-/// How to write it.
+/// Returns a message that shows the expected syntax.
 pub fn parse_filter(text: &str) -> Result<String, String> {
     let wrong = |what: String| format!("{what}; write for example info, or warn,qmesh=debug");
     for part in text.split(',').map(str::trim).filter(|part| !part.contains(['=', ':', '['])) {
-        // A word that is no level names a part of the program, and then nothing else is logged.
+        // A word that is not a level is parsed as a target, which would silence everything else.
         if let Match::Close(level) = names::find(part, LEVELS) {
-            return Err(wrong(format!("`{part}` is no level; did you mean {level}?")));
+            return Err(wrong(format!("`{part}` is not a log level; did you mean {level}?")));
         }
     }
     EnvFilter::try_new(text.trim()).map_err(|error| wrong(error.to_string()))?;
@@ -125,8 +124,7 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
 // === impl Logs ===
 
 impl Logs {
-    /// Changes what is logged. Returns whether that was possible: a program with a log of its own
-    /// keeps it.
+    /// Replaces the filter. Returns `false` if the program installed its own logger.
     pub(super) fn set(&self, filter: &str) -> bool {
         let filter = EnvFilter::try_new(filter);
         self.0.as_ref().zip(filter.ok()).is_some_and(|(set, filter)| set(filter))

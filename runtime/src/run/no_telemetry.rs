@@ -1,19 +1,19 @@
-//! What stands in for the export of telemetry in a program without the feature `telemetry`.
+//! A no-op telemetry export, for programs without the `telemetry` feature.
 
 use crate::{
     run::{parse::addresses::HttpAddress, problem::ProgramError},
     telemetry::Telemetry,
 };
 
-/// An export of nothing.
+/// A no-op export.
 #[derive(Debug)]
 pub struct Exporting;
 
 impl Exporting {
-    /// Begins to export nothing.
+    /// Starts the no-op export.
     ///
     /// # Errors
-    /// The settings ask for metrics.
+    /// Fails if the settings request metrics.
     #[expect(clippy::unused_async, reason = "the export of the feature `telemetry` binds a socket")]
     pub async fn begin(
         _name: &str,
@@ -28,7 +28,7 @@ impl Exporting {
         ))
     }
 
-    /// Metrics are served nowhere.
+    /// Returns `None`, since no metrics are served.
     #[must_use]
     pub const fn address(&self) -> Option<HttpAddress> {
         None
@@ -39,7 +39,7 @@ impl Exporting {
         Telemetry::none()
     }
 
-    /// Ends at once.
+    /// Returns immediately.
     #[expect(clippy::unused_async, reason = "the export of the feature `telemetry` sends the rest")]
     pub async fn end(self) {}
 }

@@ -1,5 +1,4 @@
-//! Parsers for what people type and save, with a file for each kind of thing. All are pure, except
-//! those that read a file.
+//! Parsers for user input, one file per kind of value. All are pure, except those that read a file.
 
 pub mod addresses;
 pub mod durations;

@@ -1,4 +1,4 @@
-//! Why a program does not run, for people: what is wrong, and what to do about it.
+//! Human-readable program errors, with hints on how to fix them.
 
 use std::{error::Error, fmt, process::ExitCode};
 
@@ -6,8 +6,8 @@ use qmesh_transport::{BindError, ConfigError, IdentityError};
 
 use crate::{builder::StartError, node::DataDirError, run::terminal};
 
-/// Why a [`Program`](crate::Program) does not run. The text says what is wrong; each further line
-/// says what to do about it.
+/// An error that prevents a [`Program`](crate::Program) from running. The first line of its message describes
+/// the problem, and further lines suggest fixes.
 #[derive(Debug)]
 pub struct ProgramError {
     what: String,
@@ -16,23 +16,23 @@ pub struct ProgramError {
     start: Option<StartError>,
 }
 
-/// The exit code after a wrong flag, variable or file.
+/// The exit code for an invalid flag, variable or file.
 const USAGE: u8 = 2;
 
 impl ProgramError {
-    /// Something failed.
+    /// Creates an error for a failed operation.
     #[doc(hidden)]
     pub fn failed(what: impl Into<String>) -> Self {
         Self { what: what.into(), hint: None, is_usage: false, start: None }
     }
 
-    /// A setting is wrong.
+    /// Creates an error for an invalid setting.
     #[doc(hidden)]
     pub fn usage(what: impl Into<String>) -> Self {
         Self { is_usage: true, ..Self::failed(what) }
     }
 
-    /// Sets what to do, one idea per line.
+    /// Sets the suggested fixes, one per line.
     #[doc(hidden)]
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
@@ -40,27 +40,27 @@ impl ProgramError {
         self
     }
 
-    /// Why the node did not start, if that is the problem.
+    /// Returns the underlying error, if the node failed to start.
     #[must_use]
     pub const fn start_error(&self) -> Option<&StartError> {
         self.start.as_ref()
     }
 
-    /// What is wrong.
+    /// Returns the description of the problem.
     #[doc(hidden)]
     #[must_use]
     pub fn what(&self) -> &str {
         &self.what
     }
 
-    /// What to do.
+    /// Returns the suggested fixes, if any.
     #[doc(hidden)]
     #[must_use]
     pub fn advice(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
-    /// Whether a flag, a variable or a file is wrong.
+    /// Returns whether the cause is an invalid flag, variable or file.
     #[doc(hidden)]
     #[must_use]
     pub const fn is_usage(&self) -> bool {
@@ -81,7 +81,7 @@ pub(super) fn report(error: &(dyn Error + 'static)) -> ExitCode {
     ExitCode::from(if known.is_some_and(ProgramError::is_usage) { USAGE } else { 1 })
 }
 
-/// The error and its causes. Many errors repeat their cause, which is left out then.
+/// Formats an error and its causes, omitting any cause that the message already includes.
 #[must_use]
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
@@ -117,11 +117,11 @@ impl From<StartError> for ProgramError {
     fn from(error: StartError) -> Self {
         let problem = match &error {
             StartError::NothingToAdvertise(_) => Self::failed(
-                "others cannot connect to a wildcard address, and no single interface stands for it",
+                "peers cannot connect to a wildcard address, and no single interface can replace it",
             )
             .hint("name the address at which others reach it: --advertise quic://HOST:PORT"),
             StartError::DataDir(DataDirError::InUse { name, folder }) => {
-                let what = format!("node `{name}` runs already, with the data in {}", folder.display());
+                let what = format!("node `{name}` is already running, with its data in {}", folder.display());
                 Self::failed(what)
                     .hint("use the running node: `qmesh nodes` shows it\nor start another one: --name NAME")
             }

@@ -1,4 +1,4 @@
-//! What a program gets from `run_with`: its settings, its node, and when to end.
+//! The handle that `run_with` passes to a program: its settings, its node and its shutdown signal.
 
 use std::{
     env, fmt,
@@ -34,21 +34,21 @@ use crate::{
     telemetry::Telemetry,
 };
 
-/// A program that [`run_with`](crate::run_with) runs. Cheap to clone; all clones are the same
-/// program.
+/// A handle to the program that [`run_with`](crate::run_with) runs. Cheap to clone; all clones refer to the
+/// same program.
 #[derive(Clone)]
 pub struct Program(Arc<Inner>);
 
 struct Inner {
     start: Start,
     started: SetOnce<Started>,
-    /// Cancelled when the program has to end.
+    /// Cancelled when shutdown starts.
     end: Arc<Cancel>,
-    /// Whether the work has asked when to end.
+    /// Whether the work has called `draining`.
     asks_for_end: AtomicBool,
 }
 
-/// What a program is started with.
+/// A program's startup parameters.
 pub(super) struct Start {
     pub(super) args: NodeArgs,
     pub(super) settings: Settings,
@@ -56,11 +56,11 @@ pub(super) struct Start {
     pub(super) logs: Logs,
 }
 
-/// The node of a program, and what belongs to the node.
+/// A program's running node, and the resources tied to it.
 struct Started {
     node: Node,
     identity: Identity,
-    /// The console ends when this is dropped.
+    /// The console stops when this is dropped.
     _console: Mutex<Option<OpenConsole>>,
 }
 
@@ -74,9 +74,9 @@ impl Program {
         }))
     }
 
-    /// Reads the program's own settings: the table with that name in the settings file. For each
-    /// field there is a variable, which overrides the file: `QMESH_SHOP_PORT` for `port` in the
-    /// table `shop`. Fields of the type [`Duration`](std::time::Duration) are written as `"10m"`.
+    /// Reads the program's own settings from the named table of the settings file. An environment variable
+    /// overrides each field: `QMESH_SHOP_PORT` for `port` in the table `shop`. Fields of type
+    /// [`Duration`](std::time::Duration) are written as `"10m"`.
     ///
     /// ```no_run
     /// #[derive(serde::Deserialize)]
@@ -92,16 +92,16 @@ impl Program {
     /// ```
     ///
     /// # Errors
-    /// A value is missing or wrong, or the table has a key that is no field. The error names the
-    /// file, the line and the key.
+    /// Fails if a value is missing or invalid, or if the table has an unknown key. The error names the file,
+    /// the line and the key.
     pub fn settings<T: DeserializeOwned>(&self, table: &str) -> Result<T, ProgramError> {
         self.0.start.settings.of_program(table)
     }
 
-    /// Starts the program's node as the settings say, with the services that `serve` adds.
+    /// Starts the program's node with the configured settings and the services that `serve` adds.
     ///
     /// # Errors
-    /// A setting is wrong, the node does not start, or the program has started a node before.
+    /// Fails if a setting is invalid, if the node cannot start, or if the program has already started a node.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, ProgramError> {
         let one = || {
             ProgramError::failed("a program starts one node")
@@ -140,9 +140,9 @@ impl Program {
         Ok(node)
     }
 
-    /// Resolves when the program has to end: after a signal. Work that has asked for this may then
-    /// finish, for up to the [drain timeout](crate::Config::drain_timeout), and can call other
-    /// services meanwhile. Other work is dropped as soon as the calls of the node have ended.
+    /// Resolves when a signal starts the shutdown. Work that has called this method may then run for up to
+    /// the [drain timeout](crate::Config::drain_timeout), and can still call other services. Other work is
+    /// dropped as soon as the node's calls have finished.
     ///
     /// ```ignore
     /// axum::serve(listener, pages).with_graceful_shutdown(program.draining()).await?;
@@ -153,7 +153,8 @@ impl Program {
         async move { end.cancelled().await }
     }
 
-    /// Resolves with the node when [`start`](Self::start) has succeeded, for work that runs beside it.
+    /// Waits until [`start`](Self::start) has succeeded, and returns the node. Use it in work that runs
+    /// concurrently with `start`.
     pub async fn started(&self) -> Node {
         self.0.started.wait().await.node.clone()
     }
@@ -163,7 +164,7 @@ impl Program {
         &self.0.start.settings.matches
     }
 
-    /// Tells the work to end. Returns whether the work wants to finish.
+    /// Signals shutdown to the work. Returns whether the work opted in to draining.
     pub(super) fn end(&self) -> bool {
         self.0.end.cancel();
         self.0.asks_for_end.load(Relaxed)
@@ -174,7 +175,7 @@ impl Program {
         self.0.started.get().map(|started| &started.node)
     }
 
-    /// Waits until the node has started. Returns what applies changed settings to it.
+    /// Waits until the node has started, and returns its settings reloader.
     pub(super) async fn reloader(&self) -> Reloader {
         let Started { node, identity, .. } = self.0.started.wait().await;
         let Start { settings, logs, .. } = &self.0.start;
@@ -187,7 +188,7 @@ impl Program {
     }
 }
 
-/// The name of the program's file, as a node may have it.
+/// The executable's name, normalized to a valid node name.
 pub(super) fn program_name() -> String {
     let file = env::args_os().next();
     let stem = file.as_deref().and_then(|file| Path::new(file).file_stem());
@@ -195,9 +196,9 @@ pub(super) fn program_name() -> String {
     name.unwrap_or_else(|| "node".to_owned())
 }
 
-/// Says that the node runs, and where.
+/// Prints that the node is running, with its addresses.
 fn announce(node: &Node, mesh: &str, console: Option<&str>, args: &NodeArgs) {
-    // A program that reads the log expects nothing else there.
+    // A consumer of JSON logs expects no other output in the stream.
     let say = |text: &str| match args.log_format {
         LogFormat::Text => terminal::say(text),
         LogFormat::Json => tracing::info!(target: "qmesh::run", "{text}"),

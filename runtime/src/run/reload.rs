@@ -1,4 +1,4 @@
-//! Applies changed settings to a running node on SIGHUP, and says which ones need a restart.
+//! Applies changed settings to a running node on SIGHUP, and logs which ones need a restart.
 
 use clap::FromArgMatches as _;
 use qmesh_transport::Identity;
@@ -17,22 +17,22 @@ use crate::{
     time::wall_clock::unix_secs,
 };
 
-/// The settings of a running node, and what follows them.
+/// Reloads the settings of a running node.
 #[derive(Debug)]
 pub struct Reloader {
-    /// The settings as they were read last.
+    /// The most recently loaded settings.
     pub settings: Settings,
     /// The node.
     pub node: Node,
-    /// Who the node is.
+    /// The node's identity.
     pub identity: Identity,
     /// The log of the process.
     pub logs: Logs,
 }
 
 impl Reloader {
-    /// Reads the settings again and applies what can change. If a setting is wrong, all stay as they
-    /// are.
+    /// Reloads the settings, and applies those that can change at run time. If any setting is invalid,
+    /// nothing changes.
     pub fn reload(&mut self) {
         let tells = service_manager::is_ready(&self.node);
         if tells {
@@ -55,7 +55,7 @@ impl Reloader {
         }
     }
 
-    /// Returns what has changed, for people.
+    /// Returns human-readable descriptions of the changes.
     fn apply(&mut self) -> Result<Vec<String>, ProgramError> {
         let settings = self.settings.again()?;
         let args = NodeArgs::from_arg_matches(&settings.matches)
@@ -66,7 +66,7 @@ impl Reloader {
         if rules::replace(&self.node, rules) {
             changes.push(match &args.authorize {
                 Some(file) => format!("the rules in {} apply now", file.display()),
-                None => "there are no rules any more: every member and client may call everything".to_owned(),
+                None => "the rules were removed: every member and client may call everything".to_owned(),
             });
         }
         for changed in settings.changes(&self.settings) {
@@ -87,7 +87,7 @@ impl Reloader {
         Ok(changes)
     }
 
-    /// Takes over a certificate that is newer than the one in use.
+    /// Installs the certificate on disk if it is newer than the one in use.
     fn renew(&self) -> Option<String> {
         let node = self.node.inner();
         let renewed = self.identity.credentials(node.name()).map_err(|error| error.to_string());

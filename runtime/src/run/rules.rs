@@ -1,5 +1,4 @@
-//! The file of `--authorize`, whose rules say who may call what, and which can be replaced while the
-//! node runs.
+//! Loads the authorization rules of `--authorize`, and replaces them while the node runs.
 
 use std::path::Path;
 
@@ -14,7 +13,7 @@ const EXAMPLE: &str = "`qmesh serve --help` shows an example";
 /// Reads the file.
 ///
 /// # Errors
-/// The file cannot be read, or is wrong. The error says where, and what to write instead.
+/// Fails if the file is unreadable or invalid. The error gives the location and a fix.
 pub fn read(path: &Path) -> Result<Rules, ProgramError> {
     let text = encoding::read_file(path).map_err(|error| {
         ProgramError::usage(format!("cannot read the rules in {}: {error}", path.display())).hint(EXAMPLE)
@@ -29,9 +28,8 @@ pub fn read(path: &Path) -> Result<Rules, ProgramError> {
     Ok(rules)
 }
 
-/// Replaces the rules of the settings in front of a running node, also for open channels. Without
-/// rules, everybody may call everything that the program itself allows. Returns whether the rules
-/// differ.
+/// Replaces the configured rules of a running node, including for open channels. Without rules, every call
+/// that the program itself permits is allowed. Returns whether the rules changed.
 pub(super) fn replace(node: &Node, rules: Option<Rules>) -> bool {
     let (node, rules) = (node.inner(), rules.as_slice());
     let differ = node.rules().list_of(RulesOf::Settings) != rules;

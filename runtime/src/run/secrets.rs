@@ -1,8 +1,8 @@
-//! Hides the secrets in the values of settings, before people or logs get to see them.
+//! Redacts secrets in setting values before they are printed or logged.
 
-/// Stands in place of a secret.
+/// The placeholder for a secret.
 const HIDDEN: &str = "(hidden)";
-/// A name with one of these words is that of a secret.
+/// A name that contains one of these words denotes a secret.
 const SECRETS: [&str; 12] = [
     "password",
     "passwd",
@@ -17,17 +17,17 @@ const SECRETS: [&str; 12] = [
     "access_key",
     "private_key",
 ];
-/// What may stand between two values in one text.
+/// The characters that can separate values within one string.
 const SEPARATORS: &[char] = &['&', ';', ',', ' ', '\t', '\n'];
-/// From this length on, a user's name without a password is taken for a token.
+/// A user name without a password is treated as a token if it has at least this length.
 const TOKEN_CHARS_MIN: usize = 20;
 
-/// The value of the setting `key`, without its secrets.
+/// Redacts the secrets in the value of the setting `key`.
 pub(super) fn hide(key: &str, value: &str) -> String {
     if names_secret(key) { HIDDEN.to_owned() } else { hide_within(value) }
 }
 
-/// A text without the passwords in its URLs, and without its pairs such as `password=x`.
+/// Redacts passwords in URLs, and in pairs such as `password=x`.
 pub(super) fn hide_within(value: &str) -> String {
     hide_in_pairs(&hide_in_urls(value))
 }
@@ -54,10 +54,10 @@ fn hide_in_urls(value: &str) -> String {
     shown
 }
 
-/// What may be shown of the text between `://` and `@`, up to the secret. `None` if there is no secret.
+/// The part of the user info (between `://` and `@`) that precedes the secret. `None` if there is no secret.
 fn public_name(user: &str) -> Option<&str> {
     match user.find([':', '/', '?', '#']) {
-        // A password may contain any of them, too, although it should not.
+        // A password may also contain any of these characters, although it should not.
         Some(at) if user[at..].starts_with(':') => Some(&user[..=at]),
         None if user.len() >= TOKEN_CHARS_MIN => Some(""),
         _ => None,
@@ -80,7 +80,7 @@ fn hide_in_pairs(value: &str) -> String {
     shown + rest
 }
 
-/// How long the secret is with which a text begins: up to the next pair or URL.
+/// The length of the secret at the start of a string, up to the next pair or URL.
 fn secret_bytes(text: &str) -> usize {
     let begins_another = |(at, separator): &(usize, &str)| {
         let next = text[at + separator.len()..].trim_start();

@@ -1,5 +1,5 @@
-//! Notifies the service manager (systemd, for units with `Type=notify`) that the node is ready,
-//! reads its settings again, stops, or is alive.
+//! Notifies the service manager (systemd, for units with `Type=notify`) that the node is ready, reloading,
+//! stopping or alive.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
@@ -9,10 +9,10 @@ use crate::{handle::Node, run::health};
 
 /// How often to check whether the node is ready.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
-/// Notifications within the time that the watchdog grants, so that two of them may be lost.
+/// Notifications per watchdog timeout, chosen so that two may be lost.
 const NOTIFICATIONS: u32 = 3;
 
-/// What the service manager has to know.
+/// A state to report to the service manager.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum State {
     Ready,
@@ -21,9 +21,8 @@ pub(super) enum State {
     Alive,
 }
 
-/// Notifies the service manager once the node is ready, and then regularly as long as the node is
-/// alive. It asks the node in the same way as people do, so that the notifications stop if the node
-/// cannot answer.
+/// Notifies the service manager once the node is ready, and then regularly as long as the node is alive. It
+/// queries the node as an operator would, so that notifications stop if the node is unresponsive.
 ///
 /// # Cancel safety
 /// Cancel safe.
@@ -47,7 +46,7 @@ pub(super) async fn keep_notified(node: &Node) -> Infallible {
     }
 }
 
-/// Whether the node and its services take calls.
+/// Whether the node and its services accept calls.
 pub(super) fn is_ready(node: &Node) -> bool {
     let nodes = node.nodes();
     let own = nodes.iter().find(|known| known.name == node.name());
@@ -71,7 +70,7 @@ pub(super) fn notify(state: State) {
 
     let messages = match state {
         State::Ready => vec![NotifyState::Ready],
-        // systemd matches the time with that of its own request.
+        // systemd matches this timestamp against its reload request.
         State::Reloading => {
             let now = NotifyState::monotonic_usec_now().ok();
             [NotifyState::Reloading].into_iter().chain(now).collect()

@@ -1,8 +1,8 @@
-//! The settings of a node: each has one name, for its flag, its variable and its key in the file. A
+//! A node's settings. Each has one name, from which its flag, environment variable and file key derive. A
 //! flag overrides the variable, which overrides the file.
 //!
-//! All values go through the parser of the flag: what the environment and the file say is added to
-//! the command line, which is then parsed once more.
+//! All values go through the flag's parser: values from the environment and the file are added to the command
+//! line, which is then parsed again.
 
 mod file;
 mod given;
@@ -28,10 +28,10 @@ use self::{
 };
 use crate::run::problem::ProgramError;
 
-/// A setting as it applies to a node.
+/// The effective value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// Which setting.
+    /// The setting.
     pub setting: &'static Setting,
     /// Its value, if it has one.
     pub value: Option<String>,
@@ -39,7 +39,7 @@ pub struct Applied {
     pub origin: Origin,
 }
 
-/// The settings of a command, and what it takes to read them again.
+/// A command's settings, and the state needed to reload them.
 #[derive(Clone, Debug)]
 pub struct Settings {
     command: Command,
@@ -53,7 +53,7 @@ pub struct Settings {
     tables: Arc<Mutex<BTreeSet<String>>>,
 }
 
-/// A command line that was read.
+/// A parsed command line.
 #[derive(Debug)]
 pub struct CommandLine {
     /// The whole command line.
@@ -62,16 +62,16 @@ pub struct CommandLine {
     pub settings: Option<Settings>,
 }
 
-/// Why a command line cannot be read.
+/// An error parsing a command line.
 #[derive(Debug)]
 pub enum Refused {
-    /// The words are wrong, or ask for help.
+    /// The arguments are invalid, or request help.
     Words(Box<clap::Error>),
-    /// The environment or the file is wrong.
+    /// The environment or the file is invalid.
     Settings(ProgramError),
 }
 
-/// The innermost command that has settings: as it is defined, and as it was typed.
+/// The innermost subcommand that has settings: its definition and its parsed arguments.
 #[derive(Clone, Copy)]
 struct Typed<'a> {
     command: &'a Command,
@@ -79,11 +79,10 @@ struct Typed<'a> {
 }
 
 impl Settings {
-    /// Reads a command line. If its command has settings, it gets those of the environment and of
-    /// the file, too.
+    /// Parses a command line. If the command has settings, merges in the environment and the file.
     ///
     /// # Errors
-    /// A word, a variable or the file is wrong.
+    /// Fails if an argument, a variable or the file is invalid.
     pub fn read(command: Command, words: Vec<OsString>) -> Result<CommandLine, Refused> {
         let matches = command.clone().try_get_matches_from(&words)?;
         let Some(typed) = Typed::find(&command, &matches) else {
@@ -102,16 +101,16 @@ impl Settings {
         Ok(CommandLine { matches, settings: Some(settings) })
     }
 
-    /// The settings of the program in a table of the file, with variables over them.
+    /// Reads the program's own settings from a table of the file, with overrides from the environment.
     ///
     /// # Errors
-    /// A value is missing or wrong, or the table has an unknown key.
+    /// Fails if a value is missing or invalid, or if the table has an unknown key.
     pub(super) fn of_program<T: DeserializeOwned>(&self, table: &str) -> Result<T, ProgramError> {
         self.tables.lock().insert(table.to_owned());
         own::read(self.file.as_ref(), table)
     }
 
-    /// Warns of what looks like a setting and is none.
+    /// Warns about names that look like misspelled settings.
     pub fn warn(&self) {
         setting::warn_of_mistyped_variables();
     }
@@ -121,16 +120,16 @@ impl Settings {
         self.file.as_ref().map(|file| file.path.as_path())
     }
 
-    /// The values in the tables of the program, by their keys (`shop.http`), with variables over
-    /// them.
+    /// The values in the program's tables, by key (`shop.http`), with overrides from the environment.
     pub(super) fn of_tables(&self) -> Vec<OwnValue> {
         self.file.as_ref().map(SettingsFile::values).unwrap_or_default()
     }
 
-    /// Reads the same settings again: the file may have changed.
+    /// Reloads the settings, since the file may have changed.
     ///
     /// # Errors
-    /// The file is wrong now, or gone. Without it, a node would lose its rules.
+    /// Fails if the file is now invalid or missing. Without the file, a node would lose its authorization
+    /// rules.
     pub(super) fn again(&self) -> Result<Self, ProgramError> {
         let read = Self::read(self.command.clone(), self.words.clone());
         let read = read.map_err(|refused| match refused {
@@ -145,13 +144,13 @@ impl Settings {
         Ok(Self { tables: Arc::clone(&self.tables), ..settings })
     }
 
-    /// The settings whose values differ from those before.
+    /// The settings whose values differ from `before`.
     pub(super) fn changes(&self, before: &Self) -> impl Iterator<Item = &Applied> {
         let pairs = self.applied.iter().zip(&before.applied);
         pairs.filter(|(now, before)| now.value != before.value).map(|(now, _)| now)
     }
 
-    /// The keys in the tables that the program has read whose values differ from those before.
+    /// The keys whose values differ from `before`, in the tables that the program has read.
     pub(super) fn changed_keys(&self, before: &Self) -> BTreeSet<String> {
         let tables = self.tables.lock();
         let is_read = |own: &OwnValue| tables.iter().any(|table| own.is_in(table));
@@ -175,7 +174,7 @@ impl<'a> Typed<'a> {
         below.or_else(|| has_settings().then_some(Self { command, matches }))
     }
 
-    /// What the environment and the file say about the settings that were not typed.
+    /// The values from the environment and the file, for settings without a flag on the command line.
     fn given(self, file: Option<&SettingsFile>) -> Result<Vec<Given>, ProgramError> {
         let mut given = Vec::new();
         for setting in SETTINGS {
@@ -198,7 +197,7 @@ impl<'a> Typed<'a> {
         self.command.get_arguments().find(|arg| arg.get_long() == Some(&flag))
     }
 
-    /// A setting as it applies, after everything that was given has been parsed.
+    /// The effective value of a setting, after all sources have been parsed.
     fn applied(self, setting: &'static Setting, given: &[Given]) -> Applied {
         let id = self.arg(setting).map(|arg| arg.get_id().as_str());
         let raw = id.and_then(|id| self.matches.get_raw(id)).into_iter().flatten();

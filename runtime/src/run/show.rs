@@ -19,15 +19,15 @@ struct Row {
     #[serde(skip_serializing_if = "Option::is_none")]
     flag: Option<String>,
     variable: Option<String>,
-    /// Whether a change needs a restart, if qmesh knows.
+    /// Whether a change needs a restart, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     restart: Option<bool>,
 }
 
-/// Prints the settings, for people or as one line of JSON.
+/// Prints the settings, as a human-readable table or as one line of JSON.
 ///
 /// # Errors
-/// Standard output cannot be written to. A reader that went away is no error.
+/// Fails if standard output cannot be written. A closed pipe is not an error.
 pub fn print(settings: &Settings, in_json: bool) -> io::Result<()> {
     let rows = rows(settings);
     let file = settings.file().map(|path| path.display().to_string());

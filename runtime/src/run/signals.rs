@@ -1,5 +1,4 @@
-//! Ends nodes in order when a person or a service manager sends a signal, and reads their settings
-//! again on SIGHUP.
+//! Signal handling: graceful shutdown on SIGINT and SIGTERM, and reloading settings on SIGHUP.
 
 use std::{convert::Infallible, future::pending, process::ExitCode, time::Duration};
 
@@ -18,14 +17,14 @@ use crate::{
 pub const TERMINATE: &str = "SIGTERM";
 const HANGUP: &str = "SIGHUP";
 
-/// The exit code of a process that SIGINT ended, as shells report it.
+/// The exit code of a process killed by SIGINT, as shells report it.
 pub const INTERRUPTED: u8 = 130;
 
-/// A signal that comes twice within this time counts once: programs such as `timeout` signal the
-/// process and then its whole group.
+/// A signal that arrives twice within this time counts once: programs such as `timeout` signal the process
+/// and then its whole group.
 const REPEATED_WITHIN: Duration = Duration::from_millis(500);
 
-/// SIGINT and SIGTERM, and SIGHUP if it is wanted (Ctrl-C alone where there are no signals).
+/// Listens for SIGINT, SIGTERM and optionally SIGHUP. On platforms without signals, listens only for Ctrl-C.
 #[derive(Debug)]
 pub struct Signals {
     last: Option<Received>,
@@ -39,8 +38,8 @@ pub struct Signals {
     hangup: Option<tokio::signal::unix::Signal>,
 }
 
-/// Does endless work with a node until a signal comes. Meanwhile, the service manager is notified
-/// of the node's state, and `reload` runs on SIGHUP.
+/// Runs never-ending work until a shutdown signal arrives. While it runs, the service manager is notified of
+/// the node's state, and SIGHUP calls `reload`.
 pub async fn work_until_signal(
     node: &Node,
     signals: &mut Signals,
@@ -56,18 +55,18 @@ pub async fn work_until_signal(
     announce_end(signal);
 }
 
-/// Says that the node ends, and how to end it now.
+/// Logs that the node is shutting down, and how to stop it immediately.
 pub(super) fn announce_end(signal: &str) {
     service_manager::notify(State::Stopping);
     tracing::info!(target: "qmesh::run", "{signal}: waiting for open calls; press Ctrl-C again to stop now");
 }
 
-/// Shuts a node down. A further signal ends it at once.
+/// Shuts a node down gracefully. Another signal stops it immediately.
 pub async fn shut_down(node: &Node, mut signals: Signals) -> ExitCode {
     end_or_hurry(node, node.shutdown(), &mut signals).await
 }
 
-/// Waits for the end of a node. A further signal ends it at once.
+/// Waits for a node to shut down. Another signal stops it immediately.
 pub(super) async fn end_or_hurry(
     node: &Node,
     end: impl Future<Output = ()>,
@@ -91,7 +90,7 @@ pub(super) async fn end_or_hurry(
     }
 }
 
-/// A signal, and when it came.
+/// A signal and its arrival time.
 #[derive(Clone, Copy, Debug)]
 struct Received {
     signal: &'static str,
@@ -101,7 +100,7 @@ struct Received {
 // === impl Received ===
 
 impl Received {
-    /// Whether it is the last signal, sent twice.
+    /// Whether this is a duplicate of the previous signal.
     fn repeats(self, last: Option<Self>) -> bool {
         last.is_some_and(|last| last.signal == self.signal && self.at - last.at < REPEATED_WITHIN)
     }
@@ -110,7 +109,7 @@ impl Received {
 // === impl Signals ===
 
 impl Signals {
-    /// Waits for the next signal to end, and returns its name. SIGHUP is ignored.
+    /// Waits for the next shutdown signal, and returns its name. SIGHUP is ignored.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -124,8 +123,8 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal to end, and returns its name. SIGHUP is one if the terminal was
-    /// closed; otherwise it runs `reload`.
+    /// Waits for the next shutdown signal, and returns its name. SIGHUP counts as one if the terminal was
+    /// closed, and otherwise calls `reload`.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -144,10 +143,10 @@ impl Signals {
 
 #[cfg(unix)]
 impl Signals {
-    /// Begins to listen, after which SIGINT and SIGTERM do not kill the process by themselves.
+    /// Installs the signal handlers, so that SIGINT and SIGTERM no longer kill the process.
     ///
     /// # Errors
-    /// The system refuses.
+    /// Fails if a handler cannot be installed.
     pub fn listen() -> Result<Self, ProgramError> {
         use tokio::signal::unix::SignalKind;
 
@@ -159,9 +158,9 @@ impl Signals {
     /// Listens for SIGHUP, too.
     ///
     /// # Errors
-    /// The system refuses.
+    /// Fails if the handler cannot be installed.
     pub fn with_reload(mut self) -> Result<Self, ProgramError> {
-        // Afterwards, the system does not tell any more what was ignored.
+        // Check first, because installing the handler hides whether SIGHUP was ignored.
         self.can_hang_up = terminal::can_hang_up();
         self.hangup = Some(listen(tokio::signal::unix::SignalKind::hangup(), HANGUP)?);
         Ok(self)
@@ -194,18 +193,18 @@ fn listen(
 
 #[cfg(not(unix))]
 impl Signals {
-    /// Begins to listen, after which Ctrl-C does not kill the process by itself.
+    /// Installs the handler, so that Ctrl-C no longer kills the process.
     ///
     /// # Errors
-    /// None.
+    /// Never fails on this platform.
     pub fn listen() -> Result<Self, ProgramError> {
         Ok(Self { last: None, can_hang_up: false })
     }
 
-    /// Here, no signal means that settings are to be read again.
+    /// Does nothing, since this platform has no reload signal.
     ///
     /// # Errors
-    /// None.
+    /// Never fails on this platform.
     pub fn with_reload(self) -> Result<Self, ProgramError> {
         Ok(self)
     }

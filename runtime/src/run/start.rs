@@ -1,4 +1,4 @@
-//! Reads the command line of a program, or prints what it asks for.
+//! Parses a program's command line, and handles help and `config show`.
 
 use std::{env, process::ExitCode};
 
@@ -12,7 +12,7 @@ use crate::run::{
     show,
 };
 
-/// A command line that asks for a node.
+/// A parsed command line that starts a node.
 pub(super) struct Read {
     pub(super) args: NodeArgs,
     pub(super) settings: Settings,
@@ -21,7 +21,7 @@ pub(super) struct Read {
 /// Reads the command line of this process, with the environment and the settings file.
 ///
 /// # Errors
-/// The exit code, after an error or what was asked for has been printed.
+/// Returns the exit code after printing an error or the requested output.
 pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<Read, ExitCode> {
     let words = env::args_os().map(paths::trimmed).collect();
     let read = Settings::read(ProgramArgs::definition(add_flags), words).map_err(refuse)?;
@@ -40,7 +40,7 @@ fn refuse(refused: Refused) -> ExitCode {
     match refused {
         Refused::Settings(error) => problem::report(&error),
         Refused::Words(error) => {
-            // Nobody may be there to read.
+            // The output may be closed.
             drop(error.print());
             u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
         }

@@ -1,4 +1,4 @@
-//! Exports the telemetry of this process, as the variables `OTEL_*` and `--metrics` say.
+//! Exports the telemetry of this process, as configured by the `OTEL_*` variables and `--metrics`.
 
 use tokio::{net::TcpListener, task::JoinSet};
 
@@ -7,7 +7,7 @@ use crate::{
     telemetry::{Export, Telemetry},
 };
 
-/// A running export. [`end`](Self::end) sends the rest.
+/// A running export. [`end`](Self::end) flushes it.
 #[derive(Debug)]
 pub struct Exporting {
     export: Export,
@@ -17,10 +17,10 @@ pub struct Exporting {
 }
 
 impl Exporting {
-    /// Begins the export of the program with that name and version. Has to run in a tokio runtime.
+    /// Starts the export for a program with this name and version. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// The address is taken, or the system cannot start a thread.
+    /// Fails if the address is in use, or if a thread cannot be spawned.
     pub async fn begin(
         name: &str,
         version: Option<&str>,
@@ -47,13 +47,13 @@ impl Exporting {
         Ok(Self { export, server, address: bound })
     }
 
-    /// Exports nothing.
+    /// Creates a no-op export.
     #[must_use]
     pub fn none() -> Self {
         Self { export: Export::none(), server: JoinSet::new(), address: None }
     }
 
-    /// The address at which it serves metrics, with the port that the system chose.
+    /// The address of the metrics endpoint, with the port that was actually bound.
     #[must_use]
     pub const fn address(&self) -> Option<HttpAddress> {
         self.address
@@ -64,7 +64,7 @@ impl Exporting {
         self.export.telemetry()
     }
 
-    /// Sends what is left, and ends.
+    /// Flushes the remaining telemetry and stops the export.
     pub async fn end(self) {
         drop(self.server);
         if let Err(error) = self.export.end().await {

@@ -1,16 +1,16 @@
-//! What people see on standard error, and whether there is a terminal at all.
+//! Human-readable output on standard error, and terminal detection.
 
 use std::{
     env, fs,
     io::{self, IsTerminal, Write as _},
 };
 
-/// Writes a line to standard error. Nobody may be there to read, which is no reason to fail.
+/// Writes a line to standard error. Write errors are ignored, since the stream may be closed.
 pub(super) fn say(line: &str) {
     drop(writeln!(io::stderr(), "{line}"));
 }
 
-/// A red text, if standard error has colours.
+/// Colours a string red, if standard error supports colours.
 #[must_use]
 pub fn alarm(text: &str) -> String {
     if has_colours(&io::stderr()) { format!("\u{1b}[1;31m{text}\u{1b}[0m") } else { text.to_owned() }
@@ -32,19 +32,19 @@ pub fn is_drawn_on(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
 }
 
-/// Whether this process can be hung up on: a terminal controls it, and nobody (`nohup`) has told it
-/// to stay when the terminal closes.
+/// Whether this process can receive a terminal hangup: it has a controlling terminal, and SIGHUP is not
+/// ignored (as under `nohup`).
 #[cfg(unix)]
 pub(super) fn can_hang_up() -> bool {
     is_controlled() && !ignores_hangups()
 }
 
-/// Whether a terminal controls this process. After the terminal was closed, none does.
+/// Whether this process has a controlling terminal. It has none after the terminal was closed.
 pub(super) fn is_controlled() -> bool {
     fs::File::open("/dev/tty").is_ok()
 }
 
-/// Whether SIGHUP was ignored when this process started, as far as the system tells.
+/// Whether SIGHUP was ignored when this process started, if the OS reports that.
 #[cfg(unix)]
 fn ignores_hangups() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -1,11 +1,11 @@
-//! The settings of `ws` and `wss`: the HTTP proxy, and the certificates of the web.
+//! Settings for `ws` and `wss`: the HTTP proxy and web certificates.
 
 use clap::Args;
 use qmesh_transport::{HttpProxy, WebCertificate, WebConfig};
 
 use crate::run::parse::{encoding, paths};
 
-/// How a node takes part over HTTP.
+/// A node's WebSocket settings.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "WebSocket")]
 pub(super) struct WebArgs {
@@ -13,12 +13,11 @@ pub(super) struct WebArgs {
     /// http://10.0.0.1:3128 (default: none).
     #[arg(long, value_name = "URL")]
     web_proxy: Option<HttpProxy>,
-    /// A PEM file with the authorities that may vouch for the web servers of wss:// addresses (default: the
-    /// public ones).
+    /// A PEM file with the CAs to trust for the web servers of wss:// addresses (default: the public CAs).
     #[arg(long, value_name = "FILE", value_parser = parse_pem_file)]
     web_authority: Option<Pem>,
-    /// A PEM file with the certificate of a web server. With it, the node itself speaks wss where it
-    /// listens. It may hold the key, too.
+    /// A PEM file with a web server certificate, and optionally its key. With it, the node serves wss on its
+    /// listen addresses.
     #[arg(long, value_name = "FILE", value_parser = parse_pem_file)]
     web_cert: Option<Pem>,
     /// A PEM file with the private key of that certificate.
@@ -26,7 +25,7 @@ pub(super) struct WebArgs {
     web_key: Option<Pem>,
 }
 
-/// What a PEM file holds.
+/// The contents of a PEM file.
 #[derive(Clone)]
 struct Pem(String);
 
@@ -51,7 +50,7 @@ impl WebArgs {
     }
 }
 
-/// Without the key that may be in it.
+/// Omits the contents, which may include a private key.
 impl std::fmt::Debug for Pem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Pem({} bytes)", self.0.len())

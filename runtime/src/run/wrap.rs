@@ -1,4 +1,4 @@
-//! Breaks long lines at spaces, since a terminal breaks them inside words.
+//! Wraps long lines at spaces, since a terminal would break them inside words.
 
 use std::io;
 
@@ -11,16 +11,15 @@ const ESCAPE: char = '\u{1b}';
 /// A log whose lines fit the terminal that shows standard error.
 pub(super) struct WrappedLog(pub(super) BoxMakeWriter);
 
-/// Breaks lines at spaces where the terminal ends.
+/// A writer that wraps lines at the terminal's width.
 pub(super) struct Wrapped<W> {
     terminal: W,
     /// None if the terminal does not report its size.
     width: Option<u16>,
 }
 
-/// Breaks each line of a text that is longer than `width`. The rest of such a line is indented by
-/// `indent` spaces. A command in backticks stays whole if it fits into a line. Without a width, the
-/// text stays as it is.
+/// Wraps each line that is longer than `width`, and indents its continuation lines by `indent` spaces. A
+/// command in backticks is not split if it fits on one line. Without a width, returns the text unchanged.
 #[must_use]
 pub fn wrap(text: &str, indent: usize, width: Option<u16>) -> String {
     let Some(width) = width.map(usize::from) else { return text.to_owned() };
@@ -47,8 +46,8 @@ fn wrap_line(line: &str, indent: usize, width: usize) -> String {
     wrapped
 }
 
-/// The words of a line, each with the spaces before it. What stands in backticks is one word if it
-/// has at most `room` columns.
+/// Splits a line into words, each with its leading spaces. Text in backticks counts as one word if it has at
+/// most `room` columns.
 fn words(line: &str, room: usize) -> Vec<&str> {
     let (mut words, mut begin) = (Vec::new(), 0);
     let (mut has_letters, mut is_quoted, mut is_kept) = (false, false, false);
@@ -71,7 +70,7 @@ fn words(line: &str, room: usize) -> Vec<&str> {
     words
 }
 
-/// How many spaces the first line that is not empty begins with.
+/// The indentation of the first non-empty line.
 #[must_use]
 pub fn indent(text: &str) -> usize {
     let first = text.split('\n').find(|line| columns(line) > 0).unwrap_or_default();
@@ -80,7 +79,7 @@ pub fn indent(text: &str) -> usize {
     plain.len() - plain.trim_start_matches(' ').len()
 }
 
-/// How many columns a text takes. Colours take none.
+/// The display width of a string, ignoring colour codes.
 fn columns(text: &str) -> usize {
     let mut parts = text.split(ESCAPE);
     let first = parts.next().unwrap_or_default().chars().count();

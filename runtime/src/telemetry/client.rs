@@ -33,40 +33,40 @@ use crate::{
     },
 };
 
-/// A call that is recorded or measured, from its first poll to its end. If it is dropped before,
-/// the call was cancelled.
+/// A traced or measured call, from its first poll to its completion. Dropping it earlier records a
+/// cancellation.
 pub(crate) struct Recorded {
     span: Option<Box<Span>>,
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
-    /// Set while somebody watches the call.
+    /// Set while a client is watching the call.
     called: Option<Arc<Called>>,
 }
 
 /// An attempt that is recorded.
 pub(crate) struct Attempt(Span);
 
-/// Whether a call has an answer. The kind of its span depends on it.
+/// Whether a call has a reply, which determines its span kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallShape {
-    /// With an answer.
+    /// A call with a reply.
     Call,
-    /// One way.
+    /// A one-way send.
     Send,
 }
 
-/// The trace that travels with a call, and its span if the call is recorded here.
+/// The trace context sent with a call, and its span if the call is recorded here.
 struct CallSpan {
     trace: Trace,
     span: Option<Box<Span>>,
 }
 
-/// The trace that travels with a call, and its record if the call is recorded or measured.
+/// The trace context sent with a call, and its record if the call is traced or measured.
 pub(crate) struct CallTrace {
     pub(crate) trace: Trace,
     pub(crate) recorded: Option<Recorded>,
 }
 
-/// A recorded attempt, and the trace that travels with it.
+/// A recorded attempt, and the trace context sent with it.
 pub(crate) struct TracedAttempt {
     pub(crate) trace: Trace,
     pub(crate) attempt: Attempt,
@@ -79,9 +79,9 @@ impl CallShape {
 
     /// The span kind of the calling and of the serving side.
     ///
-    /// A one-way send has no client span, because a client waits for an answer. The service's span
-    /// begins after the sender's span has ended. Tools would take that for a clock error, and the
-    /// difference for time on the network.
+    /// A one-way send has no client span, because a client span implies waiting for a reply. The service's
+    /// span starts after the sender's span has ended, which tools would misread as clock skew, and the gap as
+    /// network time.
     pub(crate) const fn kind(self, is_served: bool) -> SpanKind {
         match (self, is_served) {
             (Self::Call, false) => SpanKind::Client,
@@ -92,15 +92,15 @@ impl CallShape {
     }
 }
 
-/// The decision about the trace of a call.
+/// The sampling decision for a call.
 pub(crate) enum TraceDecision {
-    /// The call passes on what its handler has, and is not recorded.
+    /// The call propagates its handler's context, and is not recorded.
     AsBefore,
-    /// There is no trace, and nothing else to pass on.
+    /// There is no trace, and nothing else to propagate.
     Unsampled,
-    /// The trace is passed on, but not recorded here.
+    /// The trace is propagated, but not recorded here.
     Unrecorded(SpanParent),
-    /// The trace is recorded here, below this parent. The flag says whether it is exported.
+    /// The trace is recorded here, under this parent. The flag is set if it is also exported.
     Recorded(SpanParent, bool),
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct MeasuredMethod<'a> {
     pub(crate) number: usize,
 }
 
-/// Begins the trace of a call, with a span if it is recorded.
+/// Starts the trace of a call, with a span if it is recorded.
 #[cold]
 pub(crate) fn begin(
     telemetry: &Telemetry,
@@ -131,7 +131,7 @@ pub(crate) fn begin(
     CallTrace { trace, recorded: is_on.then(|| Recorded { span, measured, called: None }) }
 }
 
-/// As [`begin`], for a call that this node makes for somebody else.
+/// Like [`begin`], for a call that this node makes on behalf of another caller.
 pub(crate) fn begin_below(
     telemetry: &Telemetry,
     asked: Trace,
@@ -152,7 +152,7 @@ pub(crate) fn begin_below(
     }
 }
 
-/// Decides about the trace of a call at this point.
+/// Makes the sampling decision for a call.
 pub(crate) fn judge(
     tracer: &Tracer,
     context: &Context,
@@ -199,7 +199,7 @@ fn begin_span(
         return CallSpan { trace: Trace::Unsampled, span: None };
     }
     let verdict = Context::map_current(|current| {
-        // A trace that is kept from here on has the id by which others know it.
+        // A trace that is retained from here on reuses the id that it already has elsewhere.
         let known = || TracePosition::of_span(current).filter(|_| keeping == KeepDecision::Begins);
         judge(tracer, current, current.get().copied().or_else(known), keeping)
     });
@@ -219,7 +219,7 @@ fn begin_span(
 }
 
 impl Recorded {
-    /// The same for a call that somebody watches.
+    /// Adds live monitoring to a call, if a client is watching.
     pub(crate) fn watched(recorded: Option<Self>, called: Option<Arc<Called>>) -> Option<Self> {
         let Some(called) = called else { return recorded };
         let mut recorded = recorded.unwrap_or(Self { span: None, measured: None, called: None });
@@ -227,7 +227,7 @@ impl Recorded {
         Some(recorded)
     }
 
-    /// The same for a call that a command line asked for.
+    /// Marks the call as requested by a control client.
     pub(crate) fn asked_by(mut self, guest: &Caller) -> Self {
         if let Some(span) = &mut self.span {
             span.set(names::GUEST, guest.to_string());
@@ -268,8 +268,8 @@ impl Recorded {
 }
 
 impl Attempt {
-    /// Begins the next attempt of a call, if it is recorded, and returns the trace that travels
-    /// with it. `describe` adds to the span where the attempt goes.
+    /// Starts the next attempt of a recorded call, and returns the trace context to send with it. `describe`
+    /// adds the attempt's destination to the span.
     #[cold]
     pub(crate) fn begin(
         trace: &TraceContext,
@@ -285,7 +285,7 @@ impl Attempt {
         Some(TracedAttempt { trace: Trace::of(span.below().clone(), None), attempt: Self(span) })
     }
 
-    /// Records that the attempt has an answer.
+    /// Records that the attempt has completed.
     pub(crate) fn end(mut self, status: Result<Status, &Failure>) {
         match status {
             Ok(status) => self.0.end(status, Moment::now()),
@@ -303,7 +303,7 @@ impl Drop for Recorded {
 }
 
 impl Drop for Attempt {
-    /// A span that has ended is not changed any more.
+    /// This has no effect on a span that has already ended.
     fn drop(&mut self) {
         self.0.end(Status::Failed(Reason::Cancelled), Moment::now());
     }

@@ -1,4 +1,4 @@
-//! The counters of a node. They only grow; a rate is the difference of two readings.
+//! A node's monotonic counters. A rate is the difference between two readings.
 
 use std::{
     ops::AddAssign,
@@ -24,31 +24,31 @@ pub(crate) struct Counters {
     cut_sessions: AtomicU64,
 }
 
-/// A reading of a node's counters.
+/// A snapshot of a node's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Attempts beyond the first one, of all calls of this node.
+    /// Retries of this node's calls: all attempts after the first.
     pub retries: u64,
-    /// Retries that were not made, because the limit of the call tree or of the service's route was
-    /// reached.
+    /// Retries that were skipped because the retry budget of the call tree or of the service's route was
+    /// exhausted.
     #[serde(default)]
     pub refused_retries: u64,
-    /// Calls that a service of this node completed although the caller had cancelled them: `&mut
-    /// self` handlers, which continue after a cancellation, and handlers that were about to end.
+    /// Calls that this node's services completed after the caller had cancelled them: `&mut self` handlers,
+    /// which run to completion, and handlers that were about to finish.
     pub ran_cancelled: u64,
-    /// Peers that were refused when they dialled this node: a wrong certificate, mesh or protocol,
-    /// or a handshake that took too long.
+    /// Incoming sessions that were rejected because of a wrong certificate, mesh or protocol, or a handshake
+    /// timeout.
     pub refused_sessions: u64,
-    /// One-way sends to other nodes, counted when their channel ends.
+    /// One-way scloses to other nodes, counted when their channel ends.
     #[serde(default)]
     pub one_way: OneWayCounts,
-    /// Channels that peers opened and that this node closed because of what the peer sent, or did
-    /// not send.
+    /// Incoming channels that this node closed because the peer sent invalid data, or failed to send expected
+    /// data.
     pub broken_channels: u64,
-    /// Calls and one-way sends that a policy of a service of this node refused.
+    /// Calls and one-way sends that an authorization policy on this node denied.
     pub refused_calls: u64,
-    /// Sessions that were replaced by others and stayed open for what was under way on them.
+    /// Sessions that were replaced, and stayed open to finish their work in flight.
     #[serde(default)]
     pub retired_sessions: u64,
     /// Replaced sessions that were closed early, because one peer had too many of them.
@@ -62,17 +62,17 @@ pub struct Counts {
 pub struct OneWayCounts {
     /// Sends that this node accepted.
     pub accepted: u64,
-    /// Sends whose handlers ended without a failure.
+    /// Sends whose handlers finished without a failure.
     pub handled: u64,
-    /// Sends whose handlers never began.
+    /// Sends whose handlers never started.
     pub refused: u64,
-    /// Sends whose handlers began, and then panicked or were dropped.
+    /// Sends whose handlers started, and then panicked or were dropped.
     pub unknown: u64,
-    /// Sends without any report before their channel ended.
+    /// Sends whose result was not reported before their channel closed.
     pub lost: u64,
 }
 
-/// Adds up channels as they end.
+/// Accumulates the counts of channels as they close.
 #[derive(Debug, Default)]
 pub(crate) struct OneWayTally(Mutex<OneWayCounts>);
 

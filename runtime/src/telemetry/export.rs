@@ -1,4 +1,4 @@
-//! Exporters of telemetry that the variables `OTEL_*` describe, for programs to install.
+//! Telemetry exporters for programs to install, configured by the `OTEL_*` variables.
 //!
 //! The program passes the variables in (`export/variables.rs`); the library does not read the
 //! environment. Once it is used, the OpenTelemetry SDK itself reads some variables:
@@ -33,7 +33,7 @@ use crate::{
 use sending::ExportThread;
 use variables::Variables;
 
-/// Exports the telemetry of a process. Call [`end`](Self::end) before the process ends.
+/// Exports the telemetry of a process. Call [`end`](Self::end) before the process exits.
 ///
 /// | variable | meaning |
 /// |---|---|
@@ -42,18 +42,19 @@ use variables::Variables;
 /// | `OTEL_EXPORTER_OTLP_ENDPOINT`, `…_TRACES_ENDPOINT`, `…_METRICS_ENDPOINT` | the destination. Only `http://`, so use a collector on this host or in a trusted network. An endpoint without a scheme must be on this host, unless `OTEL_EXPORTER_OTLP_INSECURE` is `true` |
 /// | `OTEL_EXPORTER_OTLP_PROTOCOL`, and per signal | `grpc`, which is the default here |
 /// | `OTEL_EXPORTER_OTLP_TIMEOUT`, `…_HEADERS`, `…_COMPRESSION`, and per signal | milliseconds; `KEY=VALUE,…`; `gzip` or `none` |
-/// | `OTEL_TRACES_SAMPLER`, `OTEL_TRACES_SAMPLER_ARG` | `parentbased_always_on` (default), `parentbased_always_off` or `parentbased_traceidratio`. The names without `parentbased_` mean the same here: a call always follows the decision of its caller |
-/// | `OTEL_PROPAGATORS` | nodes always pass on `tracecontext` and `baggage` |
+/// | `OTEL_TRACES_SAMPLER`, `OTEL_TRACES_SAMPLER_ARG` | `parentbased_always_on` (default), `parentbased_always_off` or `parentbased_traceidratio`. The names without `parentbased_` mean the same here: a call always follows its caller's decision |
+/// | `OTEL_PROPAGATORS` | nodes always propagate `tracecontext` and `baggage` |
 /// | `OTEL_SERVICE_NAME` | replaces the name of the program |
 /// | `OTEL_RESOURCE_ATTRIBUTES` | `KEY=VALUE,…`: further attributes of the program. They take precedence over the program's own |
 /// | `OTEL_BSP_*`, `OTEL_SPAN_*_LIMIT`, `OTEL_METRIC_EXPORT_INTERVAL` | as in OpenTelemetry |
 ///
-/// Values may be in upper or lower case. An empty variable counts as not set. The variable of a signal takes precedence
-/// over the one for all signals. These variables are often set for a whole host and for other programs, so an unsupported
-/// value is not an error: it is ignored and listed by [`ignored`](Self::ignored).
+/// Values may be in upper or lower case. An empty variable counts as not set. A signal-specific variable
+/// overrides the general one. These variables are often set for a whole host and for other programs, so an
+/// unsupported value is not an error: it is ignored and listed by [`ignored`](Self::ignored).
 ///
-/// All telemetry names its sender: `service.name`, `service.version`, and a random UUID as `service.instance.id`, which
-/// differs for each `Export`. `qmesh.node` tells the nodes of one process apart. Logs are not exported; use `tracing`.
+/// All telemetry identifies its sender with `service.name`, `service.version`, and a random UUID as
+/// `service.instance.id`, which differs for each `Export`. `qmesh.node` distinguishes the nodes of one
+/// process. Logs are not exported; use `tracing`.
 #[derive(Clone)]
 #[must_use = "telemetry is lost that is not shut down"]
 pub struct Export {
@@ -63,7 +64,7 @@ pub struct Export {
     ignored: Vec<ExportError>,
 }
 
-/// Why telemetry cannot be exported, or was not exported completely.
+/// An error configuring or flushing the telemetry export.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportError {
@@ -72,7 +73,7 @@ pub enum ExportError {
     Variable {
         /// The name of the variable.
         variable: String,
-        /// Its value. Of an address only the host.
+        /// The variable's value. For an address, only the host is included.
         value: String,
         /// The supported values.
         known: &'static str,
@@ -80,8 +81,8 @@ pub enum ExportError {
     /// The exporter cannot be created.
     #[error("telemetry cannot be exported: {0}")]
     Exporter(String),
-    /// The last telemetry was not sent.
-    #[error("not all telemetry left: {0}")]
+    /// The final flush failed.
+    #[error("not all telemetry was sent: {0}")]
     Lost(String),
 }
 
@@ -93,8 +94,8 @@ struct ProgramInfo<'a> {
 }
 
 impl Export {
-    /// Reads the variables for a program with that name and version. `metrics` also provides
-    /// [`Metrics`].
+    /// Creates an export from the variables, for a program with this name and version. If `metrics` is set,
+    /// it also provides [`Metrics`].
     ///
     /// ```no_run
     /// # fn main() -> Result<(), qmesh::ExportError> {
@@ -113,25 +114,25 @@ impl Export {
         Self::of_process(name, Some(version), variables, metrics)
     }
 
-    /// The same for a program whose version may be unknown.
+    /// Like `of_program`, but the version is optional.
     pub(crate) fn of_process(
         name: &str,
         version: Option<&str>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
         metrics: bool,
     ) -> Result<Self, ExportError> {
-        // A variable that is not Unicode cannot be one of OpenTelemetry.
+        // A variable that is not Unicode cannot be an OpenTelemetry variable.
         let variables = variables.into_iter();
         let variables =
             variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         Self::begin(ProgramInfo { name, version }, Variables::new(variables, metrics))
     }
 
-    /// The same for a program without a version. Note that [`std::env::vars`] panics if a variable
-    /// is not Unicode.
+    /// Like [`of_program`](Self::of_program), for a program without a version. Note that [`std::env::vars`]
+    /// panics if a variable is not Unicode.
     ///
     /// # Errors
-    /// As [`of_program`](Self::of_program).
+    /// See [`of_program`](Self::of_program).
     pub fn new(
         variables: impl IntoIterator<Item = (String, String)>,
         program: &str,
@@ -179,12 +180,12 @@ impl Export {
         Ok(export)
     }
 
-    /// Exports nothing.
+    /// Creates a no-op export.
     pub const fn none() -> Self {
         Self { traces: None, meters: None, metrics: None, ignored: Vec::new() }
     }
 
-    /// The telemetry for a node or a control client of this process.
+    /// Returns the telemetry for a node or a control client of this process.
     pub fn telemetry(&self) -> Telemetry {
         let mut telemetry = Telemetry::none();
         if let Some((provider, sampling)) = &self.traces {
@@ -196,27 +197,27 @@ impl Export {
         telemetry
     }
 
-    /// The metrics for Prometheus, if they were asked for.
+    /// Returns the Prometheus metrics, if they were requested.
     #[must_use]
     pub const fn metrics(&self) -> Option<&Metrics> {
         self.metrics.as_ref()
     }
 
-    /// The variables with unsupported values, each once. A program should show them to its user.
-    /// Ignoring them has no other effect.
+    /// Returns one error for each variable that was ignored because of an unsupported value. A program should
+    /// show these to its user.
     #[must_use]
     pub fn ignored(&self) -> &[ExportError] {
         &self.ignored
     }
 
-    /// Sends the remaining telemetry and ends the export, within five seconds. It may be awaited in
-    /// any tokio runtime.
+    /// Flushes the remaining telemetry and stops the export, within five seconds. It can be awaited in any
+    /// tokio runtime.
     ///
     /// # Errors
     /// [`ExportError::Lost`].
     ///
     /// # Cancel safety
-    /// After a cancellation the export ends by itself in the background.
+    /// If cancelled, the export finishes shutting down in the background.
     pub async fn end(self) -> Result<(), ExportError> {
         let traces = self.traces.map(|(provider, _)| apart(move || provider.shutdown()));
         let meters = self.meters.map(|provider| apart(move || provider.shutdown()));
@@ -225,7 +226,7 @@ impl Export {
         ended(traces).and_then(|()| ended(meters))
     }
 
-    /// The same for a program that is not async. Blocks the thread for up to ten seconds.
+    /// The blocking version of [`end`](Self::end). Blocks the thread for up to ten seconds.
     ///
     /// # Errors
     /// [`ExportError::Lost`].
@@ -256,7 +257,7 @@ impl ProgramInfo<'_> {
     }
 }
 
-/// A random UUID (version 4 of RFC 9562), as the conventions want for the id of an instance.
+/// A random UUID (version 4 of RFC 9562), which the conventions recommend for an instance id.
 fn instance([high, low]: [u64; 2]) -> String {
     let (high, low) = ((high & !0xF000) | 0x4000, (low & !(0b11 << 62)) | (0b10 << 62));
     let id = format!("{high:016x}{low:016x}");
@@ -282,7 +283,8 @@ fn sampler(sampling: Sampling) -> Sampler {
     }
 }
 
-/// Accepts all spans of a node, which has already decided, and samples all others as configured.
+/// A sampler that accepts all spans from a node, which has already made its sampling decision. Other spans
+/// are sampled as configured.
 #[derive(Clone, Debug)]
 struct NodeSampler(Sampler);
 

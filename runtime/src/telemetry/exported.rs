@@ -1,4 +1,4 @@
-//! The program's tracer, to which spans are exported, and the share of traces that it gets.
+//! The program's tracer, which exports spans, and its sampling rate.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) struct Exported {
     sampling: Sampling,
 }
 
-/// A tracer with any type of span.
+/// A tracer with its span type erased.
 trait Spans: Send + Sync {
     fn start(&self, span: SpanBuilder, parent: &Context) -> Context;
 }

@@ -1,4 +1,4 @@
-//! Runs the handler of a call within the span that names the call in the log.
+//! Runs a call's handler within a `tracing` span that identifies the call in the log.
 
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// A running handler whose lines in the log name its call.
+/// A running handler whose log lines identify its call.
 #[derive(Debug)]
 pub(super) struct LoggedHandler {
     log_span: LogSpan,
@@ -27,8 +27,8 @@ pub(super) struct LoggedHandler {
 }
 
 impl LoggedHandler {
-    /// Begins the span of a handler that begins now. Returns the observer as it was if no subscriber
-    /// wants the span.
+    /// Creates the span for a handler that starts now. Returns the observer unchanged if no subscriber is
+    /// interested in the span.
     #[cold]
     pub(super) fn begin(
         call: &QueuedCall<'_>,
@@ -40,8 +40,8 @@ impl LoggedHandler {
             let current = Context::current();
             let is_traced = traced == Traced::Context;
             let trace = is_traced.then(|| SpanParent::of(current.clone()).trace_id()).flatten();
-            // A program may export its spans of `tracing`. They belong to the trace of the call, and
-            // are left out if the trace is not sampled.
+            // A program may export its `tracing` spans. They belong to the call's trace, and are omitted if
+            // that trace is not sampled.
             let is_left_out = traced == Traced::Unsampled || current.get::<Unsampled>().is_some();
             let _unsampled =
                 is_left_out.then(|| current.with_remote_span_context(SpanContext::NONE).attach());

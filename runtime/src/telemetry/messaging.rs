@@ -1,6 +1,6 @@
-//! Spans of messages that wait somewhere between sender and receiver, by OpenTelemetry's conventions for messaging.
+//! Spans for queued messages, following OpenTelemetry's messaging conventions.
 //!
-//! These spans continue a trace, and never begin one. So a message without a trace costs nothing.
+//! These spans only continue existing traces, so a message without a trace has no overhead.
 
 use crate::{
     call::Failure,
@@ -20,17 +20,18 @@ use crate::{
     },
 };
 
-/// What is done with a message.
+/// The type of an operation on a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OperationType {
-    /// It is sent or published. The span is below the current one.
+    /// The message is sent or published. The span is a child of the current span.
     Send,
-    /// It is handed to a program that has asked for it. The span is below the message's creation context.
+    /// The message is delivered to a program that requested it. The span is a child of the message's creation
+    /// context.
     Receive,
-    /// It is handled. The span is below the message's creation context.
+    /// The message is processed. The span is a child of the message's creation context.
     Process,
-    /// Its delivery is ended. The span is below the current one.
+    /// The message's delivery is settled. The span is a child of the current span.
     Settle,
 }
 
@@ -45,8 +46,8 @@ pub struct MessageOperation<'a> {
     created: TraceParent,
 }
 
-/// The span of a [`MessageOperation`]. It ends when it is dropped. If the trace is not recorded on this node, the
-/// value only passes the trace on.
+/// The span of a [`MessageOperation`]. It ends when it is dropped. If the trace is not recorded on this node,
+/// the value only propagates the trace.
 #[derive(Debug)]
 pub struct MessageSpan {
     span: Span,
@@ -54,7 +55,7 @@ pub struct MessageSpan {
 }
 
 impl<'a> MessageOperation<'a> {
-    /// An operation with a name such as `publish` or `ack`, on a message of this queue or topic.
+    /// Creates an operation with a name such as `publish` or `ack`, on a message of this queue or topic.
     pub fn new(kind: OperationType, name: &'static str, destination: &'a str) -> Self {
         Self { kind, name, destination, id: None, created: TraceParent::default() }
     }
@@ -70,7 +71,7 @@ impl<'a> MessageOperation<'a> {
         Self { created, ..self }
     }
 
-    /// Begins the span, if there is a trace to continue.
+    /// Starts the span, if there is a trace to continue.
     pub(crate) fn begin(self, telemetry: &Telemetry, node: &str) -> Option<MessageSpan> {
         let (current, created) = (TraceParent::current().into_span(), self.created.clone().into_span());
         let (above, links) = match self.kind {
@@ -118,18 +119,18 @@ impl<'a> MessageOperation<'a> {
 }
 
 impl MessageSpan {
-    /// This span as the parent of others: for the headers of a message, or for another process.
+    /// Returns this span as a trace parent, for message headers or another process.
     #[must_use]
     pub fn as_parent(&self) -> TraceParent {
         TraceParent::of(&self.span.below().context)
     }
 
-    /// Runs `work`, whose calls and messages are below this span.
+    /// Runs `work` so that its calls and messages are children of this span.
     pub fn within<F: Future>(&self, work: F) -> Within<F> {
         Within::new(Some(self.span.below().clone().into_context()), work)
     }
 
-    /// Notes that the operation has failed: by the failure of a call, or else by an error of the service.
+    /// Marks the operation as failed, with a call's failure, or with a service error if `failure` is `None`.
     pub fn fail(&mut self, failure: Option<&Failure>) {
         let status = failure.map_or(Status::ServiceError, |failure| Status::Failed(failure.reason()));
         self.span.set(names::ERROR_TYPE, status.code());

@@ -1,8 +1,7 @@
-//! The metrics of calls: how long calls take on either side, by method and by result, and the
-//! totals of the node's own calls.
+//! Call metrics: client and server latency by method and result, and the totals of the node's outgoing calls.
 //!
-//! A call does no lookup: each side of a service has a handle for each method and result, which is
-//! made at its first use.
+//! Recording a call needs no lookup. Each side of a service has a handle per method and result, created on
+//! first use.
 
 use std::{
     fmt,
@@ -20,7 +19,7 @@ use opentelemetry::{
 
 use crate::telemetry::names::{self, STATUSES, Status};
 
-/// What the program provides, before it belongs to a node.
+/// The program's meter, before it is bound to a node.
 pub(crate) type Instruments = opentelemetry::metrics::Meter;
 
 /// The instruments of one node.
@@ -33,8 +32,7 @@ pub(crate) struct Meter {
     pub(crate) books: CallTotals,
 }
 
-/// The totals of the calls and sends that a node makes. Each one that was started has ended or is
-/// under way.
+/// The totals of a node's outgoing calls and sends. Each started call has either finished or is in flight.
 #[derive(Debug, Default)]
 pub(crate) struct CallTotals {
     started: AtomicU64,
@@ -62,7 +60,7 @@ pub(crate) struct TotalsReading {
 }
 
 impl Meter {
-    /// The meter of a program, before it belongs to a node.
+    /// The program's meter, before it is bound to a node.
     pub(crate) fn of(provider: &dyn MeterProvider) -> Instruments {
         let scope = InstrumentationScope::builder(names::SCOPE)
             .with_version(env!("CARGO_PKG_VERSION"))
@@ -135,7 +133,7 @@ impl CallTotals {
         self.ended[end].fetch_add(1, Relaxed);
     }
 
-    /// Reads the ends first, because a call may end between the two readings.
+    /// Reads the finished counts first, because a call may finish between the two reads.
     pub(crate) fn read(&self) -> TotalsReading {
         let ended = std::array::from_fn(|end| self.ended[end].load(Relaxed));
         TotalsReading { ended, started: self.started.load(Relaxed) }

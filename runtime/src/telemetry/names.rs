@@ -1,8 +1,8 @@
 //! All names of spans, attributes and metrics: OpenTelemetry's conventions for RPC and messaging, and
 //! `qmesh.*` for everything that these do not cover.
 //!
-//! The conventions for RPC are a release candidate. Version 1.44 calls the status
-//! `rpc.response.status_code`. If that name changes, one line here has to follow.
+//! The conventions for RPC are a release candidate. Version 1.44 calls the status `rpc.response.status_code`.
+//! If that name changes, only one line here needs updating.
 
 use crate::call::{Failure, Outcome, Reason};
 
@@ -22,7 +22,7 @@ pub(crate) const OPERATION_TYPE: &str = "messaging.operation.type";
 pub(crate) const DESTINATION: &str = "messaging.destination.name";
 pub(crate) const MESSAGE_ID: &str = "messaging.message.id";
 
-/// What is known of the execution of a call that failed.
+/// The outcome of a failed call.
 pub(crate) const OUTCOME: &str = "qmesh.outcome";
 /// The number of the attempt, from 1.
 pub(crate) const ATTEMPT: &str = "qmesh.attempt";
@@ -30,7 +30,7 @@ pub(crate) const ATTEMPT: &str = "qmesh.attempt";
 pub(crate) const NODE: &str = "qmesh.node";
 /// The node at the other end.
 pub(crate) const PEER: &str = "qmesh.peer";
-/// The command line that asked for the call, as `client/NAME`.
+/// The control client that requested the call, as `client/NAME`.
 pub(crate) const GUEST: &str = "qmesh.guest";
 
 /// The endpoints that an attempt could have used, each with its node, latency in microseconds and
@@ -38,7 +38,7 @@ pub(crate) const GUEST: &str = "qmesh.guest";
 pub(crate) const CANDIDATES: &str = "qmesh.candidates";
 /// Which step of the balancer chose the endpoint.
 pub(crate) const CHOICE: &str = "qmesh.choice";
-/// How many further endpoints there were.
+/// The number of candidate endpoints omitted from the list.
 pub(crate) const CANDIDATES_LEFT_OUT: &str = "qmesh.candidates.left_out";
 /// The nodes that were tried before.
 pub(crate) const TRIED: &str = "qmesh.tried";
@@ -46,11 +46,11 @@ pub(crate) const TRIED: &str = "qmesh.tried";
 pub(crate) const RETRIES_LEFT: &str = "qmesh.retries.left";
 /// The round-trip time of the session in microseconds.
 pub(crate) const ROUND_TRIP: &str = "qmesh.round_trip_us";
-/// Why the session takes no cheaper path: what came of each path that was tried.
+/// Why the session was not upgraded to a better path: the result of each path that was tried.
 pub(crate) const BLOCKED: &str = "qmesh.path.blocked";
 /// Whether the client is pinned to one endpoint.
 pub(crate) const PINNED: &str = "qmesh.pinned";
-/// The call was not kept, and failed. Nothing else is known of its trace.
+/// Marks a failed call whose trace was not retained. This is the only known span of that trace.
 pub(crate) const ALONE: &str = "qmesh.alone";
 
 pub(crate) const CLIENT_DURATION: &str = "rpc.client.call.duration";
@@ -67,7 +67,7 @@ pub(crate) const END: &str = "qmesh.end";
 /// The values of [`END`].
 pub(crate) const ENDS: [&str; 6] =
     ["answered", "service_error", "not_sent", "not_executed", "unknown", "given_up"];
-/// The index of the last one.
+/// The index of the last value, for abandoned calls.
 pub(crate) const GIVEN_UP: usize = 5;
 /// The transport of a session.
 pub(crate) const PATH: &str = "qmesh.path";
@@ -75,22 +75,22 @@ pub(crate) const SERVICE: &str = "qmesh.service";
 pub(crate) const STATE: &str = "qmesh.state";
 pub(crate) const DIRECTION: &str = "network.io.direction";
 
-/// The method of a call that a command line made by name. The real name would allow any number of
-/// values.
+/// The method label for a control client's call by name. Using the real name would make the cardinality
+/// unbounded.
 pub(crate) const OTHER: &str = "_OTHER";
 
 /// The value of [`RPC_SYSTEM`].
 pub(crate) const SYSTEM: &str = "qmesh";
-/// The span of the time that a call waits at its service.
+/// The span for a call's time in the service's queue.
 pub(crate) const QUEUE_SPAN: &str = "queue";
-/// The span of the time that its handler takes.
+/// The span for a call's time in its handler.
 pub(crate) const HANDLER_SPAN: &str = "handler";
 
-/// How a call ended, as telemetry distinguishes it.
+/// The result of a call, as classified for telemetry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     Ok,
-    /// The service answered with its own error.
+    /// The service returned its own error.
     ServiceError,
     Failed(Reason),
 }

@@ -1,5 +1,5 @@
-//! Metrics that are read only when the program's reader asks for them. The meter calls back, so
-//! nothing is counted twice.
+//! Observable metrics, which are read through a callback when the program's reader collects them. No value is
+//! counted twice.
 
 use std::sync::Arc;
 
@@ -12,19 +12,19 @@ use crate::telemetry::{meter::Meter, names};
 pub struct Metric {
     /// The name, with dots: `shop.orders.open`.
     pub name: &'static str,
-    /// The unit, as OpenTelemetry writes it: `By`, `s`, `{order}`.
+    /// The unit in OpenTelemetry's notation: `By`, `s`, `{order}`.
     pub unit: &'static str,
-    /// How its values behave.
+    /// The kind of the metric.
     pub kind: MetricKind,
-    /// One sentence for people.
+    /// A one-sentence, human-readable description.
     pub description: &'static str,
 }
 
-/// How the values of a metric behave.
+/// The kind of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MetricKind {
-    /// A value that only grows.
+    /// A monotonically increasing value.
     Counter,
     /// A value that rises and falls.
     Gauge,
@@ -40,20 +40,20 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// The only value of its metric.
+    /// Creates a reading without labels.
     #[must_use]
     pub const fn alone(value: u64) -> Self {
         Self { value, label: None }
     }
 
-    /// The value for one of a few, fixed labels.
+    /// Creates a reading with one label. The label's values must come from a small, fixed set.
     pub fn labelled(value: u64, key: &'static str, label: impl Into<String>) -> Self {
         Self { value, label: Some(KeyValue::new(key, label.into())) }
     }
 }
 
 impl Meter {
-    /// Registers a metric. `read` is called whenever the program's reader asks.
+    /// Registers a metric. `read` is called whenever the program's reader collects.
     pub(crate) fn observe(&self, metric: &Metric, read: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
         let node = KeyValue::new(names::NODE, self.node.clone());
         let count = move |instrument: &dyn AsyncInstrument<u64>| {
@@ -63,7 +63,7 @@ impl Meter {
             }
         };
         let Metric { name, unit, kind, description } = *metric;
-        // From here on the program's reader can ask for them.
+        // From here on, the program's reader can collect the values.
         match kind {
             MetricKind::Counter => {
                 let counter = self.meter.u64_observable_counter(name).with_unit(unit);
@@ -81,8 +81,8 @@ impl Meter {
         }
     }
 
-    /// Registers the totals of the node's calls. The reader asks a last time after the node is
-    /// gone, so they can still be read then.
+    /// Registers the totals of the node's calls. They stay readable after the node is gone, for the reader's
+    /// final collection.
     pub(crate) fn observe_books(self: &Arc<Self>) {
         let (books, node) = (Arc::clone(self), [KeyValue::new(names::NODE, self.node.clone())]);
         let counter = self.meter.u64_observable_counter("qmesh.calls.started").with_unit("{call}");

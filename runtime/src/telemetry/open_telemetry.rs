@@ -1,5 +1,5 @@
-//! The types that traces are made of: those of the crate `opentelemetry`, or without the feature of that
-//! name the stand-ins of `stand_in`, which can do what a node's own traces need.
+//! Re-exports the trace types: from the `opentelemetry` crate, or without that feature from `stand_in`, which
+//! implements just enough for a node's own traces.
 
 #[cfg(feature = "opentelemetry")]
 pub(crate) use opentelemetry::{Array, Context, KeyValue, StringValue, Value, baggage, time, trace};

@@ -1,5 +1,5 @@
-//! Traces that began outside of the mesh, for example with an HTTP request: the header
-//! `traceparent` of [W3C's Trace Context](https://www.w3.org/TR/trace-context/).
+//! Continues traces that started outside the mesh, for example in an HTTP request, using the `traceparent`
+//! header of [W3C's Trace Context](https://www.w3.org/TR/trace-context/).
 
 use std::{
     pin::Pin,
@@ -18,10 +18,10 @@ use crate::{
     },
 };
 
-/// The trace that an HTTP request belongs to, as its headers say.
+/// The trace context from an HTTP request's headers.
 ///
-/// It is made from the value of the header `traceparent`, as text or as the header's value in any
-/// HTTP library. If there is none, or if it is not valid, a new trace begins, as W3C demands.
+/// Create it from the value of the `traceparent` header, as a string or as the header value type of any HTTP
+/// library. If the header is missing or invalid, a new trace starts, as the W3C specification requires.
 ///
 /// ```
 /// use qmesh::trace::TraceParent;
@@ -36,19 +36,19 @@ pub struct TraceParent(Option<SpanContext>);
 /// The future that [`within`] returns.
 #[must_use = "a future does nothing until it is awaited"]
 pub struct Within<F> {
-    /// None if each call begins a trace.
+    /// `None` if each call starts a new trace.
     parent: Option<Context>,
     work: Pin<Box<F>>,
 }
 
 /// The length of a `traceparent` of version 00. Later versions may add to it.
 const LENGTH: usize = 55;
-/// The flag of a sampled trace, and that of a trace with a random id. No others are known.
+/// The known flags: sampled, and random trace id.
 const FLAGS: u8 = 0b11;
 
-/// Runs `work`. All calls that it makes belong to the trace of `parent`, whichever client makes them.
+/// Runs `work` so that all its calls, through any client, belong to the trace of `parent`.
 ///
-/// In an HTTP gateway, one line around the handling of a request takes the trace over:
+/// In an HTTP gateway, wrap the request handler to continue the request's trace:
 ///
 /// ```
 /// # use qmesh::prelude::*;
@@ -72,22 +72,22 @@ pub(crate) fn adopt<T>(parent: &Context, work: impl FnOnce() -> T) -> T {
 }
 
 impl TraceParent {
-    /// The span in which the present code runs: that of a handler, of [`within`], or the current one of
-    /// OpenTelemetry. A trace that only the nodes keep has none.
+    /// Returns the current span: a handler's span, the one set by [`within`], or OpenTelemetry's current
+    /// span. A trace that is only retained by nodes has no such span.
     #[must_use]
     #[inline]
     pub fn current() -> Self {
         Context::map_current(Self::of)
     }
 
-    /// Whether there is no trace to continue.
+    /// Returns `true` if there is no trace to continue.
     #[must_use]
     pub const fn is_none(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The names and values of the headers that pass the trace on: `traceparent`, and `tracestate` if there is a
-    /// state. Nothing if there is no trace.
+    /// Returns the headers that propagate the trace: `traceparent`, and `tracestate` if there is a state.
+    /// Empty if there is no trace.
     pub fn headers(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
         let headers = self.0.as_ref().map(|span| {
             let flags = span.trace_flags().to_u8();
@@ -97,7 +97,7 @@ impl TraceParent {
         headers.into_iter().flatten().filter(|(_, value)| !value.is_empty())
     }
 
-    /// Reads `traceparent` and `tracestate` from headers, whose names may be in any case.
+    /// Reads `traceparent` and `tracestate` from headers. Header names are case-insensitive.
     pub fn from_headers<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let (mut parent, mut state) = (None, Vec::new());
         for (name, value) in headers {
@@ -121,8 +121,8 @@ impl TraceParent {
         self.0
     }
 
-    /// Adds what the tools of the trace's owner need: all values of the header `tracestate`, in
-    /// their order. Values that are not valid are left out.
+    /// Adds vendor-specific trace state from all values of the `tracestate` header, in order. Invalid values
+    /// are skipped.
     #[must_use]
     pub fn tracestate<'a, H>(self, headers: impl IntoIterator<Item = &'a H>) -> Self
     where
@@ -137,7 +137,7 @@ impl TraceParent {
         )
     }
 
-    /// The id of the trace, as 32 hexadecimal digits. `None` if a new trace begins.
+    /// Returns the trace id as 32 hexadecimal digits, or `None` if a new trace will start.
     #[must_use]
     pub fn trace_id(&self) -> Option<String> {
         self.0.as_ref().map(|span| span.trace_id().to_string())
@@ -171,12 +171,12 @@ impl TraceParent {
     }
 }
 
-/// The text of a header, without the white space around it.
+/// A header's value as a trimmed string.
 fn text(header: &[u8]) -> Option<&str> {
     Some(str::from_utf8(header).ok()?.trim_matches([' ', '\t']))
 }
 
-/// Reads a number of exactly this many hexadecimal digits. Letters are small ones.
+/// Parses exactly `length` lower-case hexadecimal digits.
 fn hex(digits: &str, length: usize) -> Option<u128> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_number = digits.len() == length && digits.bytes().all(is_digit);

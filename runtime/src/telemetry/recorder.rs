@@ -1,10 +1,9 @@
-//! The flight recorder of a node: it keeps spans of some traces in memory, so that traces can be
-//! shown without any other tool.
+//! A node's flight recorder, which retains the spans of some traces in memory, so that they can be viewed
+//! without external tools.
 //!
-//! It decides at the start of a trace whether to keep it, and limits the number of traces per
-//! second. It also keeps what OpenTelemetry samples. A failed call that was not kept leaves one
-//! span. The number and the size of the spans are limited (`recorder/store.rs`,
-//! `recorder/kept.rs`).
+//! It decides at the start of a trace whether to retain it, and limits the number of traces per second. It
+//! also retains every trace that OpenTelemetry samples. A failed call whose trace was not retained still
+//! records one span. The number and size of spans are limited (`recorder/store.rs`, `recorder/kept.rs`).
 
 mod bucket;
 mod kept;
@@ -40,9 +39,9 @@ use crate::{
 
 /// Maximum unsampled failed calls per second that still record a span.
 const FAILURES_PER_SECOND: u32 = 100;
-/// The maximum number of spans in one answer.
+/// Maximum spans in one response.
 const ANSWER_SPANS_MAX: usize = 512;
-/// The maximum number of traces in one answer.
+/// Maximum traces in one response.
 const ANSWER_TRACES_MAX: usize = 1024;
 
 /// The recorder of a node.
@@ -55,39 +54,39 @@ pub(crate) struct Recorder {
     shelf: Mutex<TraceStore>,
 }
 
-/// The position in a kept trace: the id of the trace, and the parent for the next span.
+/// A position in a retained trace: the trace id, and the parent for the next span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TracePosition {
     pub(crate) trace: TraceId,
     /// Invalid if the trace has an id but no span yet.
     pub(crate) span: SpanId,
-    /// Whether this node keeps that span.
+    /// Whether that span is stored on this node.
     pub(crate) is_here: bool,
 }
 
-/// The decision whether to keep a call that begins now.
+/// The decision whether to retain the trace of a new call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeepDecision {
     No,
-    /// A new trace begins with the call, and is kept.
+    /// The call starts a new, retained trace.
     Begins,
-    /// The call is kept if the trace of its handler is.
+    /// The call is retained if its handler's trace is.
     Inherits,
 }
 
-/// An open span that will be kept when it ends.
+/// An open span that will be stored when it ends.
 #[derive(Debug)]
 pub(crate) struct OpenSpan {
     pub(crate) mark: TracePosition,
     pub(crate) span: KeptSpan,
 }
 
-/// A failed call that was not kept.
+/// A failed call whose trace was not retained.
 #[derive(Clone, Debug)]
 pub(crate) struct UnkeptFailure<'a> {
     pub(crate) method: MethodName<'a>,
     pub(crate) shape: CallShape,
-    /// Whether this node was to serve the call.
+    /// Whether this node was the serving side.
     pub(crate) is_served: bool,
     /// `None` if the start time is not known.
     pub(crate) since: Option<Instant>,
@@ -130,7 +129,7 @@ impl Recorder {
         })
     }
 
-    /// Decides whether to keep a call that begins now.
+    /// Decides whether to retain the trace of a new call.
     #[inline]
     pub(crate) fn keeping(&self) -> KeepDecision {
         if !inherited::is_in_handler() && self.begins.take() {
@@ -142,23 +141,23 @@ impl Recorder {
         }
     }
 
-    /// The position of a new span below `above`.
+    /// The position of a new child span of `above`.
     pub(crate) fn mark_below(&self, above: Option<TracePosition>) -> TracePosition {
         let trace = above.map_or_else(|| new_trace(&self.ids), |above| above.trace);
         TracePosition { trace, span: self.new_span(), is_here: true }
     }
 
-    /// Keeps a span that has ended.
+    /// Stores a finished span.
     pub(crate) fn keep(&self, open: OpenSpan) {
         let OpenSpan { mark, span } = open;
-        // Calls of people are kept however they end: the command line prints the trace id, so that
-        // people can ask for it later.
+        // Calls from a control client are notable regardless of their result, because the CLI prints the
+        // trace id for later lookup.
         let is_notable = span.is_root
             && (span.has_failed() || span.took >= self.slow || span.text(names::GUEST).is_some());
         self.shelf.lock().add(mark.trace, span.bounded(), is_notable);
     }
 
-    /// Keeps one span of a failed call that was not kept, unless there are too many of them.
+    /// Stores one span for a failed call whose trace was not retained, subject to a rate limit.
     #[cold]
     pub(crate) fn failed(&self, call: UnkeptFailure<'_>) {
         if !self.failures.take() {
@@ -187,7 +186,7 @@ impl Recorder {
         self.shelf.lock().add(new_trace(&self.ids), span.bounded(), true);
     }
 
-    /// The calls with which traces begin on this node and that match the filter, the latest first.
+    /// The root calls on this node that match the filter, newest first.
     pub(crate) fn traces(&self, filter: &TraceFilter) -> Vec<TraceInfo> {
         let shelf = self.shelf.lock();
         let roots = shelf.traces().flat_map(|(trace, kept)| {
@@ -202,7 +201,7 @@ impl Recorder {
         told.collect()
     }
 
-    /// The spans of all traces whose id begins with `id`.
+    /// The spans of all traces whose id starts with `prefix`.
     pub(crate) fn spans(&self, prefix: &str) -> Vec<SpanInfo> {
         let shelf = self.shelf.lock();
         let traces = shelf.traces().filter(|(trace, _)| trace.to_string().starts_with(prefix));
@@ -227,7 +226,7 @@ fn wants(filter: &TraceFilter, span: &KeptSpan) -> bool {
         && span.took >= Duration::from_millis(filter.min_ms)
 }
 
-/// The node of a call's last attempt, which is the one that answered.
+/// The node of a call's last attempt, which is the one that replied.
 fn last_peer(kept: &KeptTrace, call: &KeptSpan) -> Option<String> {
     kept.spans.iter().rev().find(|span| span.parent == call.id)?.text(names::PEER)
 }

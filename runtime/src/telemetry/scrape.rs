@@ -19,12 +19,12 @@ use crate::http;
 #[derive(Clone)]
 pub struct Metrics(Registry);
 
-/// A metric cannot be written as text.
+/// An error encoding the metrics as text.
 #[derive(Debug, thiserror::Error)]
 #[error("the metrics cannot be written: {0}")]
 pub struct Unreadable(String);
 
-/// The maximum number of connections at a time. Further ones wait.
+/// Maximum concurrent connections. Further connections wait.
 const CONNECTIONS_MAX: usize = 16;
 
 impl Metrics {
@@ -32,15 +32,15 @@ impl Metrics {
         Self(Registry::new())
     }
 
-    /// Registers the reader that takes the metrics from a provider.
+    /// Registers the reader that collects the metrics from a provider.
     pub(super) fn register_reader(&self) -> Result<PrometheusExporter, OTelSdkError> {
         opentelemetry_prometheus::exporter().with_registry(self.0.clone()).build()
     }
 
-    /// All metrics in Prometheus' text format.
+    /// Returns all metrics in the Prometheus text format.
     ///
     /// # Errors
-    /// A metric cannot be written in that format.
+    /// Fails if a metric cannot be encoded.
     pub fn text(&self) -> Result<String, Unreadable> {
         let mut text = Vec::new();
         let encoded = TextEncoder::new().encode(&self.0.gather(), &mut text);
@@ -48,11 +48,11 @@ impl Metrics {
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Answers GET and HEAD requests for `/metrics` on the socket until it is cancelled. Everybody
-    /// who can reach the socket can read the metrics, without encryption or authentication.
+    /// Serves GET and HEAD requests for `/metrics` on the listener until cancelled. There is no encryption or
+    /// authentication: anyone who can reach the socket can read the metrics.
     ///
     /// # Cancel safety
-    /// Cancelling it ends the service.
+    /// Dropping the future stops the server.
     pub async fn serve(self, listener: TcpListener) {
         http::serve(&listener, CONNECTIONS_MAX, |request| ready(self.respond(&request))).await;
     }

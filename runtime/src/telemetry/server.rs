@@ -1,8 +1,8 @@
-//! The service's side of a trace: a span from a call's arrival to its answer, and below it one for
-//! the time in the queue and one for the handler.
+//! The serving side of a trace: one span from a call's arrival to its reply, with child spans for the queue
+//! and the handler.
 //!
-//! While a call waits, only its time of arrival is recorded. The spans are made when its handler
-//! begins, or the call is refused.
+//! While a call is queued, only its arrival time is recorded. The spans are created when its handler starts,
+//! or when the call is rejected.
 
 use std::{fmt, sync::Arc};
 
@@ -38,9 +38,9 @@ pub(crate) struct Handling {
     spans: Option<(Span, Span)>,
     one_way: bool,
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
-    /// Set if somebody watches, since the call arrived.
+    /// Set if a client has been watching since the call arrived.
     served: Option<ServedFlow>,
-    /// When the handler had its answer.
+    /// When the handler produced its reply.
     answered: Option<Instant>,
 }
 
@@ -59,17 +59,17 @@ pub(crate) struct ServiceTelemetry {
 pub(crate) struct QueuedCall<'a> {
     pub(crate) service: &'a ServiceTelemetry,
     pub(crate) caller: &'a Caller,
-    /// The command line for which the caller calls.
+    /// The control client on whose behalf the call is made.
     pub(crate) guest: Option<&'a Caller>,
     /// The number of the method, and the method.
     pub(crate) method: (usize, &'a Method),
     pub(crate) trace: &'a Trace,
     pub(crate) queued_at: Instant,
-    /// The weight of the call in the sample, if somebody watches.
+    /// The call's sampling weight, if a client is watching.
     pub(crate) weight: Option<u64>,
 }
 
-/// The state of a handler's trace, and what observes the handler.
+/// A handler's trace state and observer.
 pub(crate) struct HandlerTrace {
     pub(crate) traced: Traced,
     pub(crate) observer: Option<Box<dyn Observer>>,
@@ -81,14 +81,14 @@ struct ServedFlow {
     flow: FlowGuard,
 }
 
-/// The span of a served call, and the tracer for the spans below it.
+/// The span of a served call, and the tracer for its child spans.
 struct ServerSpan<'a> {
     tracer: &'a Arc<Tracer>,
     span: Span,
 }
 
 impl Handling {
-    /// Begins the handler of the call.
+    /// Records the start of the call's handler.
     #[inline]
     pub(crate) fn begin(call: QueuedCall<'_>) -> HandlerTrace {
         let HandlerTrace { traced, observer } =
@@ -163,7 +163,7 @@ impl Observer for Handling {
             HandlerEnd::ServiceError => Status::ServiceError,
             HandlerEnd::Failed(reason) => Status::Failed(reason),
             HandlerEnd::Done if self.one_way => Status::Ok,
-            // The reply was dropped without an answer, which was recorded then.
+            // The reply handle was dropped unused, which was recorded at that time.
             HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
         };
         let over = self.answered.unwrap_or_else(Instant::now);
@@ -196,18 +196,18 @@ impl QueuedCall<'_> {
         }
     }
 
-    /// The call's flow, if somebody watches.
+    /// The call's flow, if a client is watching.
     fn served(&self) -> Option<ServedFlow> {
         let (weight, service) = (self.weight?, self.service);
         let watch = service.sink.watched()?;
         let from = self.guest().map(Caller::to_string).unwrap_or_default();
-        // A call that a command line makes through this very node comes from no other node.
+        // A control client's call through this node is attributed to this node.
         let node = if self.caller.role() == Role::Client { &service.node } else { self.caller.name() };
         let served = watch.serve(from, node, &service.service, self.method.1.name, weight);
         Some(ServedFlow { since: self.queued_at, flow: served })
     }
 
-    /// The command line that asked for the call, directly or through another node.
+    /// The control client that requested the call, directly or through another node.
     fn guest(&self) -> Option<&Caller> {
         self.guest.or_else(|| (self.caller.role() == Role::Client).then_some(self.caller))
     }

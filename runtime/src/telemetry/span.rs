@@ -1,4 +1,4 @@
-//! An open span. The program's tracer, the node's recorder, or both receive it.
+//! An open span, which goes to the program's tracer, the node's recorder, or both.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct SpanParent {
     /// The OpenTelemetry context.
     pub(crate) context: Context,
-    /// The position in the recorder's trace, if it differs from that of the context.
+    /// The position in the recorder's trace, if it differs from the context's.
     pub(crate) kept: Option<TracePosition>,
 }
 
@@ -28,12 +28,12 @@ pub(crate) struct SpanParent {
 #[derive(Debug)]
 pub(crate) struct Span {
     below: SpanParent,
-    /// The span of the context is this one.
+    /// Whether this span is exported, and is therefore the context's span.
     pub(crate) is_exported: bool,
     kept: Option<RecorderSpan>,
 }
 
-/// An open span, and the recorder that keeps it at its end.
+/// An open span, and the recorder that stores it when it ends.
 #[derive(Debug)]
 pub(crate) struct RecorderSpan {
     pub(crate) recorder: Arc<Recorder>,
@@ -46,7 +46,7 @@ impl SpanParent {
         Self { kept: context.get().copied(), context }
     }
 
-    /// The id of the trace as text, if there is one.
+    /// The id of the trace as a string, if there is one.
     pub(crate) fn trace_id(&self) -> Option<String> {
         let span = self.context.span().span_context().clone();
         let own = span.is_valid() && (span.is_sampled() || self.kept.is_none());
@@ -54,7 +54,7 @@ impl SpanParent {
         id.map(|id| id.to_string())
     }
 
-    /// The position in the kept trace, if there is one.
+    /// The position in the retained trace, if there is one.
     pub(crate) fn mark(&self) -> Option<TracePosition> {
         self.kept.or_else(|| TracePosition::sampled(&self.context))
     }
@@ -91,13 +91,12 @@ impl Span {
         self.set(key, Value::Array(Array::String(texts.map(StringValue::from).collect())));
     }
 
-    /// Records the answer of the call at that time. Ending a span again has no effect.
+    /// Ends the span with the call's result at the given time. Ending it again has no effect.
     pub(crate) fn end(&mut self, status: Status, at: Moment) {
         if self.is_exported {
             let span = self.below.context.span();
             span.set_attribute(KeyValue::new(names::RPC_STATUS, status.code()));
-            // Everything that the metrics count as an error is one here, too, including the
-            // service's own error.
+            // As in the metrics, every status but `Ok` is an error, including the service's own error.
             if status != Status::Ok {
                 span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
                 span.set_status(SpanStatus::error(status.code()));

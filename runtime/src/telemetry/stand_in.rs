@@ -1,5 +1,5 @@
-//! Types with the names and the functions of those in the crate `opentelemetry`, for programs without it.
-//! Traces are kept and passed on as with it. No tracer of the program is told of them.
+//! Minimal replacements for the types of the `opentelemetry` crate, for programs without it. Traces are still
+//! retained and propagated, but not exported.
 
 mod context;
 pub(crate) mod exported;
@@ -11,14 +11,14 @@ mod values;
 pub(crate) use context::Context;
 pub(crate) use values::{Array, KeyValue, StringValue, Value};
 
-/// As `opentelemetry::trace`.
+/// Replaces `opentelemetry::trace`.
 pub(crate) mod trace {
     pub(crate) use super::{
         context::TraceContextExt,
         ids::{SpanContext, SpanId, TraceFlags, TraceId, TraceState},
     };
 
-    /// How a span ended. Only exported spans say so.
+    /// A span's status. Only exported spans use it.
     #[derive(Debug)]
     pub(crate) struct Status;
 
@@ -39,16 +39,16 @@ pub(crate) mod trace {
     }
 }
 
-/// As `opentelemetry::baggage`.
+/// Replaces `opentelemetry::baggage`.
 pub(crate) mod baggage {
     pub(crate) use super::{context::BaggageExt, values::Baggage};
 }
 
-/// As `opentelemetry::time`.
+/// Replaces `opentelemetry::time`.
 pub(crate) mod time {
     use std::time::{SystemTime, UNIX_EPOCH};
 
-    /// The time on the wall.
+    /// The wall-clock time.
     pub(crate) fn now() -> SystemTime {
         UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default()
     }

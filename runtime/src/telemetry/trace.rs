@@ -1,9 +1,8 @@
-//! The trace that travels with a call, and from a handler to the calls that it makes.
+//! Trace context propagation: with a call, and from a handler to the calls that it makes.
 //!
-//! Within a process, the OpenTelemetry context carries the trace. While the handler of a traced
-//! call is polled, its context is the current one, so that `tracing` spans and the handler's own
-//! calls are placed below it. Nodes without telemetry do this, too: they pass on the trace that
-//! they received.
+//! Within a process, the OpenTelemetry context carries the trace. While the handler of a traced call is
+//! polled, its context is the current one, so that `tracing` spans and the handler's own calls become its
+//! children. Nodes without telemetry do this, too: they propagate the trace that they received.
 
 use std::{
     collections::BTreeMap,
@@ -27,13 +26,13 @@ use crate::{
     },
 };
 
-/// What a call says about its trace.
+/// The trace context of a call.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Trace {
-    /// Nothing. Whether there is a trace has not been decided yet.
+    /// No sampling decision has been made yet.
     #[default]
     Undecided,
-    /// There is no trace. The first caller decided so.
+    /// The first caller decided not to sample the trace.
     Unsampled,
     Of(Arc<TraceContext>),
 }
@@ -48,7 +47,7 @@ pub(crate) struct TraceContext {
     pub(crate) attempts: Option<Attempts>,
 }
 
-/// The trace as it travels with a call, before it becomes Protobuf (`wire/trace.rs`).
+/// The trace context of a call, before it is encoded as Protobuf (`wire/trace.rs`).
 #[derive(Debug, Default)]
 pub(crate) struct TraceHeader {
     /// The ids of the trace and its span, and the flags, as in W3C's `traceparent`. Empty if there
@@ -57,7 +56,7 @@ pub(crate) struct TraceHeader {
     /// W3C's `tracestate`.
     pub(crate) state: String,
     pub(crate) baggage: Vec<Baggage>,
-    /// The ids of a trace that nodes keep, if they differ from `ids`.
+    /// The ids of the retained trace, if they differ from `ids`.
     pub(crate) kept: Option<Vec<u8>>,
 }
 
@@ -69,7 +68,7 @@ pub(crate) struct Baggage {
     pub(crate) properties: String,
 }
 
-/// Marks a context without a span, in which no trace begins.
+/// Marks a context without a span, in which no trace may start.
 #[derive(Debug)]
 pub(crate) struct Unsampled;
 
@@ -86,18 +85,18 @@ pub(crate) struct Attempts {
 
 /// The size of a trace id, a span id and the flags, in bytes.
 const IDS: usize = 16 + 8 + 1;
-/// How many bytes of trace state and baggage travel with a call, less [`PER_METADATA`] for each
-/// entry of its metadata. A head may have this much beside the metadata, whatever the peer's limit
-/// for metadata is.
+/// The budget in bytes for a call's trace state and baggage, reduced by [`PER_METADATA`] for each metadata
+/// entry. A call's head may use this much in addition to its metadata, regardless of the peer's metadata
+/// limit.
 const STATE_BYTES_MAX: usize = 1000;
-/// Further bytes, if the metadata leaves them of the peer's limit. Together this is as much baggage
-/// as W3C wants to be passed on.
+/// Additional bytes that may be taken from the unused part of the peer's metadata limit. The total covers the
+/// amount of baggage that W3C requires to be propagated.
 const SPARE_BYTES_MAX: usize = 8192;
 const PER_METADATA: usize = 10;
 /// The maximum overhead of Protobuf per entry of the baggage.
 const PER_BAGGAGE: usize = 12;
 
-/// A trace that all nodes on its way are asked to keep.
+/// A trace that every node on its path is asked to retain.
 pub(crate) struct MarkedTrace {
     pub(crate) trace: Trace,
     pub(crate) id: String,
@@ -123,8 +122,8 @@ impl Trace {
         Self::of(SpanParent::of(Context::current()), None)
     }
 
-    /// W3C's headers `traceparent` and `tracestate`, for a request that leaves the mesh. A trace that only the
-    /// nodes keep is not sampled for others.
+    /// W3C's headers `traceparent` and `tracestate`, for a request that leaves the mesh. A trace that is only
+    /// retained by nodes is marked as not sampled.
     pub(crate) fn w3c_headers(&self) -> (Option<String>, Option<String>) {
         let Self::Of(trace) = self else { return (None, None) };
         let span = TraceParent::of(&trace.below.context);
@@ -136,7 +135,7 @@ impl Trace {
         (values.next(), values.next())
     }
 
-    /// The trace id as text, if there is one.
+    /// The trace id as a string, if there is one.
     pub(crate) fn id(&self) -> Option<String> {
         let Self::Of(trace) = self else { return None };
         trace.below.trace_id()
@@ -161,7 +160,7 @@ impl Trace {
         }
     }
 
-    /// The trace id for a call that all nodes on its way are asked to keep.
+    /// Marks the trace so that every node on its path retains it, and returns it with its id.
     pub(crate) fn into_kept(self, ids: &Random) -> MarkedTrace {
         let mark = |context: &Context| {
             let new = || TracePosition { trace: new_trace(ids), span: SpanId::INVALID, is_here: false };
@@ -201,7 +200,7 @@ impl Trace {
         Self::of(SpanParent { context, kept }, None)
     }
 
-    /// The trace is kept, and whether it is sampled has not been decided.
+    /// A retained trace without a sampling decision.
     fn kept_alone(mark: TracePosition) -> Self {
         Self::of(SpanParent { context: Context::new(), kept: Some(mark) }, None)
     }
@@ -211,7 +210,7 @@ impl TraceContext {
     fn header(&self, room: usize) -> TraceHeader {
         let context = &self.below.context;
         let mut header = if is_decided(context) { header_of(context, room) } else { TraceHeader::default() };
-        // A sampled trace is kept under the same ids, unless the header names others.
+        // A sampled trace is retained under the same ids, unless the header has separate ones.
         let said = TracePosition::sampled(context).map(|mark| (mark.trace, mark.span));
         if let Some(mark) = self.below.kept.filter(|mark| said != Some((mark.trace, mark.span))) {
             header.kept = Some([&mark.trace.to_bytes()[..], &mark.span.to_bytes()].concat());
@@ -220,7 +219,7 @@ impl TraceContext {
     }
 }
 
-/// Whether a context says if its calls are sampled.
+/// Whether a context has a sampling decision.
 pub(crate) fn is_decided(context: &Context) -> bool {
     context.span().span_context().is_valid()
         || context.get::<Unsampled>().is_some()
@@ -250,7 +249,7 @@ fn header_of(context: &Context, mut room: usize) -> TraceHeader {
     }
     header.ids = Some(ids);
     let mut baggage: Vec<_> = context.baggage().iter().collect();
-    // If there is not enough room, the same entries are left out every time.
+    // Sort, so that the same entries are dropped every time if space runs out.
     baggage.sort_unstable_by(|(one, _), (other, _)| one.as_str().cmp(other.as_str()));
     for (key, (value, properties)) in baggage {
         let (key, value, properties) = (key.as_str(), value.as_str(), properties.as_str());
@@ -273,7 +272,7 @@ fn span_of(ids: &[u8], tracestate: &str) -> Option<SpanContext> {
     span.is_valid().then_some(span)
 }
 
-/// Reads the position in a kept trace on another node. Bytes after the known ones are ignored.
+/// Reads the position in a retained trace on another node. Bytes after the known ones are ignored.
 fn mark_of(ids: &[u8]) -> Option<TracePosition> {
     let (trace, rest) = ids.split_first_chunk()?;
     let (span, _) = rest.split_first_chunk()?;

@@ -1,5 +1,5 @@
-//! Creates spans with the program's tracer, the node's recorder, or both, and decides whether a
-//! trace that begins here is recorded.
+//! Creates spans with the program's tracer, the node's recorder, or both, and decides whether a trace that
+//! starts here is recorded.
 
 use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 
@@ -18,33 +18,33 @@ use crate::{
     },
 };
 
-/// Which of the traces that begin with a node's own calls are recorded. Traces that began elsewhere
-/// are recorded if the first node decided so.
+/// The sampling policy for traces that start at this node. Traces that started elsewhere follow the first
+/// node's decision.
 ///
 /// The decision is made before a span exists, so that calls without a trace cost almost nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub enum Sampling {
-    /// All traces.
+    /// Records all traces.
     #[default]
     Always,
-    /// No traces.
+    /// Records no traces.
     Never,
-    /// This share of the traces, from 0 to 1.
+    /// Records this fraction of traces, from 0 to 1.
     Ratio(f64),
 }
 
-/// Creates spans: exported ones with the program's tracer, kept ones with the node's recorder.
+/// Creates exported spans with the program's tracer, and retained spans with the node's recorder.
 pub(crate) struct Tracer {
     exported: Option<Exported>,
     recorder: Option<Arc<Recorder>>,
     /// The name of the node, if the tracer belongs to one.
     node: Option<StringValue>,
-    /// A random number source of its own, so that tracing changes nothing in a simulation.
+    /// A separate random number generator, so that tracing does not affect a simulation.
     random: Random,
 }
 
-/// Marks the context of a span that begins a trace: the node has already decided to record it.
+/// Marks the context of a root span that the node has already decided to record.
 #[derive(Debug)]
 pub(crate) struct Decided;
 
@@ -61,7 +61,7 @@ pub(crate) struct NewSpan {
 }
 
 impl Tracer {
-    /// The program's tracer, before it belongs to a node.
+    /// The program's tracer, before it is bound to a node.
     #[cfg(feature = "opentelemetry")]
     pub(crate) fn of_program(exported: Exported) -> Self {
         Self { exported: Some(exported), recorder: None, node: None, random: Random::default() }
@@ -93,7 +93,7 @@ impl Tracer {
         self.recorder.as_ref()
     }
 
-    /// Decides whether a trace that begins now is exported.
+    /// Decides whether a trace that starts now is exported.
     #[inline]
     pub(crate) fn samples(&self) -> bool {
         match self.exported.as_ref().map(Exported::sampling) {
@@ -103,7 +103,7 @@ impl Tracer {
         }
     }
 
-    /// Starts a span below `above`. It is exported if `is_exported` is set.
+    /// Starts a child span of `above`. It is exported if `is_exported` is set.
     pub(crate) fn start(&self, new: NewSpan, above: &SpanParent, is_exported: bool) -> Span {
         let exported = self.exported.as_ref().filter(|_| is_exported);
         let context =
@@ -114,8 +114,8 @@ impl Tracer {
             return Span::new(SpanParent { context, kept: above.kept }, is_exported, None);
         };
         let over = above.mark();
-        // An exported trace has the same ids in both places, unless it began elsewhere as a trace
-        // that is only kept.
+        // An exported trace has the same ids in the tracer and the recorder, unless it started elsewhere as a
+        // retained-only trace.
         let sampled = TracePosition::sampled(&context)
             .filter(|own| is_exported && over.is_none_or(|over| over.trace == own.trace));
         let mark =

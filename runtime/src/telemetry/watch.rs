@@ -1,10 +1,10 @@
-//! Measures the calls of a node while somebody watches, and only then.
+//! Live traffic measurement, which is active only while a client is watching.
 //!
-//! Each question about the node's traffic extends the measuring by [`LEASE`]. Without a question, a
-//! call checks only one flag. While measuring, up to about [`EACH_MAX`] calls per second are
-//! measured individually. Above that rate calls are sampled, 1 in `weight`, and each sample counts
-//! `weight` times. Samples are random, so that a periodic load is represented evenly. Calls that
-//! handlers wait for are all recorded, because each could be part of a deadlock.
+//! Each traffic query extends the measurement by [`LEASE`]. While it is inactive, a call checks only one
+//! flag. While it is active, up to about [`EACH_MAX`] calls per second are measured individually. Above that
+//! rate, 1 in `weight` calls is sampled, and each sample counts `weight` times. Sampling is random, so that a
+//! periodic load is represented evenly. Calls that handlers wait for are always recorded, because any of them
+//! could be part of a deadlock.
 
 mod called;
 mod flows;
@@ -43,7 +43,7 @@ use crate::{
     time::duration::micros,
 };
 
-/// How long a node measures after the last question.
+/// How long a node measures after the last query.
 const LEASE: Duration = Duration::from_secs(10);
 /// The rate in calls per second up to which every call is measured.
 const EACH_MAX: u64 = 1000;
@@ -53,7 +53,7 @@ const WEIGHT: u64 = 16;
 const WEIGHT_MAX: u64 = 1024;
 /// How often the rate is measured.
 const WINDOW: Duration = Duration::from_millis(100);
-/// After this time without a sample, the known rate is forgotten.
+/// After this time without a sample, the rate estimate is reset.
 const FORGET_AFTER: Duration = Duration::from_millis(500);
 
 /// Flags in [`Watch::open`].
@@ -63,10 +63,10 @@ const TAPS: u8 = 2;
 /// Measures the calls of one node.
 pub(crate) struct Watch {
     node: String,
-    /// What is being watched.
+    /// The active kinds of watching, as flags.
     open: AtomicU8,
     lease: Mutex<Lease>,
-    /// The start of its clock.
+    /// The origin of its timestamps.
     epoch: Instant,
     sample_rate: SampleRate,
     flows: Flows,
@@ -78,9 +78,9 @@ pub(crate) struct Watch {
 
 #[derive(Debug)]
 struct Lease {
-    /// When the measuring began.
+    /// When the measurement started.
     since: Instant,
-    /// When each kind of watching ends, as [`MEASURES`] and [`TAPS`] number them.
+    /// The expiry time for each of the flags [`MEASURES`] and [`TAPS`].
     until: [(u8, Instant); 2],
 }
 
@@ -122,12 +122,12 @@ impl Watch {
         }
     }
 
-    /// Notes the name of a service that differs from that of its contract.
+    /// Registers a service name that differs from its contract's name.
     pub(crate) fn name_service(&self, address: usize, name: Arc<str>) {
         self.names.set(address, name);
     }
 
-    /// Forgets the name of a service that has ended. Another service may get its address.
+    /// Removes the name of a stopped service, since another service may reuse its address.
     pub(crate) fn forget_service(&self, address: usize) {
         self.names.remove(address);
     }
@@ -137,13 +137,13 @@ impl Watch {
         self.names.of(handler)
     }
 
-    /// Whether somebody watches.
+    /// Whether a client is watching.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.open.load(Relaxed) != 0
     }
 
-    /// The weight of a call that begins or ends now. `None` if the call is not measured.
+    /// The weight of a call that starts or finishes now. `None` if the call is not measured.
     #[cold]
     pub(crate) fn weigh(&self) -> Option<u64> {
         if self.open.load(Relaxed) & MEASURES == 0 {
@@ -165,12 +165,12 @@ impl Watch {
         Some(weight)
     }
 
-    /// Begins to measure, or extends the measuring. `tasks` are the tasks of the node.
+    /// Starts or extends the measurement. `tasks` are the node's tasks.
     pub(crate) fn look(self: &Arc<Self>, tasks: &Tasks) {
         self.hold(MEASURES, tasks);
     }
 
-    /// Begins one kind of watching, or extends it.
+    /// Starts or extends one kind of watching.
     fn hold(self: &Arc<Self>, what: u8, tasks: &Tasks) {
         let now = Instant::now();
         let mut lease = self.lease.lock();
@@ -195,14 +195,14 @@ impl Watch {
         }
     }
 
-    /// Ends each kind of watching whose time is over.
+    /// Stops each kind of watching when its lease expires.
     async fn until_nobody_looks(&self) {
         while let Some(next) = self.end_leases(Instant::now()) {
             sleep_until(next).await;
         }
     }
 
-    /// When the next kind of watching ends, if any.
+    /// Ends the expired leases, and returns the next expiry time, if any.
     fn end_leases(&self, now: Instant) -> Option<Instant> {
         let lease = self.lease.lock();
         let mut next = None;
@@ -240,17 +240,16 @@ impl Watch {
         }
     }
 
-    /// The calls that pass from now on, or have passed since the last question.
+    /// Returns the calls since the last query, or waits for new ones.
     ///
     /// # Errors
-    /// Too many different services are being watched.
+    /// Fails if too many different services are being tapped.
     pub(crate) async fn tap(self: &Arc<Self>, asked: &TapQuestion, tasks: &Tasks) -> Result<Tap, Failure> {
         self.hold(TAPS, tasks);
         self.taps.wait(asked).await
     }
 
-    /// Begins a call that arrives at a service of this node from `from` on the named node, with its
-    /// weight.
+    /// Records a call that arrives at a service of this node from `from` on the named node, with its weight.
     pub(crate) fn serve(
         &self,
         from: String,
@@ -271,7 +270,7 @@ impl SampleRate {
         self.since.store(now_us, Relaxed);
     }
 
-    /// After a long time without a sample, the rate is taken to be low.
+    /// Resets the rate estimate after a long time without a sample.
     fn forget(&self, now_us: u64) {
         if now_us.saturating_sub(self.since.load(Relaxed)) > micros(FORGET_AFTER) {
             self.restart(now_us);
@@ -288,7 +287,7 @@ impl SampleRate {
         }
         let since = self.since.load(Relaxed);
         let passed = now_us.saturating_sub(since);
-        // Of the threads that notice the end of the window, one begins the next window.
+        // If several threads notice the end of the window, only one starts the next window.
         if passed >= window && self.since.compare_exchange(since, now_us, Relaxed, Relaxed).is_ok() {
             self.calls.store(0, Relaxed);
             self.weight.store(weight_of(calls * window / passed, allowed), Relaxed);
@@ -296,8 +295,8 @@ impl SampleRate {
     }
 }
 
-/// The weight, a power of two, at which about `allowed` to `2 * allowed` of `calls` are sampled. At
-/// the smallest weight it may be half of that.
+/// The weight, a power of two, at which about `allowed` to `2 * allowed` of `calls` are sampled. At the
+/// smallest weight, only half as many may be sampled.
 fn weight_of(calls: u64, allowed: u64) -> u64 {
     match calls / allowed {
         0 => 1,

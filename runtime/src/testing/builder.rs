@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// How late a call may learn of its end where time is real and the machine may be busy.
+/// The extra time allowed for a call to finish in real-time tests, where the machine may be busy.
 const REAL_TIME_SLACK: Duration = Duration::from_secs(2);
 
 /// Builds a test mesh. [`Mesh::builder`] creates it.
@@ -49,60 +49,63 @@ impl MeshBuilder {
         }
     }
 
-    /// The number of nodes (default 3, at most 64). Their names are `node-0`, `node-1` and so on.
+    /// Sets the number of nodes (default 3, at most 64). Their names are `node-0`, `node-1` and so on.
     pub const fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;
         self
     }
 
-    /// How many nodes, from `node-0` on, all nodes dial first (default 3).
+    /// Sets how many nodes, starting from `node-0`, serve as seed nodes (default 3).
     pub const fn seed_nodes(mut self, count: usize) -> Self {
         self.seed_nodes = count;
         self
     }
 
-    /// The seed of all random numbers of the simulation: keys, links, choices, pauses (default 0).
+    /// Sets the seed for all randomness in the simulation: keys, links, endpoint selection and backoff
+    /// (default 0).
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// The settings of every node (default [`Config::local`]), except the gossip protocol.
+    /// Sets the configuration of every node (default [`Config::local`]), except the gossip protocol.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// The properties of every link until one is changed (default: no delay, no loss).
+    /// Sets the initial properties of every link (default: no delay, no loss).
     pub const fn link(mut self, link: Link) -> Self {
         self.link = link;
         self
     }
 
-    /// Connects the nodes by sockets of this host, each at its address, instead of in memory:
-    /// `.listen(|_| "tcp://127.0.0.1:0".parse().unwrap())`. Then time has to be real, and there are no
-    /// links to cut or to slow down.
+    /// Connects the nodes over real sockets on this host instead of in memory: `.listen(|_|
+    /// "tcp://127.0.0.1:0".parse().unwrap())`. This requires real time, and links cannot be partitioned or
+    /// slowed down.
     pub fn listen(mut self, listen: impl Fn(&Site) -> Address + Send + Sync + 'static) -> Self {
         self.listen = Some(Arc::new(listen));
         self
     }
 
-    /// The ledger that the mesh checks at the end (default: its own), for handlers to write into.
+    /// Sets the ledger that the mesh checks at shutdown, so that handlers can record into it. By default, the
+    /// mesh creates its own.
     pub fn ledger(mut self, ledger: &Ledger) -> Self {
         self.ledger = ledger.clone();
         self
     }
 
-    /// Uses chitchat for gossip instead of [pulses](GossipProtocol::Pulse). chitchat has random
-    /// numbers of its own, so each run is different. Needs the feature `chitchat`.
+    /// Uses chitchat for gossip instead of [pulses](GossipProtocol::Pulse). chitchat uses its own random
+    /// numbers, so each run is different. Needs the feature `chitchat`.
     #[cfg(feature = "chitchat")]
     pub const fn chitchat(mut self) -> Self {
         self.gossip = GossipProtocol::Chitchat;
         self
     }
 
-    /// Adds services to each node, at its start and at each restart: `.furnish(|site, node|
+    /// Configures each node on every start and restart, typically to add services: `.furnish(|site, node|
     /// node.serve(BookServer::new(Guests::default)))`.
+    #[doc(alias = "configure")]
     pub fn furnish(
         mut self,
         furnish: impl Fn(&Site, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
@@ -114,8 +117,8 @@ impl MeshBuilder {
     /// Starts the nodes, and waits until all of them see each other.
     ///
     /// # Panics
-    /// If a node does not start, the nodes do not agree within 20 seconds, or there are more than
-    /// 64 of them.
+    /// Panics if a node fails to start, if the nodes do not converge within 20 seconds, or if there are more
+    /// than 64 nodes.
     pub async fn build(self) -> Mesh {
         assert!(self.nodes <= 64, "a mesh for tests has 64 nodes at most");
         let tasks_before = tokio::runtime::Handle::current().metrics().num_alive_tasks();

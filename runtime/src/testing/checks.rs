@@ -1,4 +1,4 @@
-//! Checks of what must always hold in a mesh, throughout a test and at its end.
+//! Invariant checks for a test mesh, during the test and at shutdown.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,27 +12,27 @@ use crate::{
     testing::{Ledger, Mesh, mesh::NodeSlot},
 };
 
-/// How long the nodes may take to agree, at the start and after all faults are repaired.
+/// How long the nodes may take to converge, at the start and after all faults are repaired.
 pub(super) const AGREEMENT_MAX: Duration = Duration::from_secs(20);
 /// How often the queues are checked.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long calls, channels and tasks may take to end after the last caller has stopped.
+/// How long calls, channels and tasks may take to finish after the last caller has stopped.
 const SETTLED_MAX: Duration = Duration::from_secs(30);
 
-/// The result of a test mesh.
+/// The result of a test mesh's invariant checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The broken rules. Empty if all is well.
+    /// The violated invariants. Empty if all checks passed.
     pub violations: Vec<String>,
     /// The results of one-way sends between surviving nodes, as reported by the receivers.
     pub one_way: OneWayCounts,
-    /// How many ended nodes are still in memory. Clients and handles of the test keep them; without
-    /// those it is a leak.
+    /// The number of stopped nodes that are still in memory. Unless the test still holds clients or handles
+    /// for them, this indicates a leak.
     pub lives_held: usize,
 }
 
-/// Checks the queues until it is dropped.
+/// Checks the queues periodically, until the returned task is dropped.
 pub(super) fn watch(mesh: &Mesh) -> task::Owned {
     let (seats, ledger) = (Arc::clone(&mesh.seats), mesh.ledger.clone());
     task::spawn(async move {
@@ -57,11 +57,12 @@ fn look(node: &Node, ledger: &Ledger) {
 }
 
 impl Mesh {
-    /// Waits until every running node sees exactly the running nodes, ready, in their present
-    /// incarnations. Returns how long that took.
+    /// Waits for membership to converge: every running node sees exactly the running nodes, ready and in
+    /// their current incarnations. Returns the time that this took.
     ///
     /// # Panics
-    /// If the nodes do not agree within `limit`. The message says which node sees what.
+    /// Panics if the nodes do not converge within `limit`. The message shows each node's view.
+    #[doc(alias = "converge")]
     pub async fn agree(&self, limit: Duration) -> Duration {
         let start = Instant::now();
         if timeout(limit, self.agreement()).await.is_err() {
@@ -87,8 +88,8 @@ impl Mesh {
         self.nodes().iter().map(view).collect()
     }
 
-    /// Shuts down all running nodes at once, and returns the broken rules: those of the mesh and
-    /// those of its [`ledger`](Mesh::ledger). Stop all callers before.
+    /// Shuts down all running nodes concurrently, and returns the violated invariants of the mesh and its
+    /// [`ledger`](Mesh::ledger). Stop all callers first.
     pub async fn finish(mut self) -> Report {
         (0..self.len()).for_each(|number| self.resume(number));
         let mut violations = self.settle(SETTLED_MAX).await;
@@ -111,25 +112,28 @@ impl Mesh {
         }
         let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         if !within(SETTLED_MAX, || alive() <= self.tasks_before).await {
-            violations.push(format!("{} tasks run on, and {} ran before", alive(), self.tasks_before));
+            violations.push(format!(
+                "{} tasks are still running, and {} ran before",
+                alive(),
+                self.tasks_before
+            ));
         }
         let lives_held = lives.iter().filter(|life| life.strong_count() > 0).count();
         self.log.note(format!("end {one_way:?} {:?}", self.ledger.sums()));
         Report { violations, one_way, lives_held }
     }
 
-    /// As [`finish`](Self::finish).
+    /// Like [`finish`](Self::finish), but panics on violations.
     ///
     /// # Panics
-    /// If a rule was broken. The message lists all of them.
-    /// If a rule was broken; the message lists all of them.
+    /// Panics if an invariant was violated. The message lists all violations.
     pub async fn shutdown(self) {
         let report = self.finish().await;
         assert!(report.violations.is_empty(), "broken rules:\n  {}", report.violations.join("\n  "));
     }
 
-    /// Waits until nothing is under way: all queues are empty, every call is answered, every send
-    /// acknowledged. Returns what is still under way after `limit`.
+    /// Waits until nothing is in flight: all queues are empty, every call has a reply, and every send is
+    /// acknowledged. Returns the work still in flight after `limit`.
     pub async fn settle(&self, limit: Duration) -> Vec<String> {
         let busy = || self.nodes().iter().flat_map(|node| node.inner().busy()).collect::<Vec<_>>();
         let _late = within(limit, || busy().is_empty()).await;
@@ -161,7 +165,7 @@ fn view(snapshot: &Snapshot) -> View {
         .collect()
 }
 
-/// The same for one node.
+/// One node's entry in a view, according to the node itself.
 fn own_view(node: &Node) -> View {
     let mut own = view(&node.directory().snapshot());
     own.retain(|name, _| name == node.name());

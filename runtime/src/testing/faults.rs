@@ -1,4 +1,4 @@
-//! The faults of a test mesh, by hand or in a plan drawn from a seed.
+//! Fault injection for a test mesh, manually or from a seeded plan.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -19,49 +19,48 @@ pub enum Fault {
     Stop(usize),
     /// Starts a node. If it runs, it is killed first.
     Restart(usize),
-    /// Cuts the link between two nodes.
+    /// Partitions two nodes from each other.
     Cut(usize, usize),
-    /// Cuts all links of a node.
+    /// Partitions a node from all others.
     Isolate(usize),
     /// Restores all links of a node.
     Rejoin(usize),
-    /// Cuts the link from the first node to the second, in this direction only.
+    /// Blocks traffic from the first node to the second, in this direction only.
     CutOneWay(usize, usize),
     /// Restores the link between two nodes.
     Heal(usize, usize),
     /// Sets the properties of the link between two nodes in both directions.
     Link(usize, usize, Link),
-    /// Makes handlers of a node slower that [ask for it](super::Site::be_slow).
+    /// Adds a delay to the node's handlers that [opt in](super::Site::be_slow).
     Slow(usize, Duration),
-    /// Moves the clock of a node by a number of milliseconds. Its next incarnation is numbered by
-    /// that clock.
+    /// Shifts a node's clock by this many milliseconds. Its next incarnation number comes from that clock.
     ClockJump(usize, i64),
     /// [Pauses](Mesh::pause) a node.
     Pause(usize),
-    /// Ends the pause of a node.
+    /// Resumes a paused node.
     Resume(usize),
     /// Limits the link between two nodes to this many bytes per second in each direction. `None` lifts the limit.
     Bandwidth(usize, usize, Option<NonZeroU64>),
-    /// Gives the program of a node a gray failure.
+    /// Injects a gray failure into a node's program.
     Sick(usize, Sickness),
-    /// Ends the gray failure of a node's program.
+    /// Clears a node's gray failure.
     Cure(usize),
-    /// Kills all nodes that the others have as [seeds](super::MeshBuilder::seed_nodes).
+    /// Kills all [seed nodes](super::MeshBuilder::seed_nodes).
     LoseSeeds,
 }
 
-/// Faults with their times. [`Mesh::play`] executes them.
+/// A schedule of faults. [`Mesh::play`] executes it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FaultPlan {
-    /// In order of time, counted from the start of the plan.
+    /// The faults in chronological order, with their offsets from the start of the plan.
     pub steps: Vec<(Duration, Fault)>,
 }
 
 impl FaultPlan {
-    /// Draws a plan for a number of nodes, with at most `faults` faults within `duration`.
+    /// Generates a plan from a seed for this many nodes, with at most `faults` faults within `duration`.
     ///
-    /// Each seed uses some kinds of faults and not others. A mesh under all kinds at once rarely
-    /// gets far enough to show the effect of a single kind.
+    /// Each seed uses only a subset of the fault kinds. A mesh that suffers all kinds at once rarely makes
+    /// enough progress to expose the effect of any single kind.
     #[must_use]
     pub fn draw(seed: u64, nodes: usize, faults: usize, duration: Duration) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0xFA17);
@@ -112,10 +111,10 @@ fn pair(rng: &mut StdRng, nodes: usize, kind: u32) -> (Fault, Option<Fault>) {
 }
 
 impl Mesh {
-    /// Executes a fault now.
+    /// Injects a fault immediately.
     ///
     /// # Panics
-    /// If there is no node with that number.
+    /// Panics if there is no node with that number.
     pub async fn inject(&self, fault: Fault) {
         self.log.note(format!("fault {fault:?}"));
         match fault {
@@ -150,18 +149,19 @@ impl Mesh {
         }
     }
 
-    /// Cuts the link between two nodes.
+    /// Partitions two nodes from each other.
     ///
     /// # Panics
-    /// If there is no node with that number.
+    /// Panics if there is no node with that number.
+    #[doc(alias = "partition")]
     pub fn cut(&self, one: usize, other: usize) {
         self.network.cut(self.site(one).name(), self.site(other).name());
     }
 
-    /// Cuts the link from one node to the other, in this direction only.
+    /// Blocks traffic from one node to the other, in this direction only.
     ///
     /// # Panics
-    /// If there is no node with that number.
+    /// Panics if there is no node with that number.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         self.network.cut_one_way(self.site(from).name(), self.site(to).name());
     }
@@ -171,11 +171,11 @@ impl Mesh {
         self.network.heal_all();
     }
 
-    /// Executes a plan, each fault at its time. A node that takes long to shut down does not delay
-    /// the others.
+    /// Injects each fault of a plan at its scheduled time. A node that is slow to shut down does not delay
+    /// later faults.
     ///
     /// # Panics
-    /// As [`inject`](Self::inject).
+    /// See [`inject`](Self::inject).
     pub async fn play(&self, plan: &FaultPlan) {
         let step = |(at, fault): &(Duration, Fault)| {
             let (at, fault) = (*at, *fault);
@@ -187,11 +187,12 @@ impl Mesh {
         join_all(plan.steps.iter().map(step)).await;
     }
 
-    /// Repairs everything: links, slow and sick programs, pauses, and nodes that do not run. Waits until the nodes
-    /// agree, and returns how long that took.
+    /// Repairs all faults: restores links, clears delays and gray failures, resumes paused nodes and restarts
+    /// stopped ones. Waits for membership to converge, and returns the time that this took.
     ///
     /// # Panics
-    /// If the nodes do not agree within 20 seconds.
+    /// Panics if the nodes do not converge within 20 seconds.
+    #[doc(alias = "repair")]
     pub async fn mend(&self) -> Duration {
         self.log.note("mend");
         self.heal();

@@ -1,5 +1,5 @@
-//! A ledger of calls: who started each call, whether its handler began, and how the call ended. At
-//! the end the entries must be consistent.
+//! A history of calls for consistency checks: when each call started, whether its handler ran, and how the
+//! call finished.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,14 +11,14 @@ use crate::{
     testing::Log,
 };
 
-/// How late a call may learn of its end. A channel checks a deadline up to 5 ms late.
+/// How long after its deadline a call may finish. A channel checks deadlines up to 5 ms late.
 const LATE_MAX: Duration = Duration::from_millis(50);
-/// The maximum number of broken rules that are listed.
+/// Maximum violations to list.
 const TOLD_MAX: usize = 20;
 
-/// A ledger of calls. Callers record what they start and how it ends, and handlers record that they
-/// began. Both use the number that travels as an argument. [`violations`](Self::violations) returns
-/// the contradictions. Cheap to clone.
+/// A history of calls, for checking delivery guarantees. Callers record the start and result of each call,
+/// and handlers record that they started. Both identify the call by an id that is passed as an argument.
+/// [`violations`](Self::violations) returns any inconsistencies. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger(Arc<Mutex<LedgerState>>);
 
@@ -26,22 +26,22 @@ pub struct Ledger(Arc<Mutex<LedgerState>>);
 struct LedgerState {
     entries: BTreeMap<u64, LedgerEntry>,
     violations: Vec<String>,
-    /// The last number that was handled, by sender.
+    /// The last sequence number handled for each sender.
     last: BTreeMap<String, u64>,
     /// The log that also gets every entry.
     log: Option<Log>,
-    /// How late a call may learn of its end in real time, beside [`LATE_MAX`].
+    /// Extra time allowed in real-time tests, in addition to [`LATE_MAX`].
     slack: Duration,
 }
 
 /// The kind of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
-    /// It may run at most once.
+    /// The call may run at most once.
     Once,
-    /// It may be repeated.
+    /// The call may be retried.
     Idempotent,
-    /// It has no answer.
+    /// The call has no reply.
     OneWay,
 }
 
@@ -61,7 +61,7 @@ enum CallEnd {
     Cancelled,
 }
 
-/// A call under way. If it is dropped before its end, the call counts as cancelled.
+/// A call in flight. If it is dropped before it finishes, the call counts as cancelled.
 #[derive(Debug)]
 pub struct Ticket {
     ledger: Ledger,
@@ -74,7 +74,7 @@ pub struct Ticket {
 pub struct Sums {
     /// Calls that were started, without one-way sends.
     pub calls: u64,
-    /// Calls that were answered.
+    /// Calls that received a reply.
     pub answered: u64,
     /// Calls that failed: *not sent*, *not executed*, *unknown*.
     pub failed: [u64; 3],
@@ -82,9 +82,9 @@ pub struct Sums {
     pub cancelled: u64,
     /// One-way sends that were accepted.
     pub one_way: u64,
-    /// One-way sends whose handlers began.
+    /// One-way sends whose handlers started.
     pub one_way_handled: u64,
-    /// Calls and sends without an end. There must be none once all callers have stopped.
+    /// Calls and sends that have not finished. Must be zero once all callers have stopped.
     pub unaccounted: u64,
 }
 
@@ -94,8 +94,7 @@ impl Ledger {
         self.0.lock().log = Some(log.clone());
     }
 
-    /// Records a call that starts now and must end within `limit`. Its number is unique in this
-    /// ledger.
+    /// Records a call that starts now and must finish within `limit`. Its id is unique in this ledger.
     #[must_use]
     pub fn start(&self, kind: CallKind, limit: Duration) -> Ticket {
         let mut books = self.0.lock();
@@ -106,13 +105,13 @@ impl Ledger {
         Ticket { ledger: self.clone(), id }
     }
 
-    /// Records a call, makes it with its number, and records its end.
+    /// Runs a call with a new id, and records its start and result.
     ///
     /// # Errors
-    /// The failure of the call.
+    /// Returns the call's failure.
     ///
     /// # Cancel safety
-    /// If it is dropped before it resolves, the call counts as cancelled.
+    /// If the future is dropped before it resolves, the call counts as cancelled.
     pub async fn call<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         kind: CallKind,
@@ -125,7 +124,7 @@ impl Ledger {
         answer
     }
 
-    /// Records that a handler began with the call of that number.
+    /// Records that a handler started the call with this id.
     pub fn began(&self, id: u64) {
         let mut books = self.0.lock();
         books.tell(|| format!("call {id} is handled"));
@@ -135,9 +134,9 @@ impl Ledger {
         }
     }
 
-    /// Records that a handler handles the `number`th item of `sender`, for items that must arrive
-    /// in order: on one channel, or from a client that is pinned to one endpoint. A number that
-    /// does not grow breaks a rule.
+    /// Records that a handler is processing item `number` from `sender`. Use it for items that must arrive in
+    /// order: on one channel, or from a client pinned to one endpoint. A number that does not increase is a
+    /// violation.
     pub fn in_order(&self, sender: &str, number: u64) {
         let mut books = self.0.lock();
         let last = books.last.insert(sender.to_owned(), number);
@@ -146,17 +145,17 @@ impl Ledger {
         }
     }
 
-    /// Allows calls to end later, since the machine may be busy.
+    /// Allows calls to finish later, since the machine may be busy.
     pub(super) fn allow_slack(&self, slack: Duration) {
         self.0.lock().slack = slack;
     }
 
-    /// Records that a rule of your own was broken.
+    /// Records a violation of your own invariant.
     pub fn violate(&self, what: impl Into<String>) {
         self.0.lock().violations.push(what.into());
     }
 
-    /// The totals of all calls.
+    /// Returns the totals of all calls.
     #[must_use]
     pub fn sums(&self) -> Sums {
         let mut sums = Sums::default();
@@ -176,11 +175,11 @@ impl Ledger {
         sums
     }
 
-    /// The broken rules, after all callers have stopped: the first 20.
+    /// Returns the first 20 violations. Call it after all callers have stopped.
     ///
-    /// Every call must have ended once and in time. An answered call must have been handled. A call
-    /// that was *not sent* or *not executed* must not have been handled. A call that may not be
-    /// repeated must have been handled at most once.
+    /// Every call must have finished exactly once and on time. A call with a reply must have been handled. A
+    /// call that was *not sent* or *not executed* must not have been handled. A non-idempotent call must have
+    /// been handled at most once.
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
         let books = self.0.lock();
@@ -235,13 +234,13 @@ impl LedgerEntry {
 }
 
 impl Ticket {
-    /// The number of the call, to send as an argument.
+    /// Returns the call's id, to pass as an argument.
     #[must_use]
     pub const fn id(&self) -> u64 {
         self.id
     }
 
-    /// Records the end of the call.
+    /// Records the call's result.
     pub fn end(self, answer: Result<(), &Failure>) {
         let end = answer.map_or_else(|failure| CallEnd::Failed(failure.outcome()), |()| CallEnd::Answered);
         self.ledger.end(self.id, end);

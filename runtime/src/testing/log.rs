@@ -19,8 +19,8 @@ use tracing::{
 /// fingerprint.
 const ENTRIES_MAX: usize = 200_000;
 
-/// The events of a simulation: what was done to its mesh, and what its nodes logged (`tracing`
-/// events of `qmesh`, from `DEBUG` up). Cheap to clone; clones are the same log.
+/// The events of a simulation: the actions on its mesh, and its nodes' log lines (`tracing` events of
+/// `qmesh`, from `DEBUG` up). Cheap to clone; clones share the same log.
 #[derive(Clone, Debug)]
 pub struct Log(Arc<Mutex<Inner>>);
 
@@ -42,7 +42,7 @@ pub struct LogEntry {
 }
 
 impl Log {
-    /// An empty log. Its time begins with its first entry.
+    /// Creates an empty log. Times are relative to its first entry.
     #[must_use]
     pub fn new() -> Self {
         let entries = std::collections::VecDeque::new();
@@ -71,13 +71,13 @@ impl Log {
         inner.entries.push_back(LogEntry { at, what });
     }
 
-    /// The events so far, the newest 200,000 of them.
+    /// Returns the most recent events, up to 200,000.
     #[must_use]
     pub fn entries(&self) -> Vec<LogEntry> {
         self.0.lock().entries.iter().cloned().collect()
     }
 
-    /// A fingerprint of all events and their times. Equal fingerprints mean equal runs.
+    /// Returns a fingerprint of all events and their times. Equal fingerprints mean equal runs.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.0.lock().fingerprint
@@ -127,7 +127,7 @@ struct Line(String);
 
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a text does not fail.
+        // Writing to a `String` cannot fail.
         let _written = match field.name() {
             "message" => write!(self.0, " {value:?}"),
             name => write!(self.0, " {name}={value:?}"),

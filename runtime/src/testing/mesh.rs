@@ -1,4 +1,4 @@
-//! A mesh in one process: numbered nodes on a network in memory.
+//! A mesh in one process: numbered nodes on an in-memory network.
 
 use std::{
     fmt,
@@ -25,19 +25,19 @@ use crate::{
     time::WallClock,
 };
 
-/// The date at which a simulation begins, in milliseconds since 1970.
+/// The start time of a simulation, in milliseconds since 1970.
 const BEGINNING_MS: i64 = 1_700_000_000_000;
 
-/// Adds to the builder of a node what the test wants, such as services.
+/// A callback that configures a node's builder, for example to add services.
 pub(super) type Furnish = Arc<dyn Fn(&Site, NodeBuilder) -> NodeBuilder + Send + Sync>;
 
-/// The address of a node that does not use the network in memory.
+/// A callback that chooses the address of a node that uses real sockets.
 pub(super) type Listen = Arc<dyn Fn(&Site) -> Address + Send + Sync>;
 
-/// The nodes of one mesh in this process, on a network in memory, with faults and repairs.
+/// A test mesh: nodes in this process on an in-memory network, with fault injection.
 ///
-/// [`shutdown`](Self::shutdown) ends the mesh and checks that nothing is left. If the mesh is
-/// dropped, its nodes end at once.
+/// [`shutdown`](Self::shutdown) stops the mesh and checks for leaks. Dropping the mesh kills its nodes
+/// immediately.
 pub struct Mesh {
     pub(super) seed: u64,
     pub(super) seed_nodes: usize,
@@ -56,17 +56,17 @@ pub struct Mesh {
     pub(super) furnish: Furnish,
 }
 
-/// The place of a node, which may run or not.
+/// The slot for one node, which may or may not be running.
 pub(super) struct NodeSlot {
     pub(super) site: Site,
-    /// The peers that the node knew, which outlast a restart.
+    /// The node's known peers, which survive a restart.
     peers: Storage,
     pub(super) node: Option<Node>,
     /// A node that is shutting down.
     stopping: Option<Node>,
-    /// Held while a node starts in this place.
+    /// Held while a node starts in this slot.
     starting: Arc<tokio::sync::Mutex<()>>,
-    /// The number of incarnations so far, and a weak reference to each.
+    /// A weak reference to each incarnation so far.
     pub(super) lives: Vec<Weak<NodeInner>>,
     clock_offset_ms: Arc<AtomicI64>,
 }
@@ -86,64 +86,63 @@ impl NodeSlot {
 }
 
 impl Mesh {
-    /// Begins to build a mesh (default: three nodes, seed 0, [`Config::local`], links without
-    /// delay).
+    /// Returns a builder for a mesh (default: three nodes, seed 0, [`Config::local`], links without delay).
     pub fn builder() -> MeshBuilder {
         MeshBuilder::new()
     }
 
-    /// The number of places for nodes.
+    /// Returns the number of nodes, including stopped ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.seats.lock().len()
     }
 
-    /// Whether it has no place for a node.
+    /// Returns `true` if the mesh has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The node with that number.
+    /// Returns the node with this number.
     ///
     /// # Panics
-    /// If there is none, or it does not run.
+    /// Panics if the node does not exist or is not running.
     #[must_use]
     pub fn node(&self, number: usize) -> Node {
         self.running(number).unwrap_or_else(|| panic!("node {number} does not run"))
     }
 
-    /// The node with that number, if it runs.
+    /// Returns the node with this number, if it is running.
     #[must_use]
     pub fn running(&self, number: usize) -> Option<Node> {
         self.seats.lock().get(number).and_then(|seat| seat.node.clone())
     }
 
-    /// The node with that name (`node-0`, `node-1`, …), if it runs.
+    /// Returns the node with this name (`node-0`, `node-1`, …), if it is running.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<Node> {
         self.seats.lock().iter().find(|seat| seat.site.name() == name).and_then(|seat| seat.node.clone())
     }
 
-    /// All running nodes.
+    /// Returns all running nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<Node> {
         self.seats.lock().iter().filter_map(|seat| seat.node.clone()).collect()
     }
 
-    /// A client on the node with that number.
+    /// Creates a client on the node with this number.
     ///
     /// # Panics
-    /// As [`node`](Self::node).
+    /// See [`node`](Self::node).
     #[must_use]
     pub fn client<T: ServiceClient>(&self, number: usize) -> T {
         self.node(number).client()
     }
 
-    /// The place with that number.
+    /// Returns the [`Site`] of the node with this number.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if there is no node with that number.
     #[must_use]
     pub fn site(&self, number: usize) -> Site {
         self.seats.lock()[number].site.clone()
@@ -155,27 +154,27 @@ impl Mesh {
         &self.log
     }
 
-    /// The ledger of the mesh, for callers and handlers to write into.
+    /// Returns the mesh's ledger, for callers and handlers to record into.
     #[must_use]
     pub const fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// The network, for everything that this type does not offer.
+    /// Returns the underlying network, for operations that this type does not offer.
     #[must_use]
     pub const fn network(&self) -> &MemoryNetwork {
         &self.network
     }
 
-    /// The virtual time since the mesh began.
+    /// Returns the virtual time since the mesh started.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    // --- lives ---
+    // --- node lifecycle ---
 
-    /// Kills a node, as if its process had been killed. No effect if it does not run.
+    /// Kills a node, as if its process had been killed. Does nothing if the node is not running.
     pub fn crash(&self, number: usize) {
         let (name, node) = {
             let mut seats = self.seats.lock();
@@ -186,16 +185,17 @@ impl Mesh {
         };
         self.log.note(format!("crash {name}"));
         self.network.crash(&name);
-        // Handles that are still held belong to a dead node.
+        // Any remaining handles now refer to a dead node.
         node.inner().end_now();
         node.inner().close_sockets();
     }
 
-    /// Pauses a node, as SIGSTOP does: its handlers, jobs, timers and the tasks of [`Node::spawn`] stand still while
-    /// time passes. Its sessions fall silent, and what peers send waits for it. No effect if it does not run.
+    /// Pauses a node, like SIGSTOP: its handlers, jobs, timers and [`Node::spawn`] tasks are frozen while
+    /// time passes. Its sessions become unresponsive, and data from peers is queued. Does nothing if the node
+    /// is not running.
     ///
-    /// Tasks of `tokio::spawn` go on: those of the test, of chitchat, and of real sockets. A call that the test makes
-    /// with a client of this node may end only after the pause.
+    /// Tasks started with `tokio::spawn` keep running, including the tasks of the test, chitchat and real
+    /// sockets. A call that the test makes through this node's client may not finish until the node resumes.
     pub fn pause(&self, number: usize) {
         let Some(node) = self.running(number) else { return };
         self.log.note(format!("pause {}", node.name()));
@@ -203,7 +203,7 @@ impl Mesh {
         self.network.pause(node.name());
     }
 
-    /// Ends the [pause](Self::pause) of a node, as SIGCONT does. No effect if it is not paused.
+    /// Resumes a [paused](Self::pause) node, like SIGCONT. Does nothing if the node is not paused.
     pub fn resume(&self, number: usize) {
         let Some(node) = self.running(number).filter(|_| self.is_paused(number)) else { return };
         self.log.note(format!("resume {}", node.name()));
@@ -220,8 +220,7 @@ impl Mesh {
     /// Shuts a node down gracefully. A paused node resumes first.
     ///
     /// # Cancel safety
-    /// After a cancellation the node stays between running and ended, until it is killed or another
-    /// one starts in its place.
+    /// If cancelled, the node stays partially shut down until it is killed or restarted.
     pub async fn stop(&self, number: usize) {
         self.resume(number);
         let node = {
@@ -234,15 +233,15 @@ impl Mesh {
         self.log.note(format!("stop {}", node.name()));
         node.shutdown().await;
         let mut seats = self.seats.lock();
-        // The node may have been killed meanwhile, and another one may run in its place.
+        // The node may have been killed and replaced during the shutdown.
         let is_this = |stopping: &mut Node| Arc::ptr_eq(stopping.inner(), node.inner());
         drop(seats[number].stopping.take_if(is_this));
     }
 
-    /// Starts a node in that place. If one runs there, it is killed first.
+    /// Starts a new incarnation of a node. If the node is running, it is killed first.
     ///
     /// # Panics
-    /// If the node does not start.
+    /// Panics if the node fails to start.
     pub async fn restart(&self, number: usize) {
         let starting = Arc::clone(&self.seats.lock()[number].starting);
         let _one_at_a_time = starting.lock().await;
@@ -277,7 +276,7 @@ impl Mesh {
             builder = builder.seed(seed);
         }
         let (offset, start) = (Arc::clone(&seat.clock_offset_ms), self.start);
-        // A later incarnation has a higher number, even if it begins in the same millisecond.
+        // A later incarnation has a higher number, even if it starts in the same millisecond.
         let clock = WallClock::of(move || {
             let elapsed = i64::try_from(start.elapsed().as_millis()).unwrap_or(i64::MAX);
             (BEGINNING_MS + elapsed + offset.load(Relaxed)).unsigned_abs() + life

@@ -7,16 +7,15 @@ use crate::testing::Log;
 /// The number of log lines that are printed for a failed seed.
 const TAIL: usize = 40;
 
-/// Runs `work` in virtual time, on a current-thread runtime of its own. The clock stands still
-/// while any task can run, and jumps to the next timer when none can. The nodes' log goes to the
-/// returned log.
+/// Runs `work` in virtual time, on a new current-thread runtime. The clock stands still while any task can
+/// run, and jumps to the next timer when none can. Returns the output of `work` and the nodes' log.
 ///
 /// A simulation can only be replayed if all random numbers come from its seed. In your own code,
 /// take them from the seed, write `tokio::select!` with `biased;`, and do not iterate over a
 /// `HashMap` if the order matters.
 ///
 /// # Panics
-/// If `work` panics, or no runtime can be created.
+/// Panics if `work` panics, or if the runtime cannot be created.
 pub fn simulate<F: Future>(work: F) -> (F::Output, Log) {
     let log = Log::new();
     let output = under(&log, work);
@@ -26,24 +25,24 @@ pub fn simulate<F: Future>(work: F) -> (F::Output, Log) {
 fn under<F: Future>(log: &Log, work: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without I/O needs nothing that could be missing");
-    // With only one subscriber, `tracing` asks the thread that first meets an event whether anybody
-    // wants it, and remembers a no for all threads. With two subscribers it asks both.
+    // With only one subscriber, `tracing` checks interest on the first thread that reaches a callsite, and
+    // caches a negative result for all threads. With two subscribers, it consults both.
     let _second = tracing::Dispatch::new(log.clone());
     tracing::subscriber::with_default(log.clone(), || {
         let output = runtime.block_on(work);
-        // Tasks that still run end under the same log.
+        // Drop the remaining tasks while this log is still the subscriber.
         drop(runtime);
         output
     })
 }
 
-/// The seeds to run: `all` of them, or only the one in `replay`, to repeat a failed seed.
+/// Returns the seeds to run: `all`, or only `replay` to reproduce a failure.
 ///
 /// # Panics
-/// If `replay` is not a number.
+/// Panics if `replay` is not a number.
 pub fn seeds(all: impl IntoIterator<Item = u64>, replay: Option<String>) -> Vec<u64> {
     match replay {
-        Some(seed) => vec![seed.parse().unwrap_or_else(|_| panic!("the seed `{seed}` is no number"))],
+        Some(seed) => vec![seed.parse().unwrap_or_else(|_| panic!("the seed `{seed}` is not a number"))],
         None => all.into_iter().collect(),
     }
 }
@@ -52,7 +51,7 @@ pub fn seeds(all: impl IntoIterator<Item = u64>, replay: Option<String>) -> Vec<
 /// lines of its log and the command that runs only this seed.
 ///
 /// # Panics
-/// If the test panics.
+/// Panics if the test panics.
 pub fn each_seed<F: Future<Output = ()>>(seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64) -> F) {
     for seed in seeds {
         let log = Log::new();

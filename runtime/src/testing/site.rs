@@ -1,4 +1,4 @@
-//! The place of a node in a test mesh. It stays the same when the node restarts.
+//! Per-node test state, which survives restarts of the node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,12 +7,14 @@ use tokio::time::sleep;
 
 use crate::contract::{Code, Status};
 
-/// How often a stalled reader looks whether its fault has ended.
+/// How often a stalled reader checks whether its fault has been cleared.
 const STALL_POLL: Duration = Duration::from_millis(100);
 
-/// A gray failure of a node's program. The node itself stays healthy. It affects the code that asks its [`Site`].
+/// A gray failure of a node's program, while the node itself stays healthy. It affects only code that
+/// consults the node's [`Site`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "gray failure")]
 pub enum Sickness {
     /// [`Site::dependency`] fails after a millisecond.
     FailsFast,
@@ -20,11 +22,12 @@ pub enum Sickness {
     Hangs,
     /// [`Site::before_read`] waits.
     StalledReader,
-    /// The node's callers send a request on which a handler panics. They ask [`Site::sickness`].
+    /// The node's callers send a request that makes a handler panic. They check [`Site::sickness`] to decide
+    /// when.
     PoisonCalls,
 }
 
-/// The place of a node in a mesh: its number, its name, and the faults of its program. Cheap to
+/// A node's slot in a test mesh: its number, its name, and the faults injected into its program. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
 pub struct Site {
@@ -44,7 +47,7 @@ impl Site {
         }
     }
 
-    /// The number, from 0.
+    /// Returns the node's number, starting at 0.
     #[must_use]
     pub const fn number(&self) -> usize {
         self.number
@@ -56,7 +59,7 @@ impl Site {
         &self.name
     }
 
-    /// Sleeps as long as the fault [`Slow`](super::Fault::Slow) says, at first not at all. Call it
+    /// Sleeps for the delay set by the [`Slow`](super::Fault::Slow) fault, which is initially zero. Call it
     /// in handlers that this fault should slow down.
     pub async fn be_slow(&self) {
         let slowness = *self.slowness.lock();
@@ -65,13 +68,14 @@ impl Site {
         }
     }
 
-    /// What the fault [`Sick`](super::Fault::Sick) has set.
+    /// Returns the gray failure set by the [`Sick`](super::Fault::Sick) fault, if any.
     #[must_use]
     pub fn sickness(&self) -> Option<Sickness> {
         *self.sickness.lock()
     }
 
-    /// Stands for a call of something that only this node uses, such as its database connection. Call it in handlers.
+    /// Simulates a call to a dependency that only this node uses, such as its database connection. Call it in
+    /// handlers.
     ///
     /// # Errors
     /// [`Code::Unavailable`], while the node [fails fast](Sickness::FailsFast).

@@ -42,7 +42,7 @@ async fn work_that_takes_too_long_is_cut() {
     let mut gateway = host.start(GATEWAY, &[], &variables).await;
     gateway.says("hello").await;
     gateway.signal("TERM").await;
-    gateway.logs("the program's own work was cut after the drain timeout").await;
+    gateway.logs("the program's own work was aborted after the drain timeout").await;
     assert_eq!(gateway.ended().await.0, 0);
 }
 

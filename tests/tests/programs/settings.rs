@@ -83,7 +83,7 @@ async fn what_is_wrong_is_told_with_its_place() {
         ("\nlisten = \"lobby\"", None, "", "qmesh.toml, line 2: listen: `lobby` is wrong: "),
         ("preset = \"far\"", None, "", "line 1: preset: `far` is wrong: write one of local, lan, wan"),
         ("name = [\"a\", \"b\"]", None, "", "line 1: name: takes one value, not a list"),
-        ("name = a", None, "", "with a text in straight quotes: name = \"lobby\""),
+        ("name = a", None, "", "with strings in straight quotes: name = \"lobby\""),
         ("mdns = \"maybe\"", None, "", "write true or false"),
         ("log = \"inof\"", None, "", "did you mean info?"),
         ("", Some(("QMESH_PRESET", "far")), "", "QMESH_PRESET=`far` is wrong: write one of local, lan, wan"),
@@ -146,7 +146,7 @@ async fn a_program_reads_its_own_table() {
 async fn a_mistyped_variable_is_told() {
     let host = Host::new(GATEWAY_TABLE);
     let ran = host.run(GATEWAY, &[], &[("QMESH_LISTN", "127.0.0.1:1")]).await;
-    assert!(ran.stderr.contains("nobody reads QMESH_LISTN; did you mean QMESH_LISTEN?"), "{ran:?}");
+    assert!(ran.stderr.contains("QMESH_LISTN is not a setting; did you mean QMESH_LISTEN?"), "{ran:?}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Parses the addresses of nodes, and those at which this process serves HTTP.
+//! Parses node addresses and HTTP listen addresses.
 
 use std::{fmt::Display, net::SocketAddr, str::FromStr};
 
@@ -16,7 +16,7 @@ pub struct HttpAddress(pub SocketAddr);
 /// Parses the addresses of nodes.
 ///
 /// # Errors
-/// How to write an address.
+/// Returns a message that shows the expected syntax.
 pub fn parse_nodes(text: &str) -> Result<List<Address>, String> {
     parse_list(text, str::parse)
 }
@@ -24,7 +24,7 @@ pub fn parse_nodes(text: &str) -> Result<List<Address>, String> {
 /// Parses DNS names with ports.
 ///
 /// # Errors
-/// How to write a DNS name with its port.
+/// Returns a message that shows the expected syntax.
 pub fn parse_dns_names(text: &str) -> Result<List<SeedSource>, String> {
     parse_list(text, |name| match name.parse() {
         Ok(Address::Quic { host, port }) => Ok(SeedSource::Dns { host, port, server: None }),
@@ -36,7 +36,7 @@ pub fn parse_dns_names(text: &str) -> Result<List<SeedSource>, String> {
 /// Parses the address for metrics. It may also be the URL of the metrics.
 ///
 /// # Errors
-/// How to write an address.
+/// Returns a message that shows the expected syntax.
 pub fn parse_metrics(text: &str) -> Result<HttpAddress, String> {
     let text = text.trim();
     text.strip_suffix("/metrics").unwrap_or(text).parse()

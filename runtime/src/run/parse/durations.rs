@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 
-/// Longer durations are cut to this one, which is as good as for ever.
+/// Longer durations are clamped to this value, which is effectively infinite.
 const LONGEST: Duration = Duration::from_hours(100 * 365 * 24);
 
-/// Parses a duration. A number alone is seconds.
+/// Parses a duration. A bare number means seconds.
 ///
 /// # Errors
-/// How to write a duration.
+/// Returns a message that shows the expected syntax.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     parse(text, 1.0)
 }
 
-/// Parses a duration as [`parse_seconds`] does, but refuses 0.
+/// Like [`parse_seconds`], but rejects 0.
 ///
 /// # Errors
-/// How to write a duration.
+/// Returns a message that shows the expected syntax.
 pub fn parse_nonzero_seconds(text: &str) -> Result<Duration, String> {
     let time = parse_seconds(text)?;
     if time.is_zero() {
@@ -27,10 +27,10 @@ pub fn parse_nonzero_seconds(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
-/// Parses a duration. A number alone is milliseconds.
+/// Parses a duration. A bare number means milliseconds.
 ///
 /// # Errors
-/// How to write a duration.
+/// Returns a message that shows the expected syntax.
 pub fn parse_milliseconds(text: &str) -> Result<Duration, String> {
     parse(text, 1000.0)
 }

@@ -1,4 +1,5 @@
-//! Reads text as editors and shells save it: UTF-8 with or without a byte-order mark, or UTF-16.
+//! Decodes text in the encodings that editors and shells use: UTF-8 with or without a byte-order mark, or
+//! UTF-16.
 
 use std::{
     fs::File,
@@ -30,7 +31,7 @@ pub fn read_pem(path: &Path) -> io::Result<String> {
 /// Reads the whole text of a source.
 ///
 /// # Errors
-/// As [`read_file`].
+/// See [`read_file`].
 pub fn read(from: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     Utf8Reader::new(from).read_to_end(&mut bytes)?;
@@ -55,7 +56,7 @@ mod tests {
     #[test]
     fn a_text_is_the_same_however_it_was_saved() {
         qmesh_test_support::seeded::run(&any::<String>(), |text| {
-            // What begins with a mark loses it, and a zero is in no text.
+            // A leading byte-order mark is stripped, and text never contains NUL.
             let text = text.replace(['\u{feff}', '\0'], "");
             let marked = format!("\u{feff}{text}");
             for saved in [

@@ -1,31 +1,30 @@
-//! The names that people type: known ones, and new ones.
+//! Matches user input against known names, and normalizes new names.
 
 pub use crate::report::names::{Match, did_you_mean, find};
 
-/// A new name for a node, a client or a mesh, as close to the typed one as the rules for names
-/// allow.
+/// A new name for a node, a client or a mesh, normalized from user input with as few changes as possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
     name: String,
-    /// The typed name, if it is different.
+    /// The original input, if it differs.
     typed: Option<String>,
 }
 
 /// Maximum length of a node name derived from a setting. Longer names are shortened in the middle.
 const NODE_CHARS_MAX: usize = 63;
 
-/// Joins names with commas. Without names, it is the word "none".
+/// Joins names with commas, or returns "none" for an empty list.
 pub fn join<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<_> = names.into_iter().collect();
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
-/// Makes a node's name from any text, such as the name of a host: in lower case, with `-` for
-/// characters that a name cannot have. If it is too long, the middle is left out, since the names
-/// of hosts differ at their beginning or end.
+/// Converts any string, such as a host name, to a node name: lower case, with `-` in place of invalid
+/// characters. A long name is shortened in the middle, since host names usually differ at the start or the
+/// end.
 ///
 /// # Errors
-/// No character of the text can be in a name.
+/// Fails if the string has no valid character.
 pub fn to_node_name(typed: &str) -> Result<String, String> {
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let name: String =
@@ -47,7 +46,7 @@ impl Name {
     /// Parses a name.
     ///
     /// # Errors
-    /// No character of the text can be in a name, or it has a `/`, as in `client/ops`.
+    /// Fails if the string has no valid character, or contains a `/`, as in `client/ops`.
     pub fn parse(typed: &str) -> Result<Self, String> {
         if let Some((_, name)) = typed.rsplit_once('/') {
             return Err(format!("a name has no `/`: write the name alone, for example {}", example(name)));
@@ -57,13 +56,13 @@ impl Name {
         Ok(Self { name, typed })
     }
 
-    /// The name that the node gets.
+    /// The normalized name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.name
     }
 
-    /// A notice for the user, if the name is not the typed one.
+    /// A notice for the user, if normalization changed the name.
     #[must_use]
     pub fn notice(&self) -> Option<String> {
         let typed = self.typed.as_ref()?;
@@ -71,7 +70,7 @@ impl Name {
     }
 }
 
-/// A correct name to type instead of a wrong one.
+/// A valid name to suggest in place of an invalid one.
 fn example(typed: &str) -> String {
     to_node_name(typed).unwrap_or_else(|_none| "ops".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Paths, and any other word that was copied from somewhere.
+//! Parses paths and other arguments that may have been pasted with stray characters.
 
 use std::{
     ffi::OsString,
@@ -7,13 +7,13 @@ use std::{
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
-/// A parser for a path. It ignores white space around the path, which comes with variables that
-/// were read from a file of another system.
+/// A parser for paths. It trims white space, which appears when variables are read from a file with another
+/// system's line endings.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| trimmed(path.into_os_string()).into())
 }
 
-/// The word without white space and commas around it, unless a file has exactly this name.
+/// Trims white space and commas from an argument, unless a file has exactly this name.
 pub fn trimmed(word: OsString) -> OsString {
     let is_space = |c: char| c.is_whitespace() || matches!(c, ',' | '\u{feff}' | '\u{200b}');
     match word.to_str().map(|text| (text, text.trim_matches(is_space))) {

@@ -1,9 +1,9 @@
-//! Parses what is on or off.
+//! Parses boolean settings.
 
-/// Parses a switch.
+/// Parses a boolean.
 ///
 /// # Errors
-/// How to write a switch.
+/// Returns a message that shows the expected syntax.
 pub fn parse(text: &str) -> Result<bool, String> {
     match text.trim().to_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),

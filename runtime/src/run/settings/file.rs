@@ -1,4 +1,4 @@
-//! The settings file: the settings of the node, and below them the tables of the program.
+//! The settings file: the node's settings, followed by the program's tables.
 
 use std::{
     collections::BTreeMap,
@@ -21,14 +21,14 @@ use crate::run::{
     problem::ProgramError,
 };
 
-/// The file that is read if no other is named.
+/// The default settings file.
 const DEFAULT: &str = "qmesh.toml";
 
-/// Spaces and quotes that web pages and word processors write, and TOML does not know.
+/// Typographic spaces and quotes from web pages and word processors, which are invalid in TOML.
 const COPIED: [char; 8] =
     ['\u{a0}', '\u{200b}', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{feff}'];
 
-/// A file that was read.
+/// A parsed settings file.
 #[derive(Clone, Debug)]
 pub(super) struct SettingsFile {
     pub(super) path: PathBuf,
@@ -53,7 +53,7 @@ pub(super) struct Entry {
     pub(super) value: Value,
 }
 
-/// A value as TOML knows it.
+/// A TOML value.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     Text(String),
@@ -69,7 +69,7 @@ pub(super) enum Value {
 // === impl OwnValue ===
 
 impl OwnValue {
-    /// Whether the value stands in a table.
+    /// Whether the value is in the given table.
     pub(in crate::run) fn is_in(&self, table: &str) -> bool {
         let (first, _) = self.key.split_once('.').unwrap_or((&self.key, ""));
         matches!(names::find(table, [first]), Match::Same(_))
@@ -79,7 +79,7 @@ impl OwnValue {
 // === impl SettingsFile ===
 
 impl SettingsFile {
-    /// Reads the named file, or else the default one if it is there.
+    /// Reads the named file, or else the default one if it exists.
     ///
     /// # Errors
     /// The file cannot be read, is not TOML, or has an unknown key.
@@ -101,9 +101,9 @@ impl SettingsFile {
             let what = format!("{}, line {line}: {}", path.display(), error.message());
             let written = text.lines().nth(line - 1).unwrap_or_default().trim();
             let copied = written.chars().find(|c| COPIED.contains(c)).map(|sign| {
-                format!("U+{:04X} came with a copied text: type this line again", u32::from(sign))
+                format!("U+{:04X} probably came from copy and paste: retype this line", u32::from(sign))
             });
-            let form = || "write KEY = VALUE, with a text in straight quotes: name = \"lobby\"".to_owned();
+            let form = || "write KEY = VALUE, with strings in straight quotes: name = \"lobby\"".to_owned();
             // The value may be a password.
             let key = written.split_once('=').map_or("", |(key, _value)| key).chars();
             let key: String = key.filter(|c| !c.is_control()).collect();
@@ -132,7 +132,7 @@ impl SettingsFile {
             }
             (Match::Same(_), Some(setting)) => match self.settings.insert(setting.key, entry) {
                 None => Ok(()),
-                Some(first) => wrong(self, format!("`{key}` stands in line {} already", first.line)),
+                Some(first) => wrong(self, format!("`{key}` is already set in line {}", first.line)),
             },
             _ if is_table => {
                 self.tables.insert(key, entry);
@@ -143,7 +143,7 @@ impl SettingsFile {
         }
     }
 
-    /// The values in the tables of the program, with the variables over them.
+    /// The values in the program's tables, with overrides from the environment.
     pub(super) fn values(&self) -> Vec<OwnValue> {
         let mut values = Vec::new();
         for (name, entry) in &self.tables {
@@ -169,7 +169,7 @@ impl SettingsFile {
         values.push(OwnValue { key, value, origin });
     }
 
-    /// The value of a setting. An empty text counts as not set, as an empty variable does.
+    /// The value of a setting. An empty string counts as unset, like an empty variable.
     pub(super) fn get(&self, setting: &Setting) -> Option<&Entry> {
         let is_empty = |entry: &&Entry| matches!(&entry.value, Value::Text(text) if text.trim().is_empty());
         self.settings.get(setting.key).filter(|entry| !is_empty(entry))
@@ -190,7 +190,7 @@ fn convert(text: &str, value: DeValue<'_>) -> Value {
         DeValue::String(value) => Value::Text(value.into_owned()),
         DeValue::Integer(number) => {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
-            // No setting takes a longer number, so its text says what is wrong.
+            // No setting accepts a larger number. Keep it as a string, so that the error can quote it.
             parsed.map_or_else(|_| Value::Text(number.to_string()), Value::Integer)
         }
         DeValue::Float(number) => {
@@ -210,7 +210,7 @@ fn convert(text: &str, value: DeValue<'_>) -> Value {
     }
 }
 
-/// The line where a part of the text begins, from 1.
+/// The 1-based line number at which a range of the text starts.
 fn line(text: &str, part: &Range<usize>) -> usize {
     let before = text.as_bytes().get(..part.start).unwrap_or(text.as_bytes());
     before.iter().filter(|byte| **byte == b'\n').count() + 1
@@ -229,7 +229,7 @@ impl Value {
     }
 }
 
-/// A value as a flag takes it. Lists are separated by commas.
+/// Formats a value as a flag's argument. Lists are separated by commas.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -261,10 +261,10 @@ mod tests {
                 "name = \"a\"\nlistn = \"x\"\n",
                 ["line 2: there is no setting `listn`", "did you mean listen?"],
             ),
-            ("name = lobby\n", ["line 1", "with a text in straight quotes"]),
-            ("name = \u{201c}lobby\u{201d}\n", ["line 1", "U+201C came with a copied text"]),
+            ("name = lobby\n", ["line 1", "with strings in straight quotes"]),
+            ("name = \u{201c}lobby\u{201d}\n", ["line 1", "U+201C probably came from copy and paste"]),
             ("\nname = \"a\"\nname = \"b\"\n", ["line 3", "name"]),
-            ("data_dir = \"a\"\ndata-dir = \"b\"\n", ["line 2", "stands in line 1 already"]),
+            ("data_dir = \"a\"\ndata-dir = \"b\"\n", ["line 2", "is already set in line 1"]),
             ("[console]\nport = 1\n", ["line 1: `console` is a setting", "console = …"]),
         ] {
             let error = refused(text);

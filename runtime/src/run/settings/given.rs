@@ -1,4 +1,4 @@
-//! What the environment and the file say about a setting, as words of the command line.
+//! Converts settings from the environment and the file to command-line arguments.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -17,17 +17,17 @@ use super::{
 };
 use crate::run::{parse::paths, problem::ProgramError};
 
-/// The log's filter, as many Rust programs take it. `QMESH_LOG` overrides it.
+/// The conventional log filter variable of Rust programs. `QMESH_LOG` overrides it.
 const RUST_LOG: &str = "RUST_LOG";
 
-/// What the environment or the file says about a setting.
+/// A setting's value from the environment or the file.
 pub(super) struct Given {
     pub(super) setting: &'static Setting,
     pub(super) values: Vec<OsString>,
     pub(super) origin: Origin,
 }
 
-/// The words with the given values in front of those that are no flags by a `--`.
+/// Adds the given values to the arguments, before any `--` separator.
 pub(super) fn with(words: &[OsString], given: &[Given]) -> Vec<OsString> {
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
     let (before, after) = words.split_at(end);
@@ -42,14 +42,14 @@ pub(super) fn with(words: &[OsString], given: &[Given]) -> Vec<OsString> {
 }
 
 impl Setting {
-    /// What the environment says.
+    /// Reads the setting from the environment.
     ///
     /// # Errors
-    /// The value is wrong.
+    /// Fails if the value is invalid.
     pub(super) fn read_variable(&'static self, arg: &Arg) -> Result<Option<Given>, ProgramError> {
         let own = self.variable();
         let Some(value) = read_variable(&own) else {
-            // Other programs read this one, too, so that a wrong value is theirs.
+            // Other programs also read this variable, so an invalid value is ignored as meant for them.
             let value = (self.key == "log").then(|| read_variable(RUST_LOG)).flatten();
             let value = value.filter(|value| check(arg, value).is_ok());
             let origin = Origin::Variable(RUST_LOG.to_owned());
@@ -64,10 +64,10 @@ impl Setting {
         }
     }
 
-    /// What the file says.
+    /// Reads the setting from the file.
     ///
     /// # Errors
-    /// The value is wrong.
+    /// Fails if the value is invalid.
     pub(super) fn read_entry(
         &'static self,
         arg: &Arg,
@@ -85,7 +85,7 @@ impl Setting {
             _ => vec![entry],
         };
         let values = items.into_iter().map(|item| {
-            // White space came with a copy.
+            // Trim white space left by copy and paste.
             let value = paths::trimmed(item.value.to_string().into());
             check(arg, &value)
                 .map_err(|why| wrong(item.line, format!("`{}` is wrong: {why}", value.display())))?;

@@ -1,5 +1,5 @@
-//! The settings of the program itself: a table of the settings file, with variables of the
-//! environment over it, as a value of the program's own type.
+//! Deserializes the program's own settings from a table of the settings file, with overrides from the
+//! environment.
 
 mod place;
 mod unreadable;
@@ -25,7 +25,7 @@ use crate::run::{
 /// Reads the settings in a table.
 ///
 /// # Errors
-/// A value is missing or wrong, or the table has an unknown key.
+/// Fails if a value is missing or invalid, or if the table has an unknown key.
 pub(super) fn read<T: DeserializeOwned>(file: Option<&SettingsFile>, table: &str) -> Result<T, ProgramError> {
     let entry = file.and_then(|file| {
         let known = file.tables.keys().map(String::as_str);

@@ -1,4 +1,4 @@
-//! One name for each setting: its key in the file, its flag and its variable.
+//! The list of settings. Each has one name, from which its file key, flag and variable derive.
 
 use std::{env, ffi::OsString, fmt, path::PathBuf};
 
@@ -50,18 +50,18 @@ pub const SETTINGS: &[Setting] = &[
 /// Where the value of a setting comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A flag of the command line.
+    /// A command-line flag.
     Flag,
-    /// A variable of the environment.
+    /// An environment variable.
     Variable(String),
     /// A line of the settings file.
     File {
         /// The file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
     },
-    /// Nobody has set it.
+    /// The setting was not set.
     Default,
 }
 
@@ -81,7 +81,7 @@ impl Setting {
         SETTINGS.iter().map(|setting| setting.key)
     }
 
-    /// The setting with this key, at most written differently.
+    /// The setting that matches this key, ignoring differences in spelling style.
     pub(in crate::run) fn of(key: Match<'_>) -> Option<&'static Self> {
         let Match::Same(key) = key else { return None };
         SETTINGS.iter().find(|setting| setting.key == key)
@@ -105,9 +105,9 @@ pub(in crate::run) fn variable(key: &str) -> String {
     format!("QMESH_{}", key.to_uppercase().replace(['.', '-'], "_"))
 }
 
-/// The text of a variable. An empty variable counts as not set, and white space around the text
-/// came with a file of another system. A variable that begins with `--` has whole flags for a
-/// command line, as in some units of systemd, and is no value.
+/// Reads an environment variable, and trims white space left by another system's line endings. An empty
+/// variable counts as unset. So does one that starts with `--`, because some systemd units use such variables
+/// to hold whole flags.
 pub(in crate::run) fn read_variable(name: &str) -> Option<OsString> {
     let value = env::var_os(name)?;
     let value = value.to_str().map(|text| text.trim().into()).unwrap_or(value);
@@ -115,7 +115,7 @@ pub(in crate::run) fn read_variable(name: &str) -> Option<OsString> {
     is_value.then_some(value)
 }
 
-/// Warns of variables whose names are almost those of settings, since nobody reads them.
+/// Warns about variables that look like misspelled settings, since they have no effect.
 pub(in crate::run) fn warn_of_mistyped_variables() {
     for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         let key = name.strip_prefix("QMESH_").map(str::to_lowercase).unwrap_or_default();
@@ -123,7 +123,7 @@ pub(in crate::run) fn warn_of_mistyped_variables() {
             && read_variable(&name).is_some()
         {
             let meant = variable(meant);
-            tracing::warn!(target: "qmesh::run", "nobody reads {name}; did you mean {meant}?");
+            tracing::warn!(target: "qmesh::run", "{name} is not a setting; did you mean {meant}?");
         }
     }
 }

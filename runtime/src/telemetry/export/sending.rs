@@ -1,5 +1,5 @@
-//! Sends telemetry by OTLP. The connections run on a thread of their own, so that they work with
-//! any runtime of the program, and while that runtime is blocked.
+//! Sends telemetry over OTLP. The connections run on a dedicated thread, so that they work with any runtime
+//! of the program, even while that runtime is blocked.
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use opentelemetry_sdk::{
 
 use crate::{task::Shards, telemetry::export::variables::ExportTarget};
 
-/// The thread of the exporters. It ends with the last of them.
+/// The exporters' thread. It exits when the last exporter is dropped.
 #[derive(Debug)]
 pub(super) struct ExportThread(Arc<Shards>);
 
@@ -26,7 +26,7 @@ pub(super) struct ThreadedExporter<E> {
 
 impl ExportThread {
     /// # Errors
-    /// The system has no thread to give.
+    /// Fails if the thread cannot be spawned.
     pub(super) fn start() -> io::Result<Self> {
         Shards::start("qmesh-export", 1).map(|thread| Self(Arc::new(thread)))
     }

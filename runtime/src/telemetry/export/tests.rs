@@ -1,4 +1,4 @@
-//! Who sends, what is recorded, and the end.
+//! Tests of resource attributes, sampling and shutdown.
 
 use std::{thread, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::{runtime::Builder, time::Instant};
 
 use super::*;
 
-/// A collector on this host that ends each connection at once.
+/// A local collector that closes each connection immediately.
 fn broken() -> [(String, String); 1] {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -59,6 +59,6 @@ fn telemetry_ends_in_a_runtime_of_one_thread_and_while_that_is_blocked() {
         [one.end().await, other.shutdown()]
     });
     assert!(ended.iter().all(|ended| matches!(ended, Err(ExportError::Lost(_)))), "{ended:?}");
-    // Where nothing could be sent meanwhile, each took five seconds.
+    // If the exporters could not run concurrently, each would time out after five seconds.
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }

@@ -1,4 +1,4 @@
-//! The variables `OTEL_*` for a program that sends OTLP over gRPC without TLS.
+//! Parses the `OTEL_*` variables for a program that sends OTLP over gRPC without TLS.
 //!
 //! These variables are often set for a whole host, and many values are meant for other programs. So
 //! an unsupported value is not an error: it is ignored, and the program can report it.
@@ -9,11 +9,11 @@ use hyper::Uri;
 
 use crate::telemetry::{Sampling, export::ExportError};
 
-/// The variables, and those of them that were ignored.
+/// The variables, and a list of the ignored ones.
 #[derive(Debug)]
 pub(super) struct Variables {
     said: BTreeMap<String, String>,
-    /// Whether Prometheus asks for the metrics.
+    /// Whether Prometheus scrapes the metrics.
     are_scraped: bool,
     ignored: Vec<ExportError>,
 }
@@ -25,7 +25,7 @@ pub(super) struct ExportTarget {
     pub(super) timeout: Duration,
 }
 
-/// How spans are collected before they are sent.
+/// The batching settings for spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Batches {
     pub(super) queue: usize,
@@ -33,8 +33,8 @@ pub(super) struct Batches {
     pub(super) delay: Duration,
 }
 
-/// Exporters other than `otlp` that the specification knows. A variable that names one of them
-/// wants the signal exported that way.
+/// The specification's exporters other than `otlp`. A variable that names one requests that exporter for the
+/// signal.
 const OTHER_EXPORTERS: [&str; 6] = ["console", "logging", "prometheus", "zipkin", "jaeger", "otlp/stdout"];
 const OTHER_PROTOCOLS: [&str; 2] = ["http/protobuf", "http/json"];
 /// Maximum queue and batch size in `OTEL_*` variables, since the queue is allocated at startup. For larger
@@ -79,7 +79,7 @@ impl Variables {
         self.get("OTEL_SERVICE_NAME")
     }
 
-    /// Nodes always pass on the same contexts, whatever the variable says.
+    /// Checks `OTEL_PROPAGATORS`. Nodes always propagate the same contexts, regardless of its value.
     pub(super) fn check_propagators(&mut self) {
         let name = "OTEL_PROPAGATORS";
         let is_known = |asked: &str| ["tracecontext", "baggage", ""].contains(&asked.trim());
@@ -107,7 +107,7 @@ impl Variables {
         Some(ExportTarget { endpoint, timeout })
     }
 
-    /// Which of the traces that begin here are recorded.
+    /// The sampling of traces that start here.
     pub(super) fn sampling(&mut self) -> Sampling {
         let (name, share) = ("OTEL_TRACES_SAMPLER", "OTEL_TRACES_SAMPLER_ARG");
         let sampler = self.choice(name).unwrap_or_else(|| "always_on".to_owned());
@@ -149,7 +149,7 @@ impl Variables {
         self.said.get(name).cloned()
     }
 
-    /// One of several words, in upper or lower case.
+    /// Reads a keyword, ignoring case.
     fn choice(&self, name: &str) -> Option<String> {
         self.get(name).map(|value| value.to_ascii_lowercase())
     }
@@ -205,8 +205,8 @@ impl Variables {
         }
     }
 
-    /// The endpoint, if it accepts connections without TLS. An endpoint without a scheme does so on
-    /// this host, or if a variable says so.
+    /// Returns the endpoint if it accepts plaintext connections. An endpoint without a scheme qualifies if it
+    /// is on this host, or if a variable marks it as insecure.
     fn plain(&mut self, signal: &str, name: &str, endpoint: &str) -> Option<String> {
         if endpoint.starts_with("unix://") {
             return Some(endpoint.to_owned());
@@ -222,7 +222,7 @@ impl Variables {
         if is_plain {
             return Some(whole);
         }
-        // Some services have a user's key in the path or before the host.
+        // Some services put an API key in the path or the user info.
         let shown = address.map_or_else(String::new, |address| {
             let scheme = if has_scheme {
                 format!("{}://", address.scheme_str().unwrap_or_default())

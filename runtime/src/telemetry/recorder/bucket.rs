@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use crate::time::rate_limit::RateLimit;
 
-/// After the bucket was found empty, this number of requests (less one) is refused without reading
-/// the clock.
+/// While the bucket is empty, only one in this many requests reads the clock. The rest are rejected
+/// immediately.
 const LOOK_EVERY: u32 = 16;
 
-/// A token bucket with a number of tokens per second. It holds the tokens of one second.
+/// A token bucket that refills at a fixed rate, and holds one second's worth of tokens.
 #[derive(Debug)]
 pub(crate) struct Bucket {
     pace: RateLimit,
@@ -27,8 +27,7 @@ impl Bucket {
         Self { pace, unseen: AtomicU32::new(0) }
     }
 
-    /// Takes a token if there is one. If two threads ask at once, the clock may be skipped once
-    /// more or once less.
+    /// Takes a token if there is one. Under contention, the count of skipped clock reads may be off by one.
     #[inline]
     pub(crate) fn take(&self) -> bool {
         match self.unseen.load(Relaxed) {

@@ -1,4 +1,4 @@
-//! A span that is kept, with a limited size.
+//! A retained span, with a limited size.
 
 use std::{
     borrow::Cow,
@@ -21,14 +21,13 @@ use crate::{
     time::duration::micros,
 };
 
-/// The maximum length in bytes of a kept span's name and of its failure's explanation. Longer ones
-/// are cut.
+/// Maximum bytes in a retained span's name, and in its failure's explanation. Longer strings are truncated.
 const TEXT_BYTES_MAX: usize = 256;
-/// The maximum size in bytes of all attributes of a kept span: keys, texts, and 8 per number.
-/// Further attributes are left out.
+/// Maximum total bytes in a retained span's attributes, counting keys, strings, and 8 per number. Further
+/// attributes are dropped.
 const ATTRIBUTE_BYTES_MAX: usize = 1024;
 
-/// A span that is kept.
+/// A retained span.
 #[derive(Clone, Debug)]
 pub(crate) struct KeptSpan {
     pub(crate) id: SpanId,
@@ -36,18 +35,18 @@ pub(crate) struct KeptSpan {
     pub(crate) parent: SpanId,
     pub(crate) name: Cow<'static, str>,
     pub(crate) kind: SpanKind,
-    /// Whether no span of its trace is above it on this node.
+    /// Whether the span has no ancestor on this node.
     pub(crate) is_root: bool,
     pub(crate) since: Moment,
     pub(crate) took: Duration,
-    /// How the call ended, if the span is that of a call.
+    /// The call's result, if the span represents a call.
     pub(crate) status: Option<Status>,
     pub(crate) detail: String,
     pub(crate) attributes: Vec<KeyValue>,
 }
 
 impl KeptSpan {
-    /// The same span, cut to the allowed size.
+    /// Truncates the span to the size limits.
     pub(crate) fn bounded(mut self) -> Self {
         if self.name.len() > TEXT_BYTES_MAX {
             self.name = cut(&self.name).to_owned().into();
@@ -112,7 +111,7 @@ impl KeptSpan {
         MethodName { service, method }
     }
 
-    /// The value of a text attribute.
+    /// The value of a string attribute.
     pub(crate) fn text(&self, key: &str) -> Option<String> {
         let attribute = self.attributes.iter().find(|attribute| attribute.key.as_str() == key)?;
         Some(attribute.value.as_str().into_owned())

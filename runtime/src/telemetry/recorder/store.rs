@@ -1,18 +1,17 @@
-//! The traces that a node keeps: recent ones, and for longer those that were slow or failed. It has
-//! no clock and no I/O.
+//! Stores a node's recent traces, and retains slow or failed ones for longer. Sans-I/O, with no clock.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::telemetry::{open_telemetry::trace::TraceId, recorder::kept::KeptSpan};
 
-/// The number of spans of recent traces that are kept, and the same number for slow and failed
-/// ones. Beyond it, the trace that was silent for longest is dropped.
+/// Maximum spans of recent traces, and separately of slow or failed traces. Beyond it, the least recently
+/// updated trace is evicted.
 const SPANS_MAX: usize = 4096;
 /// The maximum number of spans of one trace. Further ones are only counted, unless they are root
 /// spans.
 const SPANS_PER_TRACE_MAX: usize = 256;
 
-/// The kept traces.
+/// The retained traces.
 #[derive(Debug, Default)]
 pub(crate) struct TraceStore {
     traces: HashMap<TraceId, KeptTrace>,
@@ -22,17 +21,17 @@ pub(crate) struct TraceStore {
     came: u64,
 }
 
-/// A trace as far as this node knows it.
+/// This node's part of a trace.
 #[derive(Debug)]
 pub(crate) struct KeptTrace {
     pub(crate) spans: Vec<KeptSpan>,
     pub(crate) left_out: usize,
     is_notable: bool,
-    /// Its position in the order.
+    /// The trace's position in the eviction order.
     at: u64,
 }
 
-/// Traces in the order of their last spans.
+/// Traces, ordered by the arrival of their latest span.
 #[derive(Debug, Default)]
 struct TraceOrder {
     order: BTreeMap<u64, TraceId>,
@@ -40,7 +39,7 @@ struct TraceOrder {
 }
 
 impl TraceStore {
-    /// Keeps a span. If the span makes its trace notable, the whole trace is kept for longer.
+    /// Stores a span. If the span is notable, its whole trace is retained for longer.
     pub(crate) fn add(&mut self, trace: TraceId, span: KeptSpan, is_notable: bool) {
         self.came += 1;
         let at = self.came;
@@ -70,7 +69,7 @@ impl TraceStore {
         }
     }
 
-    /// All kept traces, the latest first.
+    /// All retained traces, newest first.
     pub(crate) fn traces(&self) -> impl Iterator<Item = (TraceId, &KeptTrace)> {
         let mut order: Vec<_> = self.recent.order.iter().chain(&self.notable.order).collect();
         order.sort_unstable_by(|(one, _), (other, _)| other.cmp(one));

@@ -1,4 +1,4 @@
-//! What a recorder keeps, and what it tells of it.
+//! Tests of the recorder's retention and queries.
 
 use opentelemetry::trace::SpanKind;
 
@@ -8,7 +8,7 @@ fn recorder() -> Recorder {
     Recorder::new("near", &Config::local(), &Random::seeded(7)).unwrap()
 }
 
-/// A call that took no time and ended well.
+/// A successful call with zero duration.
 fn call(recorder: &Recorder, above: Option<TracePosition>, attributes: Vec<KeyValue>) -> OpenSpan {
     let mark = recorder.mark_below(above);
     let span = KeptSpan {

@@ -1,5 +1,4 @@
-//! What the calls and spans below a point of the program inherit. One context is the current one of
-//! each thread.
+//! The context that nested calls and spans inherit. Each thread has one current context.
 
 use std::{
     any::{Any, TypeId},
@@ -20,11 +19,11 @@ thread_local! {
     static CURRENT: RefCell<Context> = RefCell::default();
 }
 
-/// The context: a value of each type at most. Cheap to clone.
+/// A context, which holds at most one value of each type. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Context(BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>);
 
-/// Makes the former context the current one again when it is dropped.
+/// Restores the previous context when dropped.
 #[derive(Debug)]
 pub(crate) struct ContextGuard(Context);
 

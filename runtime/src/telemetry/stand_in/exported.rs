@@ -1,4 +1,4 @@
-//! There is no tracer of the program, so no value of this type.
+//! An uninhabited tracer type, since the program cannot provide a tracer.
 
 use crate::telemetry::{
     stand_in::Context,

@@ -1,4 +1,4 @@
-//! The ids of traces and spans, and what travels with them.
+//! Trace ids, span ids, and the flags and state propagated with them.
 
 use std::{convert::Infallible, fmt, str::FromStr};
 
@@ -51,11 +51,11 @@ id!(
     u64
 );
 
-/// Whether a trace is sampled, and flags that are passed on.
+/// The sampled flag, and other flags that are propagated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TraceFlags(u8);
 
-/// W3C's `tracestate`, which is passed on as it came.
+/// W3C's `tracestate`, which is propagated unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TraceState(String);
 

@@ -1,10 +1,10 @@
-//! There is no meter of the program, so no values of these types.
+//! Uninhabited meter types, since the program cannot provide a meter.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use crate::telemetry::{names::Status, stand_in::StringValue};
 
-/// What the program provides.
+/// The program's meter.
 pub(crate) type Instruments = Infallible;
 
 /// The instruments of one node.

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, sync::Arc};
 
-/// A text that is cheap to clone.
+/// A string that is cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StringValue(Arc<str>);
 
@@ -32,7 +32,7 @@ pub(crate) struct KeyValue {
     pub(crate) value: Value,
 }
 
-/// What travels with a trace for the services on its way: values with their properties.
+/// Key-value pairs with properties, propagated with a trace to downstream services.
 #[derive(Debug, Default)]
 pub(crate) struct Baggage(BTreeMap<StringValue, (StringValue, StringValue)>);
 

@@ -1,4 +1,4 @@
-//! What travels of a trace, and how much of it.
+//! Tests of trace propagation and its size limits.
 
 use opentelemetry::baggage::KeyValueMetadata;
 
@@ -65,7 +65,7 @@ fn what_has_no_room_in_a_head_stays_behind() {
     let first: Vec<_> = head.baggage.iter().map(|entry| entry.key.as_str()).collect();
     assert_eq!(first.len(), 17, "{first:?}");
     assert_eq!((first[0], first[16]), ("key-00", "key-16"));
-    // What the metadata leaves of the peer's limit is room, too: for as much as W3C wants to be handed on.
+    // The unused part of the peer's metadata limit is available too, up to the amount that W3C requires.
     let most = (0..64).map(|at| KeyValueMetadata::new(format!("key-{at:02}"), "x".repeat(120), ""));
     let most = Context::new().with_value(Unsampled).with_baggage(most.collect::<Vec<_>>());
     let mut head = CallHead::default();
@@ -75,7 +75,7 @@ fn what_has_no_room_in_a_head_stays_behind() {
     head = CallHead { metadata: [("key".to_owned(), "x".repeat(8189))].into(), ..CallHead::default() };
     Trace::of(SpanParent::of(most), None).put(&mut head, 8192);
     assert!(head.baggage.len() < 10 && prost::Message::encoded_len(&head) <= 8192 + 64 * 16 + 64);
-    // With all the metadata that there may be, and their longest form, it fits still.
+    // It still fits with the maximum metadata in its longest encoding.
     let metadata = (0..64).map(|at| (format!("key-{at}"), "x".repeat(100))).collect();
     let mut head =
         CallHead { metadata, hops: Some(u32::MAX), retries: Some(u32::MAX), ..CallHead::default() };

@@ -1,4 +1,4 @@
-//! A call that this node makes while somebody watches.
+//! Measures an outgoing call while a client is watching.
 
 use std::{fmt, io, sync::Arc, time::UNIX_EPOCH};
 
@@ -27,7 +27,7 @@ use crate::{
 /// The maximum size of the arguments as JSON that a tap shows. Larger arguments are replaced by a notice.
 const PAYLOAD_BYTES_MAX: usize = 2048;
 
-/// A call that this node makes while somebody watches, from its first poll to its end.
+/// A watched outgoing call, from its first poll to its completion.
 pub(crate) struct Called {
     watch: Arc<Watch>,
     from: String,
@@ -50,7 +50,7 @@ struct CallProgress {
     node: String,
     /// The flow in which the call is counted.
     flow: Option<FlowGuard>,
-    /// Its entry among the waits of handlers, if it has one.
+    /// The call's entry in the list of handler waits, if it has one.
     waits: Option<Option<usize>>,
 }
 
@@ -62,12 +62,12 @@ pub(crate) type Payload = Result<Value, String>;
 pub(crate) struct CalledMethod<'a> {
     pub(crate) service: &'a str,
     pub(crate) method: &'a str,
-    /// The command line for which this node calls.
+    /// The control client on whose behalf this node calls.
     pub(crate) guest: Option<&'a crate::call::Caller>,
 }
 
 impl Watch {
-    /// Begins a call. Returns `None` if nobody watches. The trace and the arguments are only
+    /// Starts measuring a call. Returns `None` if no client is watching. The trace and the arguments are only
     /// computed if they are needed.
     #[cold]
     pub(crate) fn call(

@@ -1,4 +1,4 @@
-//! Who calls whom, and how fast: a limited table of flows for each direction.
+//! Call rates and latencies per caller and method, in a limited table of flows for each direction.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,8 +17,8 @@ use crate::{
     telemetry::{names::Status, watch::micros},
 };
 
-/// The maximum number of separate flows per direction. All further calls are counted in one more
-/// flow.
+/// The maximum number of separate flows per direction. All further calls are counted in a single overflow
+/// entry.
 const FLOWS_MAX: usize = 1024;
 
 /// The flows of a node.
@@ -57,7 +57,7 @@ pub(super) struct FlowCounts {
     latency: [AtomicU64; BUCKETS as usize],
 }
 
-/// A call under way in a flow. When it is dropped, the call has ended.
+/// A call in flight in a flow. Dropping the guard marks the call as finished.
 #[derive(Debug)]
 pub(crate) struct FlowGuard {
     counts: Arc<FlowCounts>,
@@ -65,7 +65,7 @@ pub(crate) struct FlowGuard {
 }
 
 impl Flows {
-    /// Begins a call of a flow, with its weight.
+    /// Records the start of a call in a flow, with its weight.
     pub(super) fn begin(&self, side: Direction, names: FlowKey, weight: u64) -> FlowGuard {
         let counts = self.counts(side, names);
         counts.in_flight.fetch_add(signed(weight), Relaxed);
@@ -102,7 +102,7 @@ impl Flows {
         flows
     }
 
-    /// Removes all flows. Calls under way keep theirs until they end.
+    /// Removes all flows. Calls in flight keep a reference to theirs until they finish.
     pub(super) fn clear(&self) {
         for side in &self.sides {
             *side.write() = FlowTable::default();

@@ -1,4 +1,4 @@
-//! The names of services that differ from those of their contracts.
+//! Service names that differ from their contracts' names.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::call::inherited::Handler;
 
-/// The names, by the addresses of the services on this node.
+/// The names, keyed by each service's address on this node.
 #[derive(Debug, Default)]
 pub(super) struct ServiceNames(Mutex<BTreeMap<usize, Arc<str>>>);
 

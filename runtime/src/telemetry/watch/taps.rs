@@ -1,4 +1,4 @@
-//! Taps: single calls as they pass, for somebody who watches.
+//! Taps, which show individual calls to a watching client.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
 const TAPS_MAX: usize = 8;
 /// Maximum calls that a tap buffers between queries. Beyond it, the oldest counts as missed.
 const TAPPED_MAX: usize = 1024;
-/// The maximum number of calls per second that a tap takes. Further ones are missed.
+/// Maximum calls per second that a tap captures. Further calls count as missed.
 const TAPPED_PER_SECOND: u32 = 200;
 /// Maximum calls with arguments in one reply, to limit its size. The next reply has the rest.
 const WITH_PAYLOADS_MAX: u32 = 256;
@@ -40,19 +40,19 @@ pub(super) struct ServiceTap {
 
 #[derive(Debug)]
 struct TapBuffer {
-    /// When the tap ends, unless there is another question.
+    /// When the tap expires, unless another query extends it.
     until: Instant,
-    /// When the recording of arguments ends, unless there is another question for them.
+    /// When the capture of arguments expires, unless another query requests them.
     payloads_until: Instant,
     calls: VecDeque<Tapped>,
-    /// The number of the last call that passed, kept or not.
+    /// The sequence number of the last call, whether or not it was captured.
     last: u64,
     second: Instant,
     in_second: u32,
 }
 
 impl Taps {
-    /// The taps that a call of `service` has to pass.
+    /// The taps that apply to a call of `service`.
     pub(super) fn of(&self, service: &str, now: Instant) -> Vec<Arc<ServiceTap>> {
         let service_taps = self.0.read();
         let passed =
@@ -136,7 +136,7 @@ impl ServiceTap {
         has_room
     }
 
-    /// Adds a call that has passed.
+    /// Adds a call to the tap.
     pub(super) fn pass(&self, call: Tapped) {
         let mut buffer = self.buffer.lock();
         buffer.last += 1;
@@ -153,11 +153,11 @@ impl ServiceTap {
         let TapQuestion { after, payload, .. } = *asked;
         let max = if payload { asked.max.min(WITH_PAYLOADS_MAX) } else { asked.max };
         let buffer = self.buffer.lock();
-        // A number that this tap has not reached yet belongs to an earlier tap.
+        // A sequence number that this tap has not reached yet belongs to an earlier tap.
         let after = if after > buffer.last { 0 } else { after };
         let newer = buffer.calls.iter().filter(|call| call.seq > after);
         let newer = newer.take(usize::try_from(max).unwrap_or(usize::MAX)).cloned();
-        // Another reader may have asked for the arguments.
+        // The arguments may have been captured for another reader.
         let as_asked = |call: Tapped| {
             if payload { call } else { Tapped { payload: None, payload_missing: None, ..call } }
         };

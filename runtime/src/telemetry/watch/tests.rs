@@ -1,4 +1,4 @@
-//! What is measured while somebody looks, and what is not.
+//! Tests of live measurement, sampling and taps.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn watch() -> (Arc<Watch>, Tasks) {
     (Arc::new(Watch::new("here")), Tasks::default())
 }
 
-/// So many calls, evenly over a second.
+/// Makes `calls` calls, spread evenly over one second.
 async fn second_of(watch: &Arc<Watch>, calls: u32) {
     for _ in 0..calls {
         let target = CalledMethod { service: "s", method: "m", guest: None };
@@ -42,9 +42,9 @@ async fn of_more_calls_some_stand_for_all() {
         watch.look(&tasks);
     }
     let calls = watch.read().flows[0].calls;
-    // One in 32 of 200,000 is drawn: a twentieth is six standard deviations.
+    // One in 32 of 200,000 calls is sampled, so 5% is six standard deviations.
     assert!((190_000..=210_000).contains(&calls), "{calls}");
-    // One of the first few calls may still be drawn to stand for many, which keeps the rate known.
+    // One of the first few calls may still be sampled with a high weight, which keeps the old rate estimate.
     for _ in 0..2 {
         second_of(&watch, 5).await;
         watch.look(&tasks);
@@ -67,7 +67,7 @@ async fn a_load_that_repeats_itself_shows_all_its_sides() {
         advance(Duration::from_micros(20)).await;
     }
     let rare = watch.read().flows.into_iter().find(|flow| flow.service == "rare").unwrap().calls;
-    // 500 of 16,000 are drawn on average.
+    // On average, 500 of 16,000 are sampled.
     assert!((11_000..=21_000).contains(&rare), "{rare}");
 }
 
@@ -132,7 +132,7 @@ async fn a_tap_says_what_it_missed() {
     second_of(&watch, 500).await;
     let second = ask(&watch, &tasks, first.next).await;
     assert_eq!((second.calls.len() as u64 + second.missed, second.next), (500, 520));
-    // The second in which they came is one of the tap's, or the end of one and the beginning of the next.
+    // The calls fall into one of the tap's one-second windows, or span two.
     assert!((200..=400).contains(&second.calls.len()), "{}", second.calls.len());
     assert!(watch.read().flows.is_empty(), "a tap does not measure");
     tokio::time::sleep(LEASE + Duration::from_millis(1)).await;

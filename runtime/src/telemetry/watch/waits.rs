@@ -39,14 +39,14 @@ pub(super) struct WaitList {
 }
 
 impl Waits {
-    /// A new number for a handler.
+    /// Allocates an id for a handler.
     pub(super) fn number(&self) -> u64 {
         let mut table = self.0.lock();
         table.handlers += 1;
         table.handlers
     }
 
-    /// Records that a handler waits. If there is no room, the wait is only counted.
+    /// Records that a handler waits. If the list is full, the wait is only counted.
     pub(super) fn begin(&self, wait: Wait) -> Option<usize> {
         let mut table = self.0.lock();
         if table.calls.len() >= WAITING_MAX {

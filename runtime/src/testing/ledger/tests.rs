@@ -1,11 +1,11 @@
-//! The rules of the books, one by one.
+//! Tests of each ledger invariant.
 
 use super::*;
 use crate::call::Reason;
 
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// A call of that kind whose handler begins `began` times, and that ends as told.
+/// The violations for a call of this kind whose handler starts `began` times, and that has the given result.
 fn books(kind: CallKind, began: u32, answer: Result<(), &Failure>) -> Vec<String> {
     let ledger = Ledger::default();
     let ticket = ledger.start(kind, LIMIT);

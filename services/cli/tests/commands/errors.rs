@@ -108,7 +108,7 @@ async fn programs_are_told_in_json() {
 async fn a_node_runs_once_in_a_data_directory() {
     let host = Host::new();
     let _dev = host.dev().await;
-    assert_told(&host.run(&["dev", "--no-mdns"]).await, 1, &["`dev` runs already", "--name NAME"]);
+    assert_told(&host.run(&["dev", "--no-mdns"]).await, 1, &["`dev` is already running", "--name NAME"]);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Finds the value of a key: in a variable of the environment, or else in the file.
+//! Looks up a key, first in the environment and then in the file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,27 +15,27 @@ use crate::run::{
     },
 };
 
-/// A key of the settings, and what stands there.
+/// A settings key and its value.
 #[derive(Clone, Debug)]
 pub(super) struct Place<'a> {
-    /// The whole key: `shop.http`.
+    /// The full key, such as `shop.http`.
     key: String,
     file: Option<&'a Path>,
-    /// The line in the file; 0 if it is in no file.
+    /// The line in the file; 0 if the key is not in a file.
     line: usize,
     pub(super) value: Found<'a>,
 }
 
-/// What stands at a key.
+/// The value found for a key.
 #[derive(Clone, Debug)]
 pub(super) enum Found<'a> {
-    /// What a variable says.
+    /// The value of an environment variable.
     Variable(String),
-    /// A part of a text: an item of a list that was separated by commas.
+    /// An item of a comma-separated list.
     Part(String),
     /// A value of the file.
     Entry(&'a Value),
-    /// Nothing, but there may be variables for keys below.
+    /// No value, although nested keys may have variables.
     Nothing,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Place<'a> {
         matches!(self.value, Found::Nothing) && !self.key.contains('.')
     }
 
-    /// Where the value stands, for errors.
+    /// The value's location, for error messages.
     pub(super) fn spot(&self) -> Spot {
         let origin = match (&self.value, self.file) {
             (Found::Variable(_) | Found::Part(_), _) if self.line == 0 => {
@@ -65,7 +65,7 @@ impl<'a> Place<'a> {
         Spot { key: self.key.clone(), origin }
     }
 
-    /// The value as a text, if it is no list and no table.
+    /// The value as a string, unless it is a list or a table.
     pub(super) fn text(&self) -> Option<String> {
         match &self.value {
             Found::Variable(text) | Found::Part(text) => Some(text.clone()),
@@ -74,7 +74,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The items of a list. A text is split at its commas.
+    /// The items of a list. A string is split at commas.
     pub(super) fn items(&self) -> Option<Vec<Self>> {
         if let Found::Entry(Value::List(items)) = self.value {
             let item =
@@ -86,7 +86,7 @@ impl<'a> Place<'a> {
         Some(parts.map(|part| Self { value: Found::Part(part.to_owned()), ..self.clone() }).collect())
     }
 
-    /// The value at a key below this one, over which a variable may stand.
+    /// The value of a nested key, which a variable may override.
     pub(super) fn below(&self, name: &str, entry: Option<&'a Entry>) -> Self {
         let key = format!("{}.{name}", self.key);
         let said = read_variable(&variable(&key)).and_then(|value| value.into_string().ok());
@@ -106,7 +106,7 @@ impl<'a> Place<'a> {
     /// The values of the fields of a struct.
     ///
     /// # Errors
-    /// The table has a key that is no field.
+    /// Fails if the table has an unknown key.
     pub(super) fn fields(
         &self,
         fields: &'static [&'static str],
@@ -130,7 +130,7 @@ impl<'a> Place<'a> {
         Ok(there.map(|field| (*field, self.below(field, written.get(field).copied()))).collect())
     }
 
-    /// The fields for which there is a variable: their own, or one for a key below them.
+    /// The fields that a variable sets, either directly or through a nested key.
     fn set_by_variables(&self, fields: &'static [&'static str]) -> BTreeSet<&'static str> {
         let variables: Vec<_> =
             fields.iter().map(|field| (variable(&format!("{}.{field}", self.key)), *field)).collect();

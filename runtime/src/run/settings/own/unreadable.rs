@@ -1,4 +1,4 @@
-//! Why a value of the program's own settings cannot be read, and where it stands.
+//! Errors in deserializing the program's own settings, with their locations.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::de;
 
 use crate::run::settings::setting::Origin;
 
-/// Why a value cannot be read.
+/// An error deserializing a value.
 #[derive(Debug)]
 pub(super) struct Unreadable {
     pub(super) what: What,
@@ -20,7 +20,7 @@ pub(super) enum What {
     Wrong(String),
 }
 
-/// Where the value stands.
+/// The location of a value.
 #[derive(Clone, Debug)]
 pub(super) struct Spot {
     pub(super) key: String,
@@ -30,7 +30,7 @@ pub(super) struct Spot {
 // === impl Unreadable ===
 
 impl Unreadable {
-    /// Adds where the value stands, unless an inner value has said so.
+    /// Adds the value's location, unless a nested value has already set one.
     pub(super) fn at(mut self, spot: Spot) -> Self {
         self.at.get_or_insert(spot);
         self

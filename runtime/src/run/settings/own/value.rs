@@ -1,7 +1,7 @@
-//! Reads a value of the program's own settings as any type that `serde` knows.
+//! A `serde` deserializer for the program's own settings.
 //!
-//! The type decides how a text is read, so that a variable, which is always a text, can be a number,
-//! a list or a switch, and a file may have a number in quotes.
+//! The target type determines how a string is parsed. An environment variable can therefore hold a number, a
+//! list or a boolean, and the file may have a number in quotes.
 
 use serde::{
     Deserializer,
@@ -21,7 +21,7 @@ use crate::run::{
     settings::file::Value,
 };
 
-/// A number, as far as it fits.
+/// Visits an integer as the first of `i64`, `u64` and `i128` that can hold it.
 fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Value, Unreadable> {
     if let Ok(number) = i64::try_from(number) {
         visitor.visit_i64(number)
@@ -32,7 +32,7 @@ fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Va
     }
 }
 
-/// Methods that read a number, if the text is one.
+/// Generates the methods that parse a string as a number.
 macro_rules! numbers {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
@@ -48,7 +48,7 @@ macro_rules! numbers {
     };
 }
 
-/// Methods that read a text, whatever stands there.
+/// Generates the methods that read any value as a string.
 macro_rules! texts {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
@@ -96,7 +96,7 @@ impl<'de> Deserializer<'de> for Place<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
-        // Below the table, only keys with a value are read.
+        // Within the table, only keys that have a value are visited.
         if self.is_missing_table() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
@@ -136,7 +136,7 @@ impl<'de> Deserializer<'de> for Place<'_> {
     ) -> Result<V::Value, Unreadable> {
         let at = self.spot();
         let read = match self.text() {
-            // The standard library's, which serde would have as two numbers.
+            // `std::time::Duration`, which serde would otherwise expect as two numbers.
             Some(text) if name == "Duration" && fields == ["secs", "nanos"] => {
                 let time =
                     durations::parse_seconds(&text).map_err(|why| Unreadable::custom(why).at(at.clone()))?;

@@ -1,4 +1,4 @@
-//! What becomes of values that are meant for qmesh, and of those that are not.
+//! Tests of supported and unsupported values.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn variables(said: &[(&str, &str)]) -> Variables {
     Variables::new(said.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())), false)
 }
 
-/// Where traces and metrics are sent, and which variables were left alone.
+/// The destinations of traces and metrics, and the variables that were ignored.
 fn sent(said: &[(&str, &str)]) -> ([Option<String>; 2], Vec<String>) {
     let mut variables = variables(said);
     let sent = ["TRACES", "METRICS"].map(|signal| variables.target(signal).map(|target| target.endpoint));
@@ -23,7 +23,7 @@ fn names(variables: Variables) -> Vec<String> {
     variables.into_ignored().into_iter().map(name).collect()
 }
 
-/// Whether traces and metrics are sent, where nothing was left alone.
+/// Whether traces and metrics are exported, given that no variable was ignored.
 fn leaves(said: &[(&str, &str)]) -> [bool; 2] {
     let (sent, ignored) = sent(said);
     assert_eq!(ignored, Vec::<String>::new(), "{said:?}");
@@ -52,7 +52,7 @@ fn exporters_of_others_are_left_to_them() {
     };
     assert!(!traces("console") && !traces("Zipkin") && !traces("none,console"));
     assert!(traces("console,otlp"));
-    // What nobody knows is as if it were not there.
+    // An unknown value is treated as unset.
     assert!(traces("otpl"));
     let mut scraped =
         Variables { are_scraped: true, ..variables(&[ENDPOINT, ("OTEL_METRICS_EXPORTER", "prometheus")]) };
