@@ -62,7 +62,8 @@ use crate::Content;
 /// The name of the service in the mesh.
 pub const SERVICE: &str = "topics.Topics";
 
-/// The service behind [`Topics`]. Nodes follow each other by it, and tools publish and subscribe.
+/// The service behind [`Topics`]. Nodes use it to follow each other, and tools use it to publish and
+/// subscribe.
 #[qmesh::service(name = "topics.Topics")]
 pub trait TopicExchange {
     /// Publishes a message at this node. With `retain`, the message is the last value of its topic.
@@ -89,8 +90,8 @@ pub trait TopicExchange {
     #[idempotent]
     async fn report(&self, cx: &Context) -> NodeReport;
 
-    /// Between nodes: takes the caller's subscriptions, and returns the messages that this node publishes
-    /// for them. `run` changes when the caller has restarted.
+    /// Between nodes: receives the caller's subscriptions, and streams the matching messages that this node
+    /// publishes. `run` changes when the caller restarts.
     async fn follow(
         &self,
         cx: &Context,
@@ -99,8 +100,8 @@ pub trait TopicExchange {
     ) -> Result<Receiver<Bytes>, TopicError>;
 }
 
-/// How many took a message. A node has taken a message when the message is queued on its session. If
-/// the message is lost after that, its subscribers get [`Item::Missed`].
+/// The number of recipients of a message. A node counts once the message is queued on its session. If the
+/// message is lost after that, its subscribers get [`Item::Missed`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[non_exhaustive]
 pub struct Published {
@@ -119,11 +120,11 @@ pub struct Header {
     pub value: String,
 }
 
-/// What a subscription of a tool gets.
+/// An event of a tool's subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// The subscription has begun.
+    /// The subscription has started.
     Subscribed {
         /// As [`Subscription::unconfirmed`].
         unconfirmed: Vec<String>,
@@ -145,7 +146,7 @@ pub enum Event {
     Interrupted(String),
 }
 
-/// Why a message was not published, or why a subscription did not begin or has ended.
+/// An error from publishing or subscribing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize, Describe)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -153,18 +154,18 @@ pub enum TopicError {
     /// A name, a header or a size is not valid.
     #[error("{0}")]
     Invalid(String),
-    /// A bound is reached.
+    /// A limit was reached.
     #[error("full: {0}")]
     Full(String),
-    /// A subscriber that makes publishers wait had no room in time. No subscriber got the message.
-    /// It has the topic, and [`Topics::blocked_by`] names the subscriber. A caller on another node finds
-    /// that name in parentheses after the topic.
+    /// A blocking subscriber had no capacity in time, so no subscriber got the message. The string is the
+    /// topic, and [`Topics::blocked_by`] identifies the subscriber. For a caller on another node, the
+    /// subscriber follows the topic in parentheses.
     #[error("not published: a subscriber of `{0}` makes publishers wait, and had no room in time")]
     Blocked(String),
-    /// The subscriber did not keep up, and has asked to be ended then.
+    /// The subscriber fell behind, and had asked to be closed in that case.
     #[error("the subscription has ended, since it did not keep up")]
     TooSlow,
-    /// No node runs this [`Topics`]: the node shuts down, or does not serve [`Topics::server`].
+    /// No node is running this [`Topics`]: the node is shutting down, or does not serve [`Topics::server`].
     #[error("the topics of this node do not run: the node shuts down, or does not serve `Topics::server`")]
     Stopped,
 }

@@ -21,11 +21,11 @@ use crate::{Content, mailbox::MailboxError};
 #[qmesh::service(name = "mailbox.Messages")]
 #[allow(clippy::too_many_arguments, clippy::allow_attributes, reason = "they are the fields of a request")]
 pub(super) trait Messages {
-    /// Stores a message, and answers when it is on disk.
+    /// Stores a message, and replies once it is on disk.
     ///
-    /// A mailbox accepts the same `id` of the same sender once within ten minutes, so a send with an id is safe to
-    /// repeat. Messages with the same `key` are delivered one at a time, in order. `delay_ms` holds the message back,
-    /// and `ttl_ms` after that it becomes a dead letter (default: 14 days).
+    /// Messages with the same `id` and sender are deduplicated for ten minutes, so a send with an id is safe
+    /// to retry. Messages with the same `key` are delivered one at a time, in order. `delay_ms` delays
+    /// delivery, and `ttl_ms` after that the message becomes a dead letter (default: 14 days).
     async fn send(
         &self,
         cx: &Context,
@@ -41,8 +41,8 @@ pub(super) trait Messages {
 
     /// Leases up to `max` messages (default 1), each for `lease_ms` (default 30000).
     ///
-    /// Waits up to `wait_ms` for the first (default 0), but answers before the call's time is over. The list is empty
-    /// if no message is ready.
+    /// Waits up to `wait_ms` for the first message (default 0), but replies before the call's deadline. The
+    /// list is empty if no message is ready.
     async fn fetch(
         &self,
         cx: &Context,
@@ -55,16 +55,17 @@ pub(super) trait Messages {
     /// Renews the lease for the duration that the fetch requested.
     async fn extend(&self, cx: &Context, lease: String) -> Result<(), MessagesError>;
 
-    /// The message is handled, and never comes again.
+    /// Acknowledges the message, which is never redelivered.
     async fn ack(&self, cx: &Context, lease: String) -> Result<(), MessagesError>;
 
-    /// The message comes again at once. The attempt does not count.
+    /// Releases the message for immediate redelivery. The attempt does not count.
     async fn release(&self, cx: &Context, lease: String) -> Result<(), MessagesError>;
 
-    /// The message comes again after a growing pause. After its last attempt, it is a dead letter with this reason.
+    /// Reports a failed attempt. The message is redelivered with backoff. After its last attempt, it becomes
+    /// a dead letter with this reason.
     async fn fail(&self, cx: &Context, lease: String, reason: Option<String>) -> Result<(), MessagesError>;
 
-    /// The message is a dead letter with this reason, at once.
+    /// Makes the message a dead letter immediately, with this reason.
     async fn reject(&self, cx: &Context, lease: String, reason: Option<String>) -> Result<(), MessagesError>;
 }
 
@@ -73,28 +74,28 @@ pub(super) trait Messages {
 pub(super) struct Sent {
     /// The id of the message.
     id: String,
-    /// Whether the mailbox had accepted this id before. It keeps the earlier message.
+    /// Whether the message was a duplicate. The mailbox keeps the earlier message.
     is_repeat: bool,
 }
 
 /// A leased message.
 #[derive(Debug, Serialize, Deserialize, Describe)]
 pub(super) struct Fetched {
-    /// Extends or ends this delivery, at any gateway. Any caller that has it can do that.
+    /// The token that extends or settles this delivery, at any gateway. Any caller that holds it can use it.
     lease: String,
-    /// The id of the message. With the sender, it identifies a message that comes again.
+    /// The id of the message. Together with the sender, it identifies a redelivery.
     id: String,
-    /// Who has sent it: `node/NAME` or `client/NAME`.
+    /// The sender: `node/NAME` or `client/NAME`.
     sender: String,
     /// The payload: as text if it is UTF-8 of up to 512 KiB.
     payload: Content,
-    /// How many deliveries have counted, this one included.
+    /// The number of delivery attempts, including this one.
     attempts: u32,
     /// When it was stored, in milliseconds since 1970.
     unix_ms: u64,
     /// Its key.
     key: Option<String>,
-    /// What the payload is.
+    /// The payload's media type.
     content_type: Option<String>,
     /// Its headers.
     headers: BTreeMap<String, String>,
@@ -106,31 +107,31 @@ pub(super) struct Fetched {
     traceparent: Option<String>,
 }
 
-/// Why a mailbox did not do what was asked.
+/// An error from a mailbox operation.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize, Describe)]
 #[error("{message}")]
 pub(super) struct MessagesError {
-    /// What happened, for programs.
+    /// The machine-readable kind of error.
     kind: ErrorKind,
-    /// What happened, for people.
+    /// The human-readable description.
     message: String,
 }
 
-/// What happened. Except with `unknown`, nothing has changed.
+/// The kind of error. Nothing has changed unless it is `unknown`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, Describe)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ErrorKind {
     /// A name, a size or a lease is not valid.
     Invalid,
-    /// The caller has no right to do this.
+    /// The caller lacks permission.
     Refused,
     /// The lease has ended already.
     LeaseLost,
     /// The mailbox or the disk is full.
     Full,
-    /// The mailbox moves, or its node is away.
+    /// The mailbox is moving, or its node is unavailable.
     Unavailable,
-    /// The call may have had its effect.
+    /// The call may have taken effect.
     Unknown,
 }
 

@@ -1,4 +1,4 @@
-//! MessagePack with field names, as rows and journal records hold it.
+//! The encoding of rows and journal records: MessagePack with field names.
 
 use bytes::Bytes;
 use qmesh::Codec;

@@ -1,11 +1,11 @@
 //! Mailboxes in a PostgreSQL database that all instances share.
 //!
-//! From the text that names a database to its rows:
+//! The modules, from connection string to rows:
 //!
 //! - [`parameters`] reads libpq's connection strings and variables, and [`settings`] checks them
-//! - [`connection`] finds a server that takes writes, with [`tls`] and [`passfile`]
-//! - [`tables`] makes or checks the tables, and has the identity of the store
-//! - [`session`] commits transactions, also if connections break
+//! - [`connection`] finds a writable server, with [`tls`] and [`passfile`]
+//! - [`tables`] creates or checks the tables, and reads the identity of the store
+//! - [`session`] commits transactions, even if connections break
 //! - [`rows`] has the statements of these transactions
 
 mod connection;
@@ -27,13 +27,13 @@ use async_trait::async_trait;
 use self::{parameters::Parameters, session::Session, settings::Settings};
 use crate::store::{Applied, Batch, Row, Seq, Store, StoreError};
 
-/// A store in a PostgreSQL database. All instances name the same database, and any of them takes over the
-/// mailboxes of one that ends.
+/// A store in a PostgreSQL database. All instances use the same database, and any instance can take over the
+/// mailboxes of an instance that stops.
 ///
-/// It reconnects by itself, to the first of its hosts that takes writes.
+/// It reconnects automatically to the first host that accepts writes.
 pub struct Postgres {
     settings: Arc<Settings>,
-    /// That of the first opening. Later ones have to find the same.
+    /// The identity found on the first open. Later opens must find the same identity.
     id: Option<u64>,
     session: Option<Session>,
 }
@@ -41,19 +41,21 @@ pub struct Postgres {
 // === impl Postgres ===
 
 impl Postgres {
-    /// The database of a URL such as `postgres://qmesh@db.example/mail?sslrootcert=system`, or of
-    /// `host=… user=…`, with the parameters of libpq. The store makes its three tables if they are missing.
+    /// Creates a store from a libpq connection string: a URL such as
+    /// `postgres://qmesh@db.example/mail?sslrootcert=system`, or `host=… user=…`. The store creates its three
+    /// tables if they are missing.
     ///
     /// It reads no `PG*` variables, and no files of the home directory: see [`with_variables`](Self::with_variables).
     ///
     /// # Errors
-    /// The text cannot be read, has a parameter that is not supported, or asks for plaintext to another host.
+    /// The string is malformed, has an unsupported parameter, or requests plaintext to a remote host.
     pub fn at(url: &str) -> Result<Self, StoreError> {
         Self::with_variables(url, std::iter::empty::<(OsString, OsString)>())
     }
 
-    /// As [`at`](Self::at), in an environment such as that of the process. As in libpq, `PGHOST`, `PGPASSWORD` and
-    /// the other `PG*` variables give what the URL leaves out, and `HOME` has `.pgpass` and `.postgresql`.
+    /// Like [`at`](Self::at), with environment variables such as the process's. As in libpq, `PGHOST`,
+    /// `PGPASSWORD` and the other `PG*` variables supply what the URL omits, and `HOME` locates `.pgpass` and
+    /// `.postgresql`.
     ///
     /// ```
     /// use qmesh_services::store::Postgres;
@@ -93,7 +95,7 @@ impl Store for Postgres {
             );
         }
         self.id = Some(session.id);
-        // The instance reads its mailboxes again, so the log is the only sign of commits that an outage has lost.
+        // The instance reloads its mailboxes, so this log line is the only sign of commits lost in an outage.
         if let Some(earlier) = self.session.replace(session)
             && let Err(why) = Box::pin(earlier.check_commits()).await
         {
@@ -133,7 +135,8 @@ impl Store for Postgres {
         if batch.changes.is_empty() && batch.reads.is_empty() {
             return Ok(Applied::default());
         }
-        // A crash that loses a commit restarts the service, which a mere read is not worth.
+        // Sync read-only batches too: losing a commit in a crash restarts the service, which is too costly
+        // for a read.
         let is_synced = batch.is_synced || batch.changes.is_empty();
         session
             .commit(is_synced, |client, holder| async move { rows::apply(&client, holder, batch).await })

@@ -1,4 +1,4 @@
-//! The suite that every store passes, and the embedded store on a disk that loses power.
+//! The conformance suite for all stores, and power-loss tests of the embedded store.
 
 mod damage;
 
@@ -33,7 +33,7 @@ async fn apply(
     applied.rows.into_iter().map(|row| row.map(|row| (row.entry, row.body))).collect()
 }
 
-/// `make` gives stores on the same, empty storage.
+/// `make` returns stores that share the same, initially empty storage.
 async fn suite<S: Store>(make: impl Fn() -> S) {
     let mut store = make();
     store.open(None).await.unwrap();
@@ -273,8 +273,7 @@ impl Disk {
         Embedded::on(self.clone(), is_new)
     }
 
-    /// What is left after the power is back: each sector that was not synced is written or not, and a
-    /// tail that was not synced is there or not.
+    /// The disk after a power loss. Each unsynced sector, and any unsynced tail, is randomly kept or lost.
     fn after_power_cut(&self, rng: &mut StdRng) -> Self {
         let platter = self.0.lock();
         let mut left = platter.synced.clone();

@@ -13,12 +13,12 @@ const LEVELS_MAX: usize = 128;
 pub(super) const SHORT_BYTES_MAX: usize = 256;
 /// Maximum levels wherever [`SHORT_BYTES_MAX`] applies.
 const SHORT_LEVELS_MAX: usize = 32;
-/// Stands for one level.
+/// Matches one level.
 const ONE: &str = "*";
-/// Stands for all further levels, at least one.
+/// Matches one or more remaining levels.
 const REST: &str = ">";
 
-/// Values by their filters.
+/// A trie of values, keyed by filter.
 #[derive(Debug)]
 pub(super) struct FilterTree<T> {
     values: Vec<T>,
@@ -52,7 +52,7 @@ pub(crate) fn check_short_filter(filter: &str) -> Result<(), TopicError> {
     check_filter(filter)
 }
 
-/// Whether nodes of revision 1 take a name. A filter that is not short matches no short topic.
+/// Whether revision 1 nodes accept a name. A filter that is not short matches no short topic.
 pub(super) fn is_short(name: &str) -> bool {
     name.len() <= SHORT_BYTES_MAX && name.split('.').count() <= SHORT_LEVELS_MAX
 }
@@ -91,7 +91,7 @@ impl<T> FilterTree<T> {
         node.values.push(value);
     }
 
-    /// Removes those values of a filter that `is_meant` names.
+    /// Removes the values of a filter for which `is_meant` returns `true`.
     pub(super) fn remove(&mut self, filter: &str, is_meant: &impl Fn(&T) -> bool) {
         let (level, rest) = first_level(filter);
         let Some(below) = self.below.get_mut(level) else { return };

@@ -1,5 +1,5 @@
-//! The bytes that a node sends to a node that follows it. An item of the stream holds whole frames.
-//! `docs/protocol/topics.md` describes them.
+//! The frames that a node sends to its followers, specified in `docs/protocol/topics.md`. Each stream item
+//! holds whole frames.
 
 use bytes::{Buf as _, BufMut as _};
 
@@ -13,22 +13,23 @@ const PASSED: u8 = 5;
 
 /// The revision of the protocol between nodes. 2 has long names, more subscriptions, and [`Frame::Passed`].
 pub(super) const REVISION: u8 = 2;
-/// No subscription has this id. Nodes state their revision as a number about it, which revision 1 ignores.
+/// A reserved subscription id. Nodes announce their revision as a count for this id, which revision 1
+/// ignores.
 pub(super) const REVISION_ID: u64 = 0;
 
-/// One frame. `id` is the follower's number for a subscription.
+/// One frame. `id` is the follower's id for a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
-    /// Precedes all subscriptions. The counts of an earlier stream go on if its `epoch` was the same.
+    /// Precedes all subscriptions. Counts carry over from an earlier stream with the same `epoch`.
     Hello { epoch: u64, has_published: bool },
-    /// Confirms a subscription, and says how many messages were meant for it so far.
+    /// Confirms a subscription, and reports how many messages were offered to it so far.
     Count { id: u64, offered: u64 },
-    /// A message for all confirmed subscriptions without a group that match, and for the `picked` members
-    /// of groups: eight bytes for each id.
+    /// A message for all matching confirmed subscriptions outside groups, and for the `picked` group members
+    /// (eight bytes per id).
     Message { picked: &'a [u8], parts: Parts<'a> },
     /// The last value of a topic, for one subscription.
     Last { id: u64, unix_ms: u64, parts: Parts<'a> },
-    /// A message for one member of a group, in the place of a member that has left.
+    /// A message for one group member, redirected from a member that has left.
     Passed { id: u64, hops: u8, publisher: &'a str, parts: Parts<'a> },
 }
 
@@ -68,8 +69,8 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Takes a frame off the front. The parts of a message are its last bytes. `None` if the bytes are no
-    /// frame.
+    /// Parses and consumes one frame. A message's parts are the frame's last bytes. Returns `None` if the
+    /// frame is invalid.
     pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let number = |bytes: &mut &[u8]| bytes.try_get_u64().ok();
         Some(match bytes.try_get_u8().ok()? {
@@ -91,7 +92,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// A length in three bytes, which hold every length that the bounds allow.
+/// Encodes a length in three bytes, which is enough for every length within the limits.
 fn length(of: &[u8]) -> [u8; 3] {
     let [.., high, middle, low] = of.len().to_be_bytes();
     [high, middle, low]

@@ -1,4 +1,4 @@
-//! What happens when a member of a queue group leaves: its node passes its messages on to other members.
+//! Redistributes the messages of a queue group member that leaves.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +11,7 @@ use crate::topics::{
     table::{ABSENCE_MAX, SUBSCRIPTIONS_MAX},
 };
 
-/// The groups of the members that have left lately. Other nodes may still send messages for them.
+/// The groups of members that left recently. Other nodes may still send messages for them.
 #[derive(Default)]
 pub(super) struct Departed {
     groups: BTreeMap<u64, String>,
@@ -38,7 +38,7 @@ impl Departed {
 }
 
 impl Hub {
-    /// Gives another member the message that came for the member `id`, after `hops` nodes have passed it on.
+    /// Redirects a message for member `id` to another member. `hops` nodes have already redirected it.
     pub(super) fn pass_on(&self, id: u64, message: &Message, hops: u8) {
         let present = self.subscriber(id).and_then(|member| member.request.group.clone());
         let mut subscribers = self.subscribers.lock();
@@ -48,7 +48,8 @@ impl Hub {
         }
     }
 
-    /// Ends a subscription that nobody reads any more. What waits for a member goes to the other members.
+    /// Closes a subscription that is no longer read. A group member's queued messages go to the other
+    /// members.
     pub(super) fn abandon(&self, subscriber: &Subscriber) {
         subscriber.end();
         if subscriber.request.group.is_some() {
@@ -61,14 +62,15 @@ impl Hub {
 }
 
 impl Topics {
-    /// Ends the members on this node, and waits until the messages that were on their way are passed on.
+    /// Closes this node's group members, and waits until their in-flight messages are redirected.
     pub(super) async fn leave_groups(&self) {
         let all = self.0.all_subscribers();
         all.iter().filter(|one| one.request.group.is_some()).for_each(|member| self.0.unsubscribe(member));
         if self.0.subscribers.lock().departed.groups.is_empty() {
             return;
         }
-        // A node confirms a subscription behind all messages that it had sent before.
+        // A node confirms a subscription only after all messages that it sent earlier, so this acts as a
+        // barrier.
         if let Err(error) = self.subscribe("_LEAVING").await {
             tracing::warn!(target: "qmesh::topics", %error, "messages for queue groups may be lost");
         }

@@ -1,4 +1,4 @@
-//! The topics of one node: what its program publishes and subscribes by.
+//! The handle through which an application publishes and subscribes on one node.
 
 use std::{
     collections::BTreeMap,
@@ -37,20 +37,20 @@ pub(crate) const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
 /// It also limits the wait for the node to start.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The topics of one node. Give its [`server`](Self::server) to the node. Cheap to clone.
+/// A handle for publishing and subscribing on one node. Pass its [`server`](Self::server) to the node. Cheap
+/// to clone.
 ///
-/// The first call after the node's start waits until the node knows the other nodes.
+/// The first call after the node starts waits until the node has discovered its peers.
 #[derive(Clone, Default)]
 pub struct Topics(pub(super) Arc<Hub>);
 
-/// What publishers, subscribers and the service share. Locks are taken in this order: `subscribers`,
-/// `publishing`, the queue of a subscriber.
+/// The state shared by publishers, subscribers and the service. Lock order: `subscribers`, `publishing`, a
+/// subscriber's queue.
 #[derive(Default)]
 pub(super) struct Hub {
     pub(super) subscribers: Mutex<Subscribers>,
     pub(super) publishing: Mutex<Publishing>,
-    /// Notified when the phase has changed, when a node has confirmed or named a subscription, and when
-    /// there is room.
+    /// Notified when the phase changes, a node confirms or announces a subscription, or capacity is freed.
     pub(super) changed: Notify,
     /// How many subscriptions have ended.
     pub(super) ended: AtomicU64,
@@ -81,20 +81,20 @@ pub(super) struct Subscribers {
     pub(super) departed: Departed,
     /// The nodes that this node follows.
     pub(super) links: BTreeMap<Arc<str>, Arc<Link>>,
-    /// The sums of the subscriptions that have ended.
+    /// Totals of the subscriptions that have ended.
     pub(super) delivered: u64,
     pub(super) dropped: u64,
 }
 
 impl Topics {
-    /// Topics for a node that is yet to be started.
+    /// Creates the topics for a node that has not started yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Publishes a message to all subscribers of its topic. It does not wait for them, unless one
-    /// [asks for that](super::WhenSlow::Wait), and then for 10 s at most.
+    /// Publishes a message to all subscribers of its topic. It waits only for subscribers that [request
+    /// backpressure](super::WhenSlow::Wait), and for at most 10 s.
     ///
     /// # Errors
     /// No subscriber got the message.
@@ -109,7 +109,7 @@ impl Topics {
         self.publish_parts(Parts { topic, reply_to: "", headers: &[], payload }, 0).await
     }
 
-    /// As [`publish`](Self::publish), with headers, a topic for answers, or as the last value of its topic.
+    /// Like [`publish`](Self::publish), but can set headers and a reply topic, or retain the message.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -130,11 +130,11 @@ impl Topics {
         self.0.publish(Offer { parts, retained_at, origin: 0 }).await
     }
 
-    /// Subscribes. Resolves when all other nodes have confirmed the subscription, or after a second:
-    /// [`Subscription::unconfirmed`] then names the others.
+    /// Subscribes. Resolves when all other nodes have confirmed the subscription, or after one second.
+    /// [`Subscription::unconfirmed`] lists the nodes that had not confirmed.
     ///
     /// # Errors
-    /// The request is not valid, the node has too many subscriptions, or its topics do not run.
+    /// The request is invalid, the node has too many subscriptions, or its topics service is not running.
     ///
     /// # Cancel safety
     /// Dropping it unsubscribes.
@@ -142,14 +142,14 @@ impl Topics {
         self.subscribe_for(request.into(), "the program".to_owned(), None).await
     }
 
-    /// Publishes a message. `origin` is for the [`Sink`]s on this node. A publisher with an origin has other
-    /// commands behind this one, so it does not wait for a subscriber that has already made a publisher give up.
+    /// Publishes a message. `origin` is passed to the [`Sink`]s on this node. A publisher with an origin has
+    /// more commands queued, so it does not wait for a subscriber that has already timed out a publisher.
     pub(crate) async fn publish_parts(&self, parts: Parts<'_>, origin: u64) -> Result<Published, TopicError> {
         self.0.publish(Offer { parts, retained_at: None, origin }).await
     }
 
-    /// Subscribes for `owner`, whom reports name. With a sink, it does not wait for the other nodes:
-    /// [`confirm`](Self::confirm) does.
+    /// Subscribes on behalf of `owner`, which appears in reports. With a sink, this does not wait for the
+    /// other nodes: use [`confirm`](Self::confirm).
     pub(crate) async fn subscribe_for(
         &self,
         request: Subscribe,
@@ -196,8 +196,8 @@ impl Topics {
         self.0.wait_for(WAIT_MAX, has_started).await;
     }
 
-    /// The subscriber for which the publishers of a topic wait at present, such as `mailbox audit on post`.
-    /// It explains [`TopicError::Blocked`].
+    /// Returns the subscriber that currently blocks the publishers of a topic, such as `mailbox audit on
+    /// post`. Use it to diagnose [`TopicError::Blocked`].
     #[must_use]
     pub fn blocked_by(&self, topic: &str) -> Option<String> {
         let Publishing { phase: Phase::Running { name, .. }, table } = &mut *self.0.publishing.lock() else {
@@ -207,7 +207,7 @@ impl Topics {
         table.blocked_by(Offer { parts, retained_at: None, origin: 0 }, name)
     }
 
-    /// The error for a publisher that cannot ask [`blocked_by`](Self::blocked_by).
+    /// Adds the subscriber to the error, for a publisher that cannot call [`blocked_by`](Self::blocked_by).
     pub(crate) fn explain(&self, error: TopicError) -> TopicError {
         if let TopicError::Blocked(topic) = &error
             && let Some(subscriber) = self.blocked_by(topic)
@@ -226,7 +226,7 @@ pub(super) fn peers(node: &NodeRef) -> Vec<String> {
 }
 
 impl Hub {
-    /// Looks after each change, until `look` finds something or the time is over.
+    /// Calls `look` after each change, until it returns a value or the timeout expires.
     pub(super) async fn wait_for<T>(
         &self,
         limit: Duration,
@@ -234,7 +234,7 @@ impl Hub {
     ) -> Option<T> {
         let until = Instant::now() + limit;
         loop {
-            // Made before the look, or a change between the two would be missed.
+            // Create this before checking, so that a change in between is not missed.
             let changed = pin!(self.changed.notified());
             if let Some(found) = look() {
                 return Some(found);
@@ -257,7 +257,8 @@ impl Hub {
 
     async fn publish(&self, offer: Offer<'_>) -> Result<Published, TopicError> {
         offer.parts.check()?;
-        // A loop that only publishes lets the tasks run that carry its messages.
+        // Yield occasionally, so that a tight publishing loop does not starve the tasks that send its
+        // messages.
         consume_budget().await;
         if let Some(result) = self.try_publish(offer) {
             return result;
@@ -318,7 +319,7 @@ impl Hub {
         Ok(subscriber)
     }
 
-    /// Ends a subscription. What waits for it counts as dropped.
+    /// Closes a subscription. Its queued messages count as dropped.
     pub(super) fn unsubscribe(&self, subscriber: &Subscriber) {
         subscriber.end();
         let mut subscribers = self.subscribers.lock();
@@ -342,7 +343,8 @@ impl Hub {
         self.subscribers.lock().all.values().cloned().collect()
     }
 
-    /// Begins to tell a node all subscriptions. Those that the node `knows` have its last values already.
+    /// Starts sending all subscriptions to a node. Those that the node `knows` have already received its last
+    /// values.
     pub(super) fn open(&self, link: &Link, telling: Telling, knows: impl Fn(u64) -> bool) {
         let add = |(id, subscriber): (&u64, &Arc<Subscriber>)| {
             let request = subscriber.request.clone();
@@ -358,7 +360,7 @@ impl Hub {
         self.changed.notify_waiters();
     }
 
-    /// Ends all subscriptions, and takes no further messages.
+    /// Closes all subscriptions and rejects further messages.
     pub(super) fn stop(&self) {
         self.enter(Phase::Stopped);
         self.all_subscribers().iter().for_each(|subscriber| subscriber.end());

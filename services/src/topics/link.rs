@@ -1,5 +1,5 @@
-//! The subscribing side of a node: follows one other node, tells it the subscriptions of this node, and
-//! hands its messages to them.
+//! The subscribing side of a node. It follows one peer: sends it this node's subscriptions, and delivers the
+//! peer's messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -29,46 +29,46 @@ use crate::topics::{
     table::{ABSENCE_MAX, ROUTES_MAX},
 };
 
-/// How many changes of subscriptions may wait for a node. Past that, the stream to it begins anew.
+/// Maximum subscription changes queued for a node. Beyond it, the stream to that node restarts.
 const CHANGES_MAX: usize = 262_144;
 /// Maximum subscriptions that a node of revision 1 accepts from another node. It does not confirm further
 /// ones, which causes a warning.
 const OLD_SUBSCRIPTIONS_MAX: usize = 10_000;
-/// How long a node may take to answer.
+/// Timeout for a node's response.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The first and the longest pause before the next attempt.
+/// The initial and maximum backoff between attempts.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(2)];
-/// After this many messages, their subscribers get a turn.
+/// After this many messages, the task yields to their subscribers.
 const MESSAGES_PER_TURN: u32 = 128;
 
-/// A change of a node's subscriptions, as it tells the nodes that it follows.
+/// A subscription change that a node sends to the nodes it follows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Interest {
     /// The node has a subscription.
     Add {
-        /// The node's number for the subscription. Later subscriptions have higher numbers.
+        /// The node's id for the subscription. Later subscriptions have higher ids.
         id: u64,
-        /// What the subscription asks for.
+        /// The subscription's parameters.
         request: Subscribe,
     },
     /// The subscription has ended.
     Remove {
-        /// Its number.
+        /// Its id.
         id: u64,
     },
-    /// A subscription that makes publishers wait has made room.
+    /// A blocking subscription has freed capacity.
     Read {
-        /// Its number.
+        /// Its id.
         id: u64,
-        /// How many messages it has read; a message counts once more for each full 64 KiB.
+        /// The number of messages read. Each full 64 KiB of a message counts as one more.
         weight: usize,
     },
-    /// The node has named all subscriptions that it had when the stream began.
+    /// The node has sent all subscriptions that it had when the stream started.
     Complete,
 }
 
-/// What the hub shares with the task that follows a node.
+/// The state shared between the hub and the task that follows a node.
 #[derive(Default)]
 pub(super) struct Link {
     telling: Mutex<Option<Telling>>,
@@ -80,7 +80,7 @@ pub(super) struct Link {
 pub(super) struct Telling {
     node: Arc<str>,
     sender: Sender<Vec<Interest>>,
-    /// Whether the node has stated revision 2 or later. The other fields are for a node that has not.
+    /// Whether the node has announced revision 2 or later. The other fields apply only to older nodes.
     is_current: bool,
     told: usize,
     withheld: BTreeSet<u64>,
@@ -92,20 +92,20 @@ struct Reader {
     hub: Arc<Hub>,
     link: Arc<Link>,
     node: Arc<str>,
-    /// The present stream of changes, until the node's hello. Its revision is known by then.
+    /// The current change stream, held until the node's hello, by which time its revision is known.
     opening: Option<Telling>,
     epoch: Option<u64>,
     has_published: bool,
     /// The subscriptions that the node has confirmed in this epoch.
     taps: BTreeMap<u64, Arc<Tap>>,
-    /// Those without a group that it has confirmed on the present stream.
+    /// The subscriptions outside groups that the node has confirmed on the current stream.
     tree: FilterTree<Arc<Tap>>,
     routes: HashMap<Box<str>, Vec<Arc<Tap>>>,
     /// How many subscriptions had ended when `taps` was last pruned.
     ended: u64,
 }
 
-/// A subscription as one other node serves it.
+/// A subscription's state with respect to one publishing node.
 struct Tap {
     subscriber: Arc<Subscriber>,
     credit: Option<Arc<Credit>>,
@@ -118,12 +118,12 @@ impl Link {
         let mut present = self.telling.lock();
         let Some(telling) = present.as_mut() else { return };
         if telling.admits(&interest) && telling.sender.try_send(vec![interest]).is_err() {
-            // Cuts the stream.
+            // Aborts the stream.
             *present = None;
         }
     }
 
-    /// Begins to tell a node the subscriptions, with these.
+    /// Starts the change stream to a node with these initial subscriptions.
     pub(super) fn open(&self, telling: Telling, present: impl Iterator<Item = Interest>) {
         *self.telling.lock() = Some(telling);
         present.chain([Interest::Complete]).for_each(|interest| self.tell(interest));
@@ -134,14 +134,14 @@ impl Link {
             && self.telling.lock().as_ref().is_none_or(|telling| !telling.withheld.contains(&id))
     }
 
-    /// Tells the node that this node subscribes to nothing any more.
+    /// Notifies the node that this node has no subscriptions left.
     pub(super) fn finish(&self) {
         self.telling.lock().take().into_iter().for_each(|telling| telling.sender.finish());
     }
 }
 
 impl Telling {
-    /// Whether the node can take a change. One of revision 1 would end the stream at some subscriptions.
+    /// Whether the node supports a change. A revision 1 node would close the stream on some subscriptions.
     fn admits(&mut self, interest: &Interest) -> bool {
         match interest {
             _ if self.is_current => {}
@@ -165,7 +165,7 @@ impl Telling {
     }
 }
 
-/// Follows a node until it has been away for too long. `run` names this run of the hub.
+/// Follows a node until it has been unreachable for too long. `run` identifies this run of the hub.
 pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: Arc<str>, run: u64) {
     let client = own.client::<TopicExchangeClient>().at(&node);
     let (taps, tree, routes) = Default::default();
@@ -218,7 +218,7 @@ impl Reader {
         receiver
     }
 
-    /// Reads a stream to its end. `None` if it is cut, or has bytes that are no frames.
+    /// Reads a stream to its end. Returns `None` if it is aborted or contains an invalid frame.
     async fn read(&mut self, mut items: Receiver<Bytes>) -> Option<()> {
         let mut messages = 0_u32;
         while let Some(item) = items.recv().await.ok()? {
@@ -239,7 +239,7 @@ impl Reader {
     /// Handles a frame that ends at `end` in `item`.
     fn handle(&mut self, frame: Frame<'_>, item: &Bytes, end: usize) -> Option<()> {
         let message = |parts: Parts<'_>, node: &Arc<str>| {
-            // A small message that waits must not keep a large one in memory.
+            // A small queued message must not keep a large buffer alive.
             if item.len() > (parts.weight() + 1) * WEIGHT_BYTES {
                 return Message::copy_of(parts, node);
             }
@@ -265,7 +265,7 @@ impl Reader {
             Frame::Passed { id, hops, publisher, parts } => {
                 check_topic(parts.topic).ok()?;
                 qmesh::Caller::outside(publisher)?;
-                // Only members of groups take a publisher that is not verified.
+                // Only group members accept messages from an unverified publisher.
                 if self.hub.subscriber(id).is_none_or(|subscriber| subscriber.request.group.is_some()) {
                     self.deliver_to_member(
                         id,
@@ -345,7 +345,7 @@ impl Reader {
         }
     }
 
-    /// Forgets the subscriptions that have ended, when they are enough to pay for the search.
+    /// Removes ended subscriptions, once there are enough to amortize the scan.
     fn prune(&mut self) {
         let ended = self.hub.ended.load(Relaxed);
         if ended - self.ended <= self.taps.len() as u64 / 64 {
@@ -369,7 +369,7 @@ impl Reader {
 }
 
 impl Tap {
-    /// Hands a message over. Returns whether the subscriber has taken it.
+    /// Delivers a message. Returns whether the subscriber accepted it.
     fn push(&self, message: &Message) -> bool {
         let Self { subscriber, credit, accounted } = self;
         // Only the task that reads the node changes the count.

@@ -1,4 +1,4 @@
-//! A message of a topic: as a publisher writes it, and as subscribers share it.
+//! Topic messages, in the form that publishers build and the form that subscribers share.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -12,12 +12,13 @@ use crate::topics::{
 
 /// Maximum total size of headers and payload in bytes. Larger messages are rejected.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// In the bounds of queues, a message counts once more for each of these.
+/// For queue limits, each full multiple of this size counts as one more message.
 pub(super) const WEIGHT_BYTES: usize = 64 << 10;
-/// The first line of the headers. They have the form of NATS, so that they pass its listener unchanged.
+/// The first line of the headers. Headers use the NATS format, so they pass through the NATS listener
+/// unchanged.
 const HEADERS_BEGIN: &str = "NATS/1.0\r\n";
 
-/// A message with more than a topic and a payload, for [`Topics::publish_with`](super::Topics::publish_with).
+/// A message with headers or other options, for [`Topics::publish_with`](super::Topics::publish_with).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Publication {
@@ -34,7 +35,7 @@ pub struct Publication {
 pub struct Message(Arc<Shared>);
 
 struct Shared {
-    /// The four parts, one after the other.
+    /// The four parts, concatenated.
     bytes: Bytes,
     topic_end: usize,
     reply_end: usize,
@@ -43,7 +44,7 @@ struct Shared {
     marks: Mutex<BTreeSet<Arc<str>>>,
 }
 
-/// The parts of a message. Those that it does not have are empty.
+/// The parts of a message. Absent parts are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Parts<'a> {
     pub(crate) topic: &'a str,
@@ -77,14 +78,14 @@ impl Publication {
         self
     }
 
-    /// Names the topic on which the publisher expects answers.
+    /// Sets the topic on which the publisher expects replies.
     pub fn reply_to(mut self, topic: impl Into<String>) -> Self {
         self.reply_to = topic.into();
         self
     }
 
-    /// Keeps the message as the last value of its topic, for subscribers that come later. The value lives
-    /// as long as this node. An empty payload removes the last value.
+    /// Retains the message as the last value of its topic, for later subscribers. The value lasts until this
+    /// node stops. An empty payload removes the last value.
     pub const fn retain(mut self) -> Self {
         self.is_retained = true;
         self
@@ -109,7 +110,7 @@ impl<'a> Parts<'a> {
             .map(|(name, value)| (name, value.trim()))
     }
 
-    /// Checks all but the topic, whose check is part of finding its subscribers.
+    /// Validates everything except the topic, which is validated when its subscribers are looked up.
     pub(super) fn check(&self) -> Result<(), TopicError> {
         let bytes = self.headers.len() + self.payload.len();
         if bytes > PAYLOAD_BYTES_MAX {
@@ -121,7 +122,7 @@ impl<'a> Parts<'a> {
         if self.reply_to.is_empty() { Ok(()) } else { check_topic(self.reply_to) }
     }
 
-    /// Whether nodes of revision 1 take its names.
+    /// Whether revision 1 nodes accept its names.
     pub(super) fn is_short(&self) -> bool {
         is_short(self.topic) && is_short(self.reply_to)
     }
@@ -171,7 +172,7 @@ impl Message {
         &self.0.bytes[self.0.headers_end..]
     }
 
-    /// The topic on which the publisher expects answers.
+    /// The topic on which the publisher expects replies.
     #[must_use]
     pub fn reply_to(&self) -> Option<&str> {
         str::from_utf8(&self.0.bytes[self.0.topic_end..self.0.reply_end]).ok().filter(|name| !name.is_empty())
@@ -182,21 +183,22 @@ impl Message {
         self.parts().fields()
     }
 
-    /// The name of the node that published the message, as its certificate says.
+    /// The name of the node that published the message, from its certificate.
     ///
-    /// If the message was meant for a member of a group that has left, and that member's node `bob` has passed
-    /// it on to another node, this is `ada via bob`. Only `bob` is verified then.
+    /// If a group member on node `bob` left and `bob` redirected the message to another node, this is `ada
+    /// via bob`. Only `bob` is verified in that case.
     #[must_use]
     pub fn publisher(&self) -> &str {
         &self.0.publisher
     }
 
-    /// The publisher, without a node that has passed the message on.
+    /// The original publisher, without the redirecting node.
     pub(super) fn first_publisher(&self) -> &str {
         self.publisher().split_once(' ').map_or_else(|| self.publisher(), |(first, _)| first)
     }
 
-    /// Marks the message for all subscriptions of this node. A reader with several of them recognises it by that.
+    /// Marks the message, visibly to all subscriptions on this node. A reader with several subscriptions uses
+    /// the mark to skip duplicates.
     pub(crate) fn mark(&self, mark: &Arc<str>) {
         self.0.marks.lock().insert(Arc::clone(mark));
     }

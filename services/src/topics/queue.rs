@@ -1,4 +1,4 @@
-//! What waits for one subscriber, and what is dropped when the subscriber is slow. Pure.
+//! The queue of one subscriber, and its overflow policies. Pure.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,7 +8,7 @@ use crate::topics::{Item, Message, TopicError, WhenSlow};
 /// counted.
 const PUBLISHERS_MAX: usize = 64;
 
-/// The items of one subscriber. `C` is what a publisher gets back when its message leaves the queue.
+/// The items of one subscriber. `C` is the credit returned to a publisher when its message leaves the queue.
 #[derive(Debug)]
 pub(super) struct Queue<C> {
     when_slow: WhenSlow,
@@ -72,7 +72,7 @@ impl<C> Queue<C> {
         true
     }
 
-    /// Adds the last value of a topic in front of all live messages, unless another node had a later one.
+    /// Adds a topic's last value ahead of all live messages, unless another node sent a newer value.
     pub(super) fn push_last_value(&mut self, message: Message, unix_ms: u64) {
         let topic = message.topic_bytes();
         match self.last_values.get(topic) {
@@ -98,7 +98,7 @@ impl<C> Queue<C> {
         self.entries.insert(place, Entry { missed: 0, message, credit: None, is_last_value: true });
     }
 
-    /// Counts messages that were dropped after those that wait.
+    /// Counts messages that were dropped after the queued messages.
     pub(super) const fn miss(&mut self, count: u64) {
         self.missed_last = self.missed_last.saturating_add(count);
         self.dropped = self.dropped.saturating_add(count);
@@ -144,7 +144,7 @@ impl<C> Queue<C> {
         if self.when_slow == WhenSlow::Wait { self.capacity * PUBLISHERS_MAX } else { self.capacity }
     }
 
-    /// Drops what the policy says. Returns whether the message may be queued.
+    /// Drops messages according to the policy. Returns whether the new message may be queued.
     fn make_room(&mut self, message: &Message) -> bool {
         if self.when_slow == WhenSlow::Newest {
             let is_older = |entry: &Entry<C>| entry.message.topic_bytes() == message.topic_bytes();
@@ -174,7 +174,7 @@ impl<C> Queue<C> {
         self.note_gap(at, entry.missed);
     }
 
-    /// Notes dropped messages before the entry at this place.
+    /// Records dropped messages before the entry at this index.
     fn note_gap(&mut self, at: usize, count: u64) {
         let gap = self.entries.get_mut(at).map_or(&mut self.missed_last, |next| &mut next.missed);
         *gap = gap.saturating_add(count);

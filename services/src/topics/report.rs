@@ -1,4 +1,4 @@
-//! What a node says of its topics, for the console, the command line and metrics.
+//! Reports on a node's topics, for the console, the CLI and metrics.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -19,15 +19,15 @@ const ROWS_MAX: usize = 1000;
 pub struct NodeReport {
     /// The name of the node.
     pub node: String,
-    /// Why the node gave no report, if it gave none.
+    /// The error, if the node did not return a report.
     pub silent: Option<String>,
-    /// How many messages it has published.
+    /// The number of messages it has published.
     pub published: u64,
-    /// How many messages its subscribers have read.
+    /// The number of messages its subscribers have read.
     pub delivered: u64,
-    /// How many messages were meant for its subscribers, and were dropped.
+    /// The number of messages for its subscribers that were dropped.
     pub dropped: u64,
-    /// How many subscriptions it has.
+    /// The number of subscriptions.
     pub subscriptions: u64,
     /// The topics to which it has published.
     pub topics: Vec<TopicRow>,
@@ -41,11 +41,11 @@ pub struct NodeReport {
 pub struct TopicRow {
     /// The topic.
     pub topic: String,
-    /// How many messages the node has published.
+    /// The number of messages the node has published.
     pub published: u64,
-    /// How many in the last second.
+    /// The number of messages published in the last second.
     pub per_second: u64,
-    /// How many subscriptions in the mesh match the topic.
+    /// The number of subscriptions in the mesh that match the topic.
     pub subscribers: u64,
     /// Whether the node keeps a last value.
     pub is_retained: bool,
@@ -55,21 +55,21 @@ pub struct TopicRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SubscriberRow {
-    /// Its number on its node.
+    /// Its id on its node.
     pub id: u64,
-    /// Who has subscribed.
+    /// The subscriber's name.
     pub owner: String,
     /// Its filter.
     pub filter: String,
     /// Its queue group.
     pub group: Option<String>,
-    /// What happens when it is slow.
+    /// Its overflow policy.
     pub when_slow: WhenSlow,
-    /// How many messages wait for it.
+    /// The number of queued messages.
     pub waiting: u64,
-    /// How many messages it has read.
+    /// The number of messages read.
     pub delivered: u64,
-    /// How many of its messages were dropped.
+    /// The number of messages dropped.
     pub dropped: u64,
 }
 
@@ -102,7 +102,7 @@ impl Hub {
         }
     }
 
-    /// Exports the metrics of this hub with those of its node.
+    /// Registers this hub's metrics with its node.
     pub(super) fn observe(self: &Arc<Self>, node: &NodeRef) {
         let observe = |metric: Metric, read: fn(NodeReport) -> Vec<Reading>| {
             let hub = Arc::downgrade(self);

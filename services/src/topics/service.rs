@@ -1,4 +1,4 @@
-//! The service behind the topics of a node: it follows the other nodes, and serves those that follow it.
+//! A node's topics service. It follows the other nodes and serves its own followers.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -41,7 +41,7 @@ const OUTSIDE_CAPACITY_MAX: usize = 1024;
 const WATCH_CAPACITY: usize = 100;
 /// Maximum payload bytes shown to a polling subscriber.
 const WATCH_BYTES: usize = 2048;
-/// How long such a subscription lasts after its last call.
+/// How long a polling subscription lasts after its last call.
 const WATCH_IDLE: Duration = Duration::from_secs(10);
 
 /// The state of the service.
@@ -64,10 +64,10 @@ struct Watch {
     _share: Share,
 }
 
-/// Stops the hub when the service ends, in whichever way.
+/// Stops the hub when the service exits for any reason.
 struct Running(Arc<Hub>);
 
-/// Notes a cut when the stream to a follower is dropped.
+/// Records an aborted stream when the stream to a follower is dropped.
 struct Followed {
     hub: Arc<Hub>,
     stream: FollowerStream,
@@ -114,7 +114,7 @@ impl Exchange {
                 why = work => Err(why),
             };
             drop(running);
-            // The other nodes hear of the end before the streams are dropped.
+            // Give the other nodes time to see the shutdown before the streams are dropped.
             tokio::time::sleep(Duration::from_millis(20)).await;
             ended
         });
@@ -183,7 +183,7 @@ impl TopicExchange for Exchange {
     }
 
     async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError> {
-        // A listener makes the id of its caller from the name, and a certificate from a key.
+        // A listener derives its caller's id from the name, whereas a certificate derives it from a key.
         let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller());
         let is_outside =
             qmesh::Caller::outside(caller.name()).is_some_and(|outside| outside.id() == caller.id());
@@ -269,7 +269,8 @@ impl TopicExchange for Exchange {
 }
 
 impl Followed {
-    /// The stream to the follower. It is complete only if this node drains and nothing waits any more.
+    /// Returns the stream to the follower. It completes only when this node is draining and nothing is
+    /// queued.
     fn into_bytes(self, draining: impl Future<Output = ()> + Send + 'static) -> Receiver<Bytes> {
         let hub = Arc::clone(&self.hub);
         let draining = async move {
@@ -294,12 +295,12 @@ impl Followed {
     }
 }
 
-/// Who has called, for people.
+/// A human-readable name of the caller.
 fn owner(cx: &Context) -> String {
     cx.on_behalf_of().unwrap_or_else(|| cx.caller()).to_string()
 }
 
-/// An item for a tool, with at most `bytes_max` of its payload and of its headers.
+/// Converts an item for a tool, truncating its payload and its headers to `bytes_max`.
 fn event(item: Item, bytes_max: usize) -> Event {
     match item {
         Item::Missed(count) => Event::Missed(count),

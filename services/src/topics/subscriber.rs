@@ -1,4 +1,4 @@
-//! A subscription as the node holds it: publishers on this node and links to other nodes hand it messages.
+//! The node's side of a subscription, to which local publishers and links to other nodes deliver messages.
 
 use std::{
     sync::{
@@ -15,11 +15,11 @@ use crate::topics::{
     queue::{Popped, Queue},
 };
 
-/// Takes the messages of a subscription at once, in the place of its queue.
+/// Receives a subscription's messages synchronously, instead of a queue.
 pub(crate) trait Sink: Send + Sync {
     /// Whether the sink wants a message that was published with this origin. 0 is no origin.
     fn wants(&self, origin: u64) -> bool;
-    /// Takes a message. Returns whether there was room. It must not call the hub.
+    /// Accepts a message. Returns whether there was capacity. Must not call the hub.
     fn take(&self, message: &Message) -> bool;
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Subscriber {
     /// Grows with each subscription of a node.
     pub(super) id: u64,
     pub(super) request: Subscribe,
-    /// Who has subscribed, for people.
+    /// A human-readable name of the subscriber.
     owner: String,
     sink: Option<Box<dyn Sink>>,
     state: Mutex<State>,
@@ -42,7 +42,7 @@ struct State {
     waker: Option<Waker>,
 }
 
-/// Tells one publisher of the room that a subscriber has made, a quarter of the capacity at a time.
+/// Returns flow-control credit to one publisher, a quarter of the capacity at a time.
 pub(super) struct Credit {
     owed: AtomicUsize,
     step: usize,
@@ -70,7 +70,7 @@ impl Subscriber {
         !self.has_ended() && self.sink.as_ref().is_none_or(|sink| sink.wants(origin))
     }
 
-    /// Hands a message over. Returns whether the subscriber has taken it.
+    /// Delivers a message. Returns whether the subscriber accepted it.
     pub(super) fn push(&self, message: &Message, credit: Option<&Arc<Credit>>) -> bool {
         let Some(sink) = &self.sink else {
             return self.change(|queue| queue.push(message.clone(), credit.cloned()));

@@ -1,4 +1,4 @@
-//! A subscription as a program asks for it and reads it.
+//! The application's API for creating and reading subscriptions.
 
 use std::{
     fmt,
@@ -22,18 +22,18 @@ use crate::{
     },
 };
 
-/// How many messages wait for a subscriber, unless it says otherwise.
+/// Default queue capacity of a subscription.
 const CAPACITY: usize = 1024;
 /// The largest capacity.
 const CAPACITY_MAX: usize = 1_000_000;
-/// The same for newest values: each new message is compared with those that wait.
+/// The largest capacity with `WhenSlow::Newest`, which compares each new message with all queued messages.
 const NEWEST_MAX: usize = 1024;
 /// The longest name of a queue group in bytes. Longer names are rejected.
 const GROUP_BYTES_MAX: usize = 256;
-/// Among the subscriptions of a node, one counts once for this many levels of its filter.
+/// A subscription counts towards the node's limit once per this many levels of its filter.
 const LEVELS_PER_UNIT: usize = 8;
 
-/// What to subscribe to, and how. A filter alone converts to it.
+/// The filter and options of a subscription. A filter string converts into this type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[must_use]
 pub struct Subscribe {
@@ -46,39 +46,41 @@ pub struct Subscribe {
     pub(super) capacity: usize,
     #[serde(default)]
     pub(super) is_live_only: bool,
-    /// Who makes publishers wait, for their errors. Leave it out: the subscriber's node replaces it.
+    /// The name of a blocking subscriber, shown in publishers' errors. Omit it: the subscriber's node
+    /// overwrites it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
 }
 
-/// What happens when the queue of a subscription is full.
+/// The overflow policy for a subscription whose queue is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[serde(rename_all = "snake_case")]
 pub enum WhenSlow {
     /// The oldest message is dropped, and counted.
     #[default]
     DropOldest,
-    /// Only the newest message of each topic waits. The others are dropped, and counted.
+    /// Only the newest message of each topic is queued. Older messages are dropped and counted.
     Newest,
-    /// Publishers wait. That also slows the other subscribers of the same messages.
+    /// Publishers wait (backpressure). This also slows other subscribers of the same messages.
     Wait,
-    /// The subscription ends with [`TopicError::TooSlow`], after the messages that wait.
+    /// The subscription ends with [`TopicError::TooSlow`] after the queued messages.
     End,
 }
 
-/// What a subscription gets.
+/// An item received by a subscription.
 #[derive(Clone, Debug)]
 pub enum Item {
-    /// A message. Those of one publisher come in the order in which they were published.
+    /// A message. Messages from one publisher arrive in the order in which they were published.
     Message(Message),
     /// This many messages were dropped.
     Missed(u64),
-    /// The node of this name was out of reach, and messages of it may be missing. If the node comes back
-    /// within a minute, [`Missed`](Self::Missed) follows with their number.
+    /// The named node was unreachable, and its messages may be missing. If the node returns within a minute,
+    /// [`Missed`](Self::Missed) follows with their number.
     Interrupted(String),
 }
 
-/// The messages of a filter. Dropping it unsubscribes. It is also a [`Stream`], whose last item is an error.
+/// A subscription to the messages that match a filter. Dropping it unsubscribes. It is also a [`Stream`],
+/// whose last item is an error.
 pub struct Subscription {
     pub(super) hub: Arc<Hub>,
     pub(super) subscriber: Arc<Subscriber>,
@@ -92,27 +94,28 @@ const fn capacity() -> usize {
 }
 
 impl Subscribe {
-    /// A subscription to the topics of a filter. `*` stands for one level, and `>` for all further ones.
+    /// Creates a request for the topics that match a filter. `*` matches one level, and `>` matches all
+    /// remaining levels.
     pub fn to(filter: impl Into<String>) -> Self {
         let (filter, when_slow) = (filter.into(), WhenSlow::default());
         Self { filter, group: None, when_slow, capacity: CAPACITY, is_live_only: false, owner: None }
     }
 
-    /// Joins a queue group: one of its members takes each message. Members get no last values.
-    /// When a member is dropped, the messages that it has not read go to the others.
+    /// Joins a queue group, in which each message goes to one member. Members get no last values. When a
+    /// member is dropped, its unread messages go to the other members.
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.group = Some(name.into());
         self
     }
 
-    /// What happens when the queue is full (default: the oldest message is dropped).
+    /// Sets the policy for a full queue (default: drop the oldest message).
     pub const fn when_slow(mut self, policy: WhenSlow) -> Self {
         self.when_slow = policy;
         self
     }
 
-    /// How many messages may wait (default 1024); with [`WhenSlow::Wait`], of each node that publishes. A
-    /// message counts once more for each full 64 KiB.
+    /// Sets the queue capacity in messages (default 1024). With [`WhenSlow::Wait`], it applies per publishing
+    /// node. Each full 64 KiB of a message counts as one more message.
     pub const fn capacity(mut self, messages: usize) -> Self {
         self.capacity = messages;
         self
@@ -143,7 +146,7 @@ impl Subscribe {
         Ok(())
     }
 
-    /// How often it counts among the subscriptions of a node, by the memory that its filter needs.
+    /// The subscription's weight towards the node's limit, based on the memory that its filter needs.
     pub(super) fn units(&self) -> usize {
         let levels = self.filter.split('.').count();
         levels.div_ceil(LEVELS_PER_UNIT).max(self.filter.len().div_ceil(SHORT_BYTES_MAX))
@@ -170,8 +173,8 @@ impl Subscription {
         self.subscriber.poll_next(cx).map(|next| next.inspect(|item| self.hub.trace_receipt(item)))
     }
 
-    /// The nodes that had not confirmed the subscription after a second. Messages that they publish before
-    /// they do are missing.
+    /// Returns the nodes that had not confirmed the subscription after one second. Messages that they publish
+    /// before confirming are missed.
     #[must_use]
     pub fn unconfirmed(&self) -> &[String] {
         &self.unconfirmed

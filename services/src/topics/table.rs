@@ -1,4 +1,4 @@
-//! The publishing side of a node: who subscribes to what in the mesh, and who gets a message. Pure.
+//! The publishing side of a node: the mesh's subscriptions, and the routing of each message. Pure.
 
 mod blocking;
 mod follower;
@@ -32,7 +32,7 @@ use crate::{
 pub(super) const SUBSCRIPTIONS_MAX: usize = 100_000;
 /// Time for which missed messages are counted for an unreachable node. After it, the node's gap has no count.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
-/// For how many topics the subscribers are remembered.
+/// Maximum topics whose subscribers are cached.
 pub(super) const ROUTES_MAX: usize = 1024;
 /// Maximum topics with individual message counts. Idle topics are evicted.
 const COUNTED_MAX: usize = 1000;
@@ -48,9 +48,9 @@ pub(super) struct Table {
     routes: HashMap<Box<str>, Route>,
     counted: Slab<Counted>,
     last_values: LastValues,
-    /// The members of groups that the present message goes to.
+    /// The group members that the current message goes to.
     picked: Vec<usize>,
-    /// The followers that the present message goes to.
+    /// The followers that the current message goes to.
     reached: Vec<usize>,
     /// How many streams to followers have begun.
     streams: u64,
@@ -64,15 +64,15 @@ struct Target {
     id: u64,
     request: Subscribe,
     place: Place,
-    /// How many messages were meant for it.
+    /// The number of messages offered to it.
     offered: u64,
-    /// The weight of the messages that it has not read yet, if it makes publishers wait.
+    /// The weight of its unread messages, if it is a blocking subscription.
     unread: usize,
-    /// Whether its node has named it on the present stream.
+    /// Whether its node has announced it on the current stream.
     is_live: bool,
     /// When it was last picked in its group.
     turn: u64,
-    /// Whether a publisher has waited for it in vain since it last took a message.
+    /// Whether a publisher has timed out on it since it last accepted a message.
     is_stuck: bool,
     warned_at: Option<Instant>,
 }
@@ -86,7 +86,7 @@ enum Place {
 struct Route {
     plain: Vec<usize>,
     groups: Vec<Vec<usize>>,
-    /// Those of `plain` that make publishers wait.
+    /// The blocking targets among `plain`.
     waited_for: Vec<usize>,
     counted: Option<usize>,
 }
@@ -100,9 +100,9 @@ struct Counted {
 #[derive(Clone, Copy)]
 pub(super) struct Offer<'a> {
     pub(super) parts: Parts<'a>,
-    /// The date, if the message is retained.
+    /// The publication time, if the message is retained.
     pub(super) retained_at: Option<u64>,
-    /// As in [`Sink::wants`](super::Sink::wants). The upper half stands for the caller, and the lower one for
+    /// As in [`Sink::wants`](super::Sink::wants). The upper half identifies the caller, and the lower half
     /// its connection.
     pub(super) origin: u64,
 }
@@ -115,8 +115,8 @@ pub(super) struct FollowerStream {
 }
 
 impl Table {
-    /// Hands a message to all its subscribers. `None` if one of them makes the publisher wait: then none
-    /// has got the message.
+    /// Delivers a message to all its subscribers. Returns `None`, and delivers to none, if a subscriber
+    /// blocks the publisher.
     pub(super) fn publish(
         &mut self,
         offer: Offer<'_>,
@@ -187,7 +187,7 @@ impl Table {
         });
         let waited_for = plain.iter().copied().filter(|key| self.targets[*key].waits()).collect();
         let groups = groups.into_values().collect();
-        // Topics for answers are used once.
+        // Reply topics are used only once.
         let counted = if topic.starts_with("_INBOX.") { None } else { self.count(topic) };
         if self.routes.len() >= ROUTES_MAX {
             self.routes.clear();
@@ -219,7 +219,7 @@ impl Table {
         }
     }
 
-    /// Notes the room that a subscriber on this node has made.
+    /// Records capacity freed by a local subscriber.
     pub(super) fn read_own(&mut self, id: u64, weight: usize) {
         if let Some(key) = self.own.get(&id) {
             self.targets[*key].unread = self.targets[*key].unread.saturating_sub(weight);
@@ -248,8 +248,8 @@ impl Table {
         self.routes.clear();
     }
 
-    /// Begins a stream to a node. If it is the same `run` of a known node, its counts go on. Otherwise they
-    /// begin anew, under this `epoch`.
+    /// Starts a stream to a node. If this is the same `run` of a known node, its counts carry over. Otherwise
+    /// they restart under this `epoch`.
     pub(super) fn attach(&mut self, node: &str, run: u64, epoch: u64) -> FollowerStream {
         let known = self.followers.iter().find(|(_, follower)| follower.node == node).map(|(key, _)| key);
         let follower = match known {
@@ -265,7 +265,8 @@ impl Table {
         FollowerStream { follower, number: self.streams }
     }
 
-    /// Ends a stream. If it was cut, messages for the node's subscriptions are counted for a while.
+    /// Closes a stream. If it was aborted, messages for the node's subscriptions are still counted for a
+    /// while.
     pub(super) fn detach(&mut self, stream: FollowerStream, cut_at: Option<Instant>) {
         let Some(follower) = self.follower(stream) else { return };
         match cut_at {
@@ -294,7 +295,7 @@ impl Table {
         self.followers.get_mut(stream.follower).filter(|follower| follower.stream == Some(stream.number))
     }
 
-    /// Takes a change of a follower's subscriptions.
+    /// Applies a change to a follower's subscriptions.
     pub(super) fn hear(&mut self, stream: FollowerStream, interest: Interest) -> Result<(), TopicError> {
         let follower = self.follower(stream).ok_or(TopicError::Stopped)?;
         match interest {
@@ -349,7 +350,8 @@ impl Table {
         Ok(())
     }
 
-    /// The next bytes for a follower. `None` if the stream is stale, or if `is_last` and nothing waits.
+    /// Returns the next bytes for a follower, or `None` if the stream is stale, or if `is_last` and nothing
+    /// is queued.
     pub(super) fn poll_bytes(
         &mut self,
         stream: FollowerStream,
@@ -379,7 +381,7 @@ impl Table {
         self.followers.iter().any(|(_, follower)| follower.node == node && follower.is_complete)
     }
 
-    /// Computes the rates, and forgets nodes that stay away, and idle topics if there are too many.
+    /// Computes the rates, and evicts long-absent nodes and excess idle topics.
     pub(super) fn tick(&mut self, now: Instant) {
         let is_gone = |follower: &Follower| follower.lost_at.is_some_and(|since| now - since >= ABSENCE_MAX);
         let gone: Vec<_> =
@@ -405,7 +407,7 @@ impl Table {
 }
 
 impl Offer<'_> {
-    /// Who publishes. 0 is the program, with the callers of its service.
+    /// The publisher's id. 0 is the application, including callers of its service.
     const fn publisher(&self) -> u64 {
         self.origin >> 32
     }
@@ -430,7 +432,8 @@ impl Route {
             match members.iter().filter(wants).min_by_key(|key| (is_full(key), targets[**key].turn)) {
                 Some(key) if targets[*key].waits() && is_full(key) => return Err(*key),
                 Some(key) => picked.push(*key),
-                // A member whose stream is cut gets the count of what the group has missed.
+                // Pick a member whose stream was aborted, so that it gets the count of messages that the
+                // group missed.
                 None => {
                     picked.extend(members.iter().find(|key| matches!(targets[**key].place, Place::At(_))))
                 }

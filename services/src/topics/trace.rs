@@ -1,4 +1,4 @@
-//! The trace of a message: its publisher's span travels in the headers `traceparent` and `tracestate`.
+//! Trace propagation for messages, through the headers `traceparent` and `tracestate`.
 
 use qmesh::trace::{MessageOperation, OperationType, TraceParent};
 
@@ -8,8 +8,8 @@ use crate::topics::{
 };
 
 impl Topics {
-    /// Publishes below the current span. The new span becomes the message's creation context, unless the message has
-    /// one, or has no room for it.
+    /// Publishes in a child of the current span. The new span becomes the message's creation context, unless
+    /// the message already has one or has no space for the headers.
     pub(super) async fn publish_in_trace(&self, publication: &Publication) -> Result<Published, TopicError> {
         let (parts, node) = (publication.parts()?, self.0.node().await?);
         let operation = MessageOperation::new(OperationType::Send, "publish", parts.topic);

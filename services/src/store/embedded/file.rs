@@ -1,4 +1,4 @@
-//! The parts of the file: a head, the journal, and the pages of redb.
+//! The file layout: a head, the journal, and redb's pages.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,9 +18,9 @@ use redb::{BackendError, StorageBackend, backends::FileBackend};
 #[cfg(target_os = "linux")]
 use super::direct::Direct;
 
-/// A page of redb has a power of two of bytes, and at least this many. The head has one page.
+/// The minimum size of a redb page, which is always a power of two. The head occupies one page.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// Where the journal is. The pages of redb come after it.
+/// The byte range of the journal. redb's pages follow it.
 pub(super) const JOURNAL: Range<u64> = PAGE_BYTES as u64..4 << 20;
 
 /// The bytes of the whole file.
@@ -52,7 +52,7 @@ impl Disk {
         self.bytes.len()
     }
 
-    /// Where the pages of redb end. A torn page at the end does not count.
+    /// The offset at which redb's pages end, excluding a torn last page.
     pub(super) fn pages_end(&self) -> Result<u64, BackendError> {
         let length = self.len()?.max(JOURNAL.end);
         Ok(length - length % PAGE_BYTES as u64)
@@ -63,7 +63,7 @@ impl Disk {
         self.change(|| self.bytes.set_len(length))
     }
 
-    /// These bytes of the file, with zeros for those past its end.
+    /// Reads a byte range of the file, padded with zeros past its end.
     pub(super) fn bytes(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         let up_to = |end: u64| usize::try_from(end.saturating_sub(range.start)).map_err(io::Error::other);
         let (mut bytes, present) = (vec![0; up_to(range.end)?], up_to(self.len()?.min(range.end))?);
@@ -91,7 +91,7 @@ impl Disk {
         self.change(|| self.bytes.sync_data())
     }
 
-    /// Makes sure that the system has all writes to these bytes.
+    /// Passes all buffered writes in this byte range to the OS.
     #[cfg(target_os = "linux")]
     pub(super) fn flush(&self, offset: u64, length: usize) -> Result<(), BackendError> {
         match self.direct.as_deref().map(Mutex::lock) {
@@ -105,7 +105,7 @@ impl Disk {
         Ok(())
     }
 
-    /// After one failure nothing is written or synced any more, not even when redb is dropped.
+    /// After a failure, no further writes or syncs are attempted, even when redb is dropped.
     fn change(&self, change: impl FnOnce() -> Result<(), BackendError>) -> Result<(), BackendError> {
         if self.has_failed.load(Relaxed) {
             return Err(io::Error::other("an earlier write or sync has failed").into());
@@ -114,7 +114,7 @@ impl Disk {
     }
 }
 
-/// The error for bytes that are not as they were written.
+/// The error for corrupt data.
 pub(super) fn damage(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
@@ -124,15 +124,15 @@ pub(super) fn open(path: &Path) -> Result<(Disk, File), redb::Error> {
     writable(path, options().open(path)?)
 }
 
-/// Opens a file that no process writes, and keeps it so.
+/// Opens a file for reading, with a lock that excludes writers.
 pub(super) fn open_to_read(path: &Path) -> Result<Disk, redb::Error> {
     let backend = FileBackend::new(File::open(path)?);
     expect_lock(backend.try_lock_shared_range(Unbounded, Unbounded))?;
     Ok(Disk::new(backend))
 }
 
-/// Makes a file, unless it exists. It gets its name after `fill` has synced it, so a file of that name which lacks
-/// anything is damaged.
+/// Creates a file unless it exists. The file gets its final name only after `fill` has synced it, so an
+/// incomplete file with that name must be damaged.
 pub(super) fn create<T>(
     path: &Path,
     fill: impl FnOnce(Disk, File) -> Result<T, redb::Error>,
@@ -146,7 +146,7 @@ pub(super) fn create<T>(
     let mut draft = path.as_os_str().to_owned();
     draft.push(".qmesh-partial");
     let (disk, file) = writable(draft.as_ref(), options().create(true).truncate(false).open(&draft)?)?;
-    // Another process may have made the file before this one had the lock.
+    // Another process may have created the file before this process acquired the lock.
     let filled = path.try_exists().map_err(redb::Error::from).and_then(|exists| {
         if exists {
             return Ok(None);
@@ -184,7 +184,7 @@ fn writable(
     Ok((disk, file))
 }
 
-/// A file system without locks leaves it to the operator to run one process.
+/// On a file system without locks, the operator must ensure that only one process uses the file.
 fn expect_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
     match locked.map_err(io::Error::from) {
         Ok(false) => Err(redb::Error::DatabaseAlreadyOpen),
@@ -196,7 +196,7 @@ fn expect_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
 #[cfg(unix)]
 pub(super) fn free_bytes(file: &File) -> io::Result<Option<u64>> {
     let disk = rustix::fs::fstatvfs(file)?;
-    // Some file systems have no size.
+    // Some file systems do not report a size.
     Ok((disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize)))
 }
 
@@ -205,7 +205,7 @@ pub(super) fn free_bytes(_file: &File) -> io::Result<Option<u64>> {
     Ok(None)
 }
 
-/// Whether an open file is still in a directory.
+/// Whether an open file is still linked in a directory.
 #[cfg(unix)]
 pub(super) fn has_name(file: &File) -> io::Result<bool> {
     Ok(std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) > 0)

@@ -14,21 +14,22 @@ use crate::store::check_format;
 pub(super) const FORMAT: u32 = 4;
 /// The first bytes of the head. The format follows.
 const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
-/// The head lies in one sector, so a write replaces all of it or nothing.
+/// The head fits in one sector, so it is written atomically.
 const HEAD_BYTES: u64 = 56;
 
-/// The head of a file of the present format.
+/// The head of a file in the current format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) state: State,
     pub(super) id: u64,
     /// The seed of checksums.
     pub(super) salt: u64,
-    /// This commit of the tables was synced, so an earlier one is no substitute for it. 0 during an upgrade.
+    /// The last commit known to be synced. Recovery must not fall back to an earlier commit. 0 during an
+    /// upgrade.
     pub(super) commit: u64,
 }
 
-/// What the file went through last.
+/// The last recorded lifecycle state of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// Damaged pages may have new checksums already. A commit later than the head's has no journal yet.
@@ -38,11 +39,11 @@ pub(super) enum State {
     Closed = 3,
 }
 
-/// What a file begins with.
+/// The result of parsing the start of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Beginning {
     Present(Head),
-    /// The head of this earlier format, which says no more.
+    /// The head of an older format, which contains only the format number.
     Earlier(u32),
     Damaged(&'static str),
 }
@@ -53,7 +54,7 @@ impl Head {
         Self { state: State::Opening, id: rand::random(), salt: rand::random(), commit: 0 }
     }
 
-    /// Writes the head without a sync. Earlier versions of qmesh refuse the file from now on.
+    /// Writes the head without syncing. From then on, older versions of qmesh reject the file.
     pub(super) fn write(&self, disk: &Disk) -> io::Result<()> {
         Ok(disk.write(0, &self.to_bytes())?)
     }

@@ -1,4 +1,4 @@
-//! Finds out whether a file has all its rows in their latest versions. It changes nothing.
+//! Determines, without modifying the file, whether it contains the latest version of every row.
 
 use std::io;
 
@@ -25,7 +25,7 @@ pub(super) struct Inspection {
     pub(super) sums: PageSums,
     pub(super) replay: Replay,
     pub(super) has_damaged_sectors: bool,
-    /// The damage whose extent is unknown, for people.
+    /// Human-readable descriptions of damage whose extent is unknown.
     pub(super) problems: Vec<String>,
 }
 
@@ -40,7 +40,7 @@ impl Inspection {
             head.filter(|head| head.commit > 0).map(|head| head.salt).or_else(|| snapshot.meta("salt"));
         let tables = tables_problem(disk, &snapshot, salt)?;
         let commit = snapshot.commit().unwrap_or(synced);
-        // Without any record, damaged sectors may be all that is left of some, unless the head knows better.
+        // If no record is found, damaged sectors may still hide lost records, unless the head rules that out.
         let is_empty = sectors.latest_commit() < commit
             && head.is_some_and(|head| {
                 head.state == State::Closed || (head.state == State::Opening && head.commit < commit)
@@ -57,7 +57,7 @@ impl Inspection {
             Beginning::Earlier(_) | Beginning::Present(_) => {}
         }
         if salt.is_none() && snapshot.commit().is_none() && beginning.format().is_none() {
-            // Nothing says how to read its blocks.
+            // The format of its blocks is unknown.
             snapshot = Snapshot::default();
         }
         let (is_whole, has_damaged_sectors) = (tables.is_none(), sectors.has_damage());
@@ -66,14 +66,15 @@ impl Inspection {
         Ok(Self { beginning, salt, snapshot, is_whole, sums, replay, has_damaged_sectors, problems })
     }
 
-    /// Whether only the checksums of all rows can tell that their entries and bodies are sound.
+    /// Whether every row's checksums must be verified to show that its entry and body are intact.
     pub(super) fn may_have_damaged_rows(&self) -> bool {
         let was_opening = self.beginning.head().is_some_and(|head| head.state == State::Opening);
         was_opening || !self.snapshot.is_sound() || self.replay.damage.iter().any(|damage| damage.is_any())
     }
 }
 
-/// The latest sound commit. Only one that is not known to be `synced` can be torn, and gives way to the one before.
+/// Returns the latest intact commit. Only a commit not known to be `synced` can be torn, in which case the
+/// previous commit is used.
 fn latest_snapshot(disk: &Disk, synced: u64, sums: &mut PageSums) -> io::Result<Snapshot> {
     let mut damaged = Vec::new();
     for slot in Slot::read(disk, synced == 0)? {

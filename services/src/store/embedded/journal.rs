@@ -1,11 +1,12 @@
-//! The journal: the batches that the tables do not have yet.
+//! The journal: a write-ahead log of the batches that are not yet in the tables.
 //!
-//! A commit of redb writes about eight pages in as many places. A batch in the journal is one write over
-//! bytes that the file has already, so its sync is as short as the disk allows.
+//! A redb commit writes about eight scattered pages. A journal batch is a single write to preallocated space,
+//! so it syncs as fast as the disk allows.
 //!
-//! The records are spread over sectors, and each sector has a checksum. A disk writes all of a sector or nothing, so a
-//! torn write leaves only sound sectors, some of them old. A sector with a wrong checksum is damaged, even the last one.
-//! Each sector names the commit of the tables that it continues, so the next commit also empties the journal.
+//! Records are spread over sectors, each with its own checksum. Sector writes are atomic, so a torn write
+//! leaves only valid sectors, some of them old. A sector with a wrong checksum is therefore damaged, even if
+//! it is the last. Each sector records the table commit that it follows, so the next commit implicitly
+//! empties the journal.
 
 use std::io;
 
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::store::{Change, RowKey};
 
-/// A larger batch goes to the tables at once: writing it twice takes longer than their commit.
+/// Larger batches go directly to the tables, since writing them twice is slower than a commit.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 const SECTOR_BYTES: usize = 512;
 /// The bytes of records in a sector. The [`Trailer`] and the checksum follow.
@@ -27,17 +28,18 @@ const DATA_BYTES: usize = SECTOR_BYTES - 20;
 const CHECKSUM_AT: usize = SECTOR_BYTES - 4;
 const PAGE_DATA_BYTES: usize = PAGE_BYTES / SECTOR_BYTES * DATA_BYTES;
 const CAPACITY: usize = ((4 << 20) / PAGE_BYTES - 1) * PAGE_DATA_BYTES;
-/// An unused sector has this byte throughout. Lost sectors tend to read as `00` or `ff`.
+/// The fill byte of unused sectors. Lost sectors tend to read as `00` or `ff`.
 const BLANK: u8 = 0xa5;
 
 /// The journal of one epoch.
 pub(super) struct Journal {
     disk: Disk,
     epoch: Epoch,
-    /// How many bytes its records have, and how many of them are synced.
+    /// The total length of the records, and the length that is synced.
     length: usize,
     synced: usize,
-    /// The records' bytes in their last page. A write has whole pages, so it begins with these.
+    /// The record bytes in the last page. Writes cover whole pages, so the next write starts with these
+    /// bytes.
     tail: Vec<u8>,
     /// The sectors of the last write.
     sectors: Vec<u8>,
@@ -75,9 +77,9 @@ impl Journal {
         Self { disk, epoch, length: 0, synced: 0, tail: Vec::new(), sectors: Vec::new(), is_dirty: false }
     }
 
-    /// Makes all sectors blank. That also gives the journal of a new file its room on the disk.
+    /// Blanks all sectors. For a new file, this also preallocates the journal.
     pub(super) fn erase(disk: &Disk) -> io::Result<()> {
-        // Page by page: after one large write, the system would write as much for each small change.
+        // Write page by page: after one large write, the OS would write back that much for each small change.
         JOURNAL.step_by(PAGE_BYTES).try_for_each(|offset| disk.write(offset, &[BLANK; PAGE_BYTES]))?;
         Ok(disk.sync_data()?)
     }
@@ -105,7 +107,7 @@ impl Journal {
         }
         self.sectors.resize(self.sectors.len().next_multiple_of(PAGE_BYTES), BLANK);
         self.disk.write(JOURNAL.start + (start / DATA_BYTES * SECTOR_BYTES) as u64, &self.sectors)?;
-        // So that a record without a sync survives the end of the process.
+        // Flush, so that an unsynced record survives a process crash.
         self.disk.flush(0, usize::MAX)?;
         self.tail.drain(..self.tail.len() - end % PAGE_DATA_BYTES);
         (self.length, self.is_dirty) = (end, true);
@@ -120,7 +122,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Empties the journal, after the tables have stored all batches in `commit` and the head says so.
+    /// Empties the journal, once the tables have stored all batches in `commit` and the head records that.
     pub(super) fn restart(&mut self, commit: u64) {
         self.tail.clear();
         (self.epoch.commit, self.length, self.synced, self.is_dirty) = (commit, 0, 0, true);
@@ -169,7 +171,7 @@ impl Sectors {
         Ok(Self { bytes, states })
     }
 
-    /// The latest commit that a sector continues. It was synced before that sector was written.
+    /// The latest commit that any sector follows. That commit was synced before the sector was written.
     pub(super) fn latest_commit(&self) -> u64 {
         self.trailers().map(|trailer| trailer.commit).max().unwrap_or(0)
     }
@@ -178,7 +180,8 @@ impl Sectors {
         self.states.contains(&Sector::Damaged)
     }
 
-    /// The changes of an epoch, up to a torn write. After a loss, also those of all later records.
+    /// Returns the changes of an epoch, up to a torn write. If records are lost, the later records are still
+    /// included.
     pub(super) fn replay(&self, epoch: Epoch) -> Replay {
         let current = || self.trailers().filter(|trailer| trailer.commit == epoch.commit);
         let written = self.written(epoch.commit);
@@ -189,7 +192,7 @@ impl Sectors {
         while let Some(length) = epoch.take(&records[at..written], &mut replay) {
             at += length;
         }
-        // A damaged sector still shows where the records end, if it says so itself.
+        // A damaged sector still marks the end of the records if its own trailer says they end there.
         let index = at / DATA_BYTES;
         let last = self.bytes.get(index * SECTOR_BYTES..).and_then(Trailer::of);
         let ends_here = last.is_some_and(|last| last.commit == epoch.commit && last.end == at);

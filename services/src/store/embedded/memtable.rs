@@ -1,4 +1,4 @@
-//! What the batches since the last commit of the tables have made of each row. Pure.
+//! The memtable: the latest state of each row changed since the last table commit. Pure.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -20,7 +20,7 @@ pub(super) struct Memtable {
     mailboxes: BTreeMap<Arc<str>, Sorted<Seq, Option<Places>>>,
 }
 
-/// Where the parts of a row are.
+/// The locations of a row's parts.
 struct Places {
     entry: Range<usize>,
     body: Option<BodyPlace>,
@@ -29,14 +29,14 @@ struct Places {
 #[derive(Clone)]
 enum BodyPlace {
     Copied(Range<usize>),
-    /// A large body of a batch that goes to the tables at once.
+    /// A large body from a batch that goes directly to the tables.
     Shared(Bytes),
 }
 
 /// The last change of a row.
 #[derive(Clone, Copy)]
 pub(super) enum Latest<'a> {
-    /// Without a body, the row has the body that the tables have.
+    /// If there is no body, the row keeps the body stored in the tables.
     Set {
         entry: &'a [u8],
         body: Option<&'a [u8]>,
@@ -49,7 +49,7 @@ impl Memtable {
         self.mailboxes.is_empty()
     }
 
-    /// Takes a batch. Large bodies are copied only if the batch is kept beyond the present write.
+    /// Records a batch. Large bodies are copied only if the batch is kept beyond the current write.
     pub(super) fn note(&mut self, changes: &[(RowKey, Change)], is_kept: bool) {
         let mut keep = |part: &[u8]| {
             self.bytes.extend_from_slice(part);

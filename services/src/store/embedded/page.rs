@@ -1,4 +1,4 @@
-//! Reads a page of redb's B-trees, whatever its bytes are. Pure.
+//! Parses a redb B-tree page, tolerating arbitrary bytes. Pure.
 //!
 //! The layout is that of redb's file format 3, for keys of variable width.
 
@@ -18,7 +18,7 @@ pub(super) struct Pair<'a> {
     pub(super) offset: usize,
 }
 
-/// Where a page has the pointer to another page.
+/// The location of a child pointer within a page.
 #[derive(Clone, Copy)]
 pub(super) struct Link {
     pub(super) number_at: usize,
@@ -36,7 +36,8 @@ pub(super) fn is_leaf(page: &[u8]) -> bool {
     page.first() == Some(&LEAF)
 }
 
-/// How many bytes of a page its checksum covers. `width` is that of the table's values, if all have the same.
+/// Returns how many bytes of a page its checksum covers. `width` is the size of the table's values, if it is
+/// fixed.
 pub(super) fn used_bytes(page: &[u8], width: Option<usize>) -> Option<usize> {
     let count = usize::from(u16_at(page, 2)?);
     let last = count.checked_sub(1)?;
@@ -88,7 +89,7 @@ impl<'a> Key<'a> {
 /// Reads any bytes as a page.
 ///
 /// # Panics
-/// If a part of the page lies outside of it.
+/// If a parsed range is outside the page.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_page(bytes: &[u8]) {
     for width in [None, Some(8)] {

@@ -1,4 +1,5 @@
-//! The part of the file that redb sees. redb trusts what it reads, so each page is compared with what was there last.
+//! The part of the file that redb sees. redb trusts what it reads, so each page is verified against its last
+//! known checksum.
 
 use std::io;
 
@@ -58,7 +59,7 @@ impl StorageBackend for Pages {
 // === impl PageSums ===
 
 impl PageSums {
-    /// `offset` is that of a page. Only redb's header is shorter than a page, and gets no checksum.
+    /// `offset` must be page-aligned. Only redb's header is shorter than a page, and it has no checksum.
     pub(super) fn note(&mut self, offset: u64, data: &[u8]) {
         let (first, pages) = (index(offset), data.chunks(PAGE_BYTES));
         self.0.resize(self.0.len().max(first + pages.len()), 0);

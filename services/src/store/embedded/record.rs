@@ -1,7 +1,8 @@
 //! A record of the journal: one batch. Pure.
 //!
-//! The keys, lengths and checksums of all changes come first, under one checksum. The entries and bodies follow, each
-//! under its own. So damage to one of those leaves the other changes of the batch as they are.
+//! The keys, lengths and checksums of all changes come first, under one checksum. The entries and bodies
+//! follow, each with its own checksum. Damage to an entry or body therefore does not affect the rest of the
+//! batch.
 
 use std::{io, sync::Arc};
 
@@ -39,13 +40,13 @@ pub(super) struct Damage {
     pub(super) body: bool,
 }
 
-/// What a journal holds.
+/// The contents of a journal.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Replay {
     pub(super) changes: Vec<(RowKey, Change)>,
-    /// One for each change.
+    /// One element per change.
     pub(super) damage: Vec<Damage>,
-    /// Whether changes are missing that no torn write explains.
+    /// Whether changes are missing in a way that a torn write cannot explain.
     pub(super) has_loss: bool,
 }
 
@@ -93,7 +94,7 @@ impl Epoch {
     pub(super) fn take(self, bytes: &[u8], replay: &mut Replay) -> Option<usize> {
         let length = length_at(bytes, 0).filter(|length| *length > 0)?;
         let (mut heads, mut rest) = bytes.get(PREFIX_BYTES..)?.split_at_checked(length)?;
-        // The length has a checksum of its own, so that a search for records takes little time at each byte.
+        // The length has its own checksum, which makes scanning for records cheap at each offset.
         if u32_at(bytes, 4)? != low_half(self.hash(&bytes[..4])) || u64_at(bytes, 8)? != self.hash(heads) {
             return None;
         }
@@ -156,10 +157,10 @@ impl Replay {
     }
 }
 
-/// Reads any bytes as a record, as the body in a record, and as a batch of an earlier format.
+/// Parses arbitrary bytes as a record, as a record's body, and as a batch of an older format.
 ///
 /// # Panics
-/// If a record is lost, or the bytes count as a record.
+/// If a record is lost, or the bytes are mistaken for a record.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_journal(bytes: &[u8]) {
     let (epoch, key) = (Epoch { salt: 1, commit: 2 }, RowKey { mailbox: "a".into(), seq: Seq::default() });

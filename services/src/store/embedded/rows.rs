@@ -1,4 +1,5 @@
-//! The rows of an open file: the latest changes in the journal and in memory, and all others in the tables.
+//! The rows of an open file. Recent changes are in the journal and the memtable, and older rows are in the
+//! tables.
 
 use std::{fs::File, io, time::Duration};
 
@@ -30,22 +31,22 @@ pub(super) struct Rows {
     tables: Tables,
     journal: Journal,
     memtable: Memtable,
-    /// For the size of the file, and the free bytes of its disk.
+    /// Used to query the file's size and the free disk space.
     file: Option<File>,
     /// Whether the last batch was empty.
     is_idle: bool,
-    /// When the file was last seen to have a name. `None` if it is deleted.
+    /// When the file was last confirmed to be linked. `None` if it was deleted.
     named_at: Option<Instant>,
 }
 
 impl Rows {
-    /// Makes a store without rows on an empty disk.
+    /// Creates an empty store on an empty disk.
     pub(super) fn create(disk: Disk, file: Option<File>) -> Result<Self, redb::Error> {
         let pages = Pages::new(disk.clone(), PageSums::default());
         Ok(Self { file, ..Self::start(disk, Head::new(), pages, &[], true)? })
     }
 
-    /// Opens the rows, and recovers what the journal has. A file that may have lost rows stays as it is.
+    /// Opens the store and replays the journal. A file that may have lost rows is left unmodified.
     pub(super) fn open(disk: Disk, file: Option<File>) -> Result<Self, redb::Error> {
         let inspection = Inspection::of(&disk)?;
         if !inspection.problems.is_empty() {
@@ -57,7 +58,7 @@ impl Rows {
         let mut head = beginning.head().unwrap_or_else(Head::new);
         if head.state != State::Opening {
             (head.state, head.commit) = (State::Opening, snapshot.commit().unwrap_or(0));
-            // After a kill, the system may still hold the commit that the head is going to name.
+            // After a kill, the commit that the head is about to record may still be only in the page cache.
             disk.sync_data().map_err(io::Error::from)?;
         }
         head.write(&disk)?;
@@ -76,7 +77,7 @@ impl Rows {
     ) -> Result<Self, redb::Error> {
         let (mut tables, mut memtable) = (Tables::open(pages, head.salt)?, Memtable::default());
         memtable.note(changes, false);
-        // Also without changes: whole records may lie behind a torn one.
+        // Commit even without changes: complete records may follow a torn record.
         let commit = tables.commit(&memtable)?;
         if needs_erasing {
             Journal::erase(&disk)?;
@@ -122,7 +123,8 @@ impl Rows {
         Ok(Applied { rows: self.read(&reads)?, lost: Vec::new(), free_bytes })
     }
 
-    /// Whether the file has lost its name, so that its rows end with this process. It looks once a second.
+    /// Whether the file was unlinked, so that its rows are lost when this process exits. Checks at most once
+    /// a second.
     fn is_deleted(&mut self) -> io::Result<bool> {
         if let Some(file) = &self.file
             && self.named_at.is_some_and(|at| at.elapsed() >= Duration::from_secs(1))
@@ -137,7 +139,7 @@ impl Rows {
         Ok(self.named_at.is_none())
     }
 
-    /// The tables, with all changes in them.
+    /// Returns the tables, after committing all pending changes.
     pub(super) fn tables(&mut self) -> Result<&mut Tables, redb::Error> {
         if !self.memtable.is_empty() {
             self.begin_epoch()?;
@@ -155,7 +157,7 @@ impl Rows {
     /// Moves the recent changes into the tables, and so empties the journal.
     fn begin_epoch(&mut self) -> Result<(), redb::Error> {
         self.head.commit = self.tables.commit(&self.memtable)?;
-        // The system has the head before anybody has a receipt. The next sync takes it to the disk.
+        // The head reaches the OS before any receipt is sent. The next sync makes it durable.
         self.head.write(&self.disk)?;
         self.memtable.clear();
         self.journal.restart(self.head.commit);
@@ -180,15 +182,15 @@ impl Rows {
         keys.iter().map(read).collect()
     }
 
-    /// Gives the room of deleted messages back to the disk.
+    /// Returns the space of deleted messages to the file system.
     fn tidy(&mut self) -> Result<(), redb::Error> {
         let bytes = self.file.as_ref().map(File::metadata).transpose()?.map_or(0, |file| file.len());
         if bytes < COMPACT_BYTES_MIN { Ok(()) } else { self.tables()?.compact_if_drained() }
     }
 }
 
-/// The changes that store each damaged row anew, so that its reader finds the damage by the row's own checksums. A row that
-/// those would let pass, such as one from before format 4, loses its entry.
+/// Returns changes that rewrite each damaged row, so that its reader detects the damage from the row's own
+/// checksums. A row that would pass those checks, such as a row from before format 4, loses its entry.
 fn damaged_rows(disk: &Disk, inspection: &Inspection) -> Result<Vec<(RowKey, Change)>, redb::Error> {
     let mut changes = Vec::new();
     if inspection.may_have_damaged_rows() {

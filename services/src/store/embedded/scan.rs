@@ -1,7 +1,7 @@
 //! Reads all rows of an inspected file without redb, and checks each.
 //!
-//! Where leaves are lost, it searches the whole file. redb never changes a page in place, so earlier versions of a
-//! leaf often lie in free pages, and a leaf outlives the branch that points to it.
+//! If leaves are lost, the scan searches the whole file. redb never changes a page in place, so free pages
+//! often hold older versions of a leaf, and a leaf can outlive the branch that points to it.
 
 use std::{
     cmp::Reverse,
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::store::{Change, Row, RowKey};
 
-/// A row as the file has it.
+/// A row as found in the file.
 pub(super) struct Found {
     pub(super) mailbox: Arc<str>,
     pub(super) row: Row,
@@ -46,7 +46,7 @@ struct Scan<'a> {
     gaps: Vec<Gap>,
 }
 
-/// Bytes that may hold rows, and that no sound page vouches for.
+/// Bytes that may hold rows, but that no intact page references.
 struct Stray {
     commit: u64,
     /// `None` if the rows may belong to any mailbox.
@@ -75,7 +75,7 @@ pub(super) fn scan(disk: &Disk, inspection: &Inspection, visit: &mut Visit<'_>) 
     if !is_whole && salt.is_some() {
         scan.search()?;
     }
-    // Before format 4, only the checksum of its leaf vouches for a piece.
+    // Before format 4, a piece is protected only by its leaf's checksum.
     for leaf in snapshot.leaves("bodies").iter().filter(|leaf| leaf.is_sound || salt.is_some()) {
         scan.note_leaf(leaf.range.start, &disk.bytes(leaf.range.clone())?, false);
     }
@@ -89,7 +89,7 @@ pub(super) fn scan(disk: &Disk, inspection: &Inspection, visit: &mut Visit<'_>) 
     changes.into_iter().filter_map(|(key, changes)| changed(&key, None, changes)).try_for_each(visit)
 }
 
-/// What the changes of the journal make of a row.
+/// Applies the journal's changes to a row.
 fn changed(key: &RowKey, stored: Option<Found>, changes: Vec<(&Change, Damage)>) -> Option<Found> {
     changes.into_iter().fold(stored, |before, (change, mut damage)| {
         let Change::Set { entry, body } = change else { return None };
@@ -106,7 +106,7 @@ fn changed(key: &RowKey, stored: Option<Found>, changes: Vec<(&Change, Damage)>)
 }
 
 impl Scan<'_> {
-    /// Notes all that looks like a leaf.
+    /// Records everything that looks like a leaf.
     fn search(&mut self) -> io::Result<()> {
         for start in (JOURNAL.end..self.disk.len()?).step_by(PAGE_BYTES) {
             let first = self.disk.bytes(start..start + PAGE_BYTES as u64)?;
@@ -171,11 +171,11 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Visits the latest sound version of each stray row that lies in a gap.
+    /// Visits the latest intact version of each stray row that falls in a gap.
     fn fill_gaps(&mut self, replay: &Replay, visit: &mut Visit<'_>) -> Result<(), redb::Error> {
         let Some(salt) = self.salt.filter(|_| !self.gaps.is_empty()) else { return Ok(()) };
         self.strays.sort_by_key(|stray| Reverse(stray.commit));
-        // A leaf that has lost its keys may belong to any mailbox whose name is left.
+        // A leaf that has lost its keys may belong to any mailbox whose name is still known.
         let keys = self.pieces.keys().map(|(key, _)| key).chain(replay.changes.iter().map(|(key, _)| key));
         let names = self.strays.iter().filter_map(|stray| stray.mailbox.as_ref());
         let names = BTreeSet::from_iter(names.chain(keys.map(|key| &key.mailbox)));

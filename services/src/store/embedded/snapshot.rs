@@ -1,7 +1,7 @@
 //! The tables as of one commit, read and checked without redb.
 //!
-//! redb may panic on a damaged page, takes a damaged commit for a torn one, and gives up at the first bad page. So the
-//! store walks the B-trees first, and then leaves redb only the commit that it has checked.
+//! redb may panic on a damaged page, mistakes a damaged commit for a torn one, and stops at the first bad
+//! page. The store therefore walks the B-trees first, and then exposes only the verified commit to redb.
 
 use std::{cmp::Reverse, collections::BTreeMap, io, ops::Range};
 
@@ -15,7 +15,7 @@ use super::{
     pages::{PageSums, Pages},
 };
 
-/// A page that only a damaged page points to is not read if it is larger. The piece of a body has up to 4 MiB.
+/// Maximum size of a page to read if only a damaged page points to it. A body piece can be up to 4 MiB.
 pub(super) const STRAY_PAGE_BYTES_MAX: u64 = 8 << 20;
 
 /// The first bytes of redb's header.
@@ -40,18 +40,18 @@ pub(super) struct Slot(Vec<u8>);
 
 #[derive(Default)]
 pub(super) struct Snapshot {
-    /// It has the root's checksum as it is with the `resealed` pages.
+    /// The slot, with the root checksum updated for the `resealed` pages.
     slot: Slot,
     /// The leaves of each table, in order.
     tables: BTreeMap<String, Vec<Leaf>>,
     meta: BTreeMap<String, u64>,
-    /// The pages above damaged leaves, by offset, with the checksums that those leaves have now.
+    /// The ancestors of damaged leaves, by offset, rewritten with the leaves' current checksums.
     resealed: Vec<(u64, Vec<u8>)>,
-    /// The offsets of pages that are missing, or so damaged that they do not show what they held.
+    /// The offsets of pages that are missing, or too damaged to show what they held.
     pub(super) lost: Vec<u64>,
 }
 
-/// A leaf, or the place of lost leaves.
+/// A leaf, or a placeholder for lost leaves.
 #[derive(Clone, Default)]
 pub(super) struct Leaf {
     pub(super) range: Range<u64>,
@@ -79,8 +79,8 @@ struct Walk<'a> {
 // === impl Slot ===
 
 impl Slot {
-    /// The commits that have a right checksum, the latest first. With `is_strict`, the primary commit is the only one if
-    /// redb knows that it was synced.
+    /// Returns the commits with a valid checksum, latest first. With `is_strict`, returns only the primary
+    /// commit if redb recorded it as synced.
     pub(super) fn read(disk: &Disk, is_strict: bool) -> io::Result<Vec<Self>> {
         let header = disk.bytes(JOURNAL.end..JOURNAL.end + (SLOTS_AT + 2 * SLOT_BYTES) as u64)?;
         let flags = header[MAGIC.len()];
@@ -94,7 +94,8 @@ impl Slot {
         Ok(slots)
     }
 
-    /// A header with this commit alone, and without redb's own tables: redb finds the free pages anew.
+    /// Builds a header with only this commit and without redb's system tables, so that redb rebuilds its free
+    /// list.
     fn into_header(self) -> Vec<u8> {
         let mut slot = self.0;
         slot[2] = 0;
@@ -220,7 +221,8 @@ impl Walk<'_> {
         Ok(found)
     }
 
-    /// Of a damaged branch, the children count that have the checksum which it names. Others may lie before and after.
+    /// In a damaged branch, only children that match their recorded checksum are trusted. Children before and
+    /// after them may be lost.
     fn branch(
         &mut self,
         page: &mut [u8],
@@ -264,7 +266,7 @@ fn name(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// Where the page with this number is in the file.
+/// The byte range of the page with this number.
 fn place(number: u64) -> Range<u64> {
     let (order, mask) = (number >> 59, u64::from(REGION_PAGES - 1));
     let first = ((number >> 20) & mask) * u64::from(REGION_PAGES) + ((number & (mask >> order)) << order);

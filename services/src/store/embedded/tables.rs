@@ -21,9 +21,9 @@ use crate::store::{Row, RowKey, Seq};
 
 /// How much of the file is kept in memory.
 const CACHE_BYTES: usize = 32 << 20;
-/// A file with more bytes of rows is not compacted: that would hold up the mailboxes for long.
+/// A file with more bytes of rows is not compacted, since that would block the mailboxes for too long.
 const COMPACT_BYTES_MAX: u64 = 64 << 20;
-/// How many rows a page of [`Reader::entries`] has at least, unless it is the last. It ends with a block.
+/// Minimum rows in a page of [`Reader::entries`], except for the last page. A page ends at a block boundary.
 const PAGE_ROWS: usize = 4096;
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
@@ -40,7 +40,7 @@ pub(super) type PieceKey = (&'static str, u64, u32, u8);
 pub(super) struct Tables {
     database: Database,
     totals: Totals,
-    /// The most bytes of all blocks and bodies since the file was compacted.
+    /// The peak size of all blocks and bodies since the last compaction.
     most_bytes: u64,
     /// Whether the tables have a format before 4. The first commit upgrades them.
     is_earlier: bool,
@@ -77,8 +77,8 @@ impl Tables {
         Ok(Self { database, totals, most_bytes, is_earlier })
     }
 
-    /// How much of the disk a commit needs that changes all blocks. redb writes the new pages before it frees the old
-    /// ones, and pages are half empty at worst.
+    /// The disk space needed by a commit that changes all blocks. redb writes the new pages before it frees
+    /// the old ones, and pages are at worst half empty.
     pub(super) const fn rewrite_bytes(&self) -> u64 {
         self.totals.block_bytes.saturating_mul(2)
     }
@@ -109,7 +109,7 @@ impl Tables {
         Ok(Reader { blocks: transaction.open_table(BLOCKS)?, bodies: transaction.open_table(BODIES)? })
     }
 
-    /// Compacts the file if four of five bytes were deleted.
+    /// Compacts the file if 80% of its data was deleted.
     pub(super) fn compact_if_drained(&mut self) -> Result<(), redb::Error> {
         if self.totals.bytes < (self.most_bytes / 5).min(COMPACT_BYTES_MAX) {
             self.database.compact(CompactionMode::Balanced)?;
@@ -151,7 +151,7 @@ impl Reader {
         }
     }
 
-    /// A page of the rows of a mailbox, without their bodies: the first ones, or those `after` a place.
+    /// Returns a page of a mailbox's rows without their bodies, from the start or `after` a sequence number.
     pub(super) fn entries(&self, mailbox: &str, after: Option<Seq>) -> Result<Vec<Row>, redb::Error> {
         let (mut entries, mut blocks) =
             (Vec::new(), self.blocks.range(blocks_from(mailbox, after.unwrap_or_default()))?);

@@ -1,4 +1,4 @@
-//! Checks a file that no node has open, and copies what is sound to a new file.
+//! Verifies a file that no node has open, and salvages its intact rows into a new file.
 
 use std::{collections::BTreeSet, io, path::Path};
 
@@ -21,23 +21,26 @@ const LISTED_ROWS_MAX: usize = 100;
 /// Salvage writes its rows in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// What [`Embedded::verify`] has found in a file.
+/// The result of [`Embedded::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Verification {
     /// The format of the file, unless its head is damaged.
     pub format: Option<u32>,
-    /// The damage whose extent is unknown. With any, the file does not open, and any row or change may be lost.
+    /// Damage whose extent is unknown. If there is any, the file does not open, and any row or change may be
+    /// lost.
     pub problems: Vec<String>,
-    /// How many rows are sound: messages, dead letters, remembered ids and settings. Salvage copies these.
+    /// The number of intact rows: messages, dead letters, deduplication ids and settings. Salvage copies
+    /// these rows.
     pub sound_rows: u64,
-    /// How many of the sound rows are from a lost part of the file. They may have been changed or deleted since.
+    /// The number of intact rows recovered from a lost part of the file. They may have been changed or
+    /// deleted since.
     pub stray_rows: u64,
-    /// The mailboxes whose settings are such a row.
+    /// The mailboxes whose settings were recovered from a lost part of the file.
     pub stray_settings: BTreeSet<String>,
-    /// How many rows have a damaged entry or body.
+    /// The number of rows with a damaged entry or body.
     pub damaged_rows: u64,
-    /// The first hundred of them.
+    /// The first hundred damaged rows.
     pub damaged: Vec<DamagedRow>,
 }
 
@@ -45,9 +48,9 @@ pub struct Verification {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct DamagedRow {
-    /// Its mailbox. The row of the empty name lists the instances.
+    /// Its mailbox. The row with an empty name is the member list.
     pub mailbox: String,
-    /// When the message was accepted, in about the microseconds since 1970. 0 for settings.
+    /// When the message was accepted, in approximate Unix microseconds. 0 for settings.
     pub at: u64,
 }
 
@@ -55,17 +58,17 @@ impl Embedded {
     /// Checks the structure of a file and each of its rows. It blocks, and never changes the file.
     ///
     /// # Errors
-    /// The file cannot be read, has a later format, or is open in a node. Damage is no error.
+    /// The file cannot be read, has a newer format, or is open in a node. Damage is not an error.
     pub fn verify(file: &Path) -> Result<Verification, StoreError> {
         let verified = file::open_to_read(file).and_then(|disk| Verification::of(&disk, |_| Ok(())));
         verified.map_err(|why| explain(file, &why))
     }
 
-    /// As [`verify`](Self::verify), and writes the sound rows to `new_file`. That is another store, with an
-    /// [identity](crate::store::Store::id) of its own.
+    /// Like [`verify`](Self::verify), and also writes the intact rows to `new_file`. The result is a new
+    /// store with its own [identity](crate::store::Store::id).
     ///
     /// # Errors
-    /// As `verify`; or `new_file` exists already, or cannot be written. No part of it is left then.
+    /// As for `verify`, or `new_file` already exists or cannot be written. No partial file is left behind.
     pub fn salvage(file: &Path, new_file: &Path) -> Result<Verification, StoreError> {
         let disk = file::open_to_read(file).map_err(|why| explain(file, &why))?;
         let salvaged = file::create(new_file, |new_disk, _| salvage(&disk, new_disk)).and_then(|salvaged| {
@@ -110,7 +113,7 @@ impl Verification {
 
     /// Returns whether the row is sound.
     fn count(&mut self, Found { mailbox, row, damage, is_stray }: &Found) -> bool {
-        // An earlier list of instances would claim mailboxes that have moved since.
+        // An outdated member list would claim mailboxes that have moved since.
         if damage.is_any() || !is_sound(row) || (*is_stray && mailbox.is_empty()) {
             self.damaged_rows += 1;
             let problem = "the list of instances, or the mark of a move, is damaged";

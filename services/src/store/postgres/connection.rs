@@ -1,4 +1,4 @@
-//! A connection to the first server that takes writes.
+//! Connects to the first server that accepts writes.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use super::{
 /// Timeout for closing a connection gracefully. After it, the connection is dropped.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
-/// A connection. It ends when it is dropped.
+/// A connection, which closes when dropped.
 pub(super) struct Connection {
     pub(super) client: Arc<Client>,
     driver: JoinSet<()>,
@@ -30,11 +30,11 @@ pub(super) struct Connection {
 struct Dialer<'a> {
     settings: &'a Arc<Settings>,
     host: &'a Host,
-    /// Why each has failed.
+    /// The error of each failed attempt.
     reasons: Vec<String>,
 }
 
-/// Reads files off the threads of the runtime. Each connection reads them anew, so they can be replaced.
+/// Reads files on a blocking thread. Each connection rereads them, so they can be replaced.
 async fn read<T: Send + 'static>(
     settings: &Arc<Settings>,
     files: impl FnOnce(&Settings) -> Result<T, String> + Send + 'static,
@@ -43,7 +43,7 @@ async fn read<T: Send + 'static>(
     spawn_blocking(move || files(&settings)).await.map_err(|why| why.to_string())?
 }
 
-/// The ways to try a TCP address, in order. Only this host is ever reached in plaintext.
+/// The TLS modes to try for a TCP address, in order. Plaintext is used only for the local host.
 fn ways(mode: Mode, is_local: bool) -> &'static [SslMode] {
     match mode {
         Mode::Disable if is_local => &[SslMode::Disable],
@@ -56,7 +56,7 @@ fn ways(mode: Mode, is_local: bool) -> &'static [SslMode] {
 // === impl Connection ===
 
 impl Connection {
-    /// Tries each host once. The failure has the reasons of all.
+    /// Tries each host once. The error includes the reason for every host.
     pub(super) async fn open(settings: &Arc<Settings>) -> Result<Self, Failure> {
         let (mut hosts, mut failures) = (Vec::from_iter(&settings.hosts), Vec::new());
         if settings.shuffles {
@@ -109,7 +109,7 @@ impl Connection {
 // === impl Dialer ===
 
 impl Dialer<'_> {
-    /// Tries each address of the host in each way. An error is what keeps it from trying further.
+    /// Tries each address of the host in each TLS mode. Returns an error if it cannot keep trying.
     async fn dial(&mut self) -> Result<Option<Connection>, String> {
         let (mut config, host) = (self.settings.config.clone(), self.host.clone());
         config.host(&host.name).port(host.port);

@@ -1,4 +1,4 @@
-//! Why something failed in the database, and whether another connection may do better.
+//! Classifies database errors as transient or permanent.
 
 use std::error::Error as _;
 
@@ -6,13 +6,13 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use crate::store::StoreError;
 
-/// A failure, with its reason for people.
+/// A failure with a human-readable reason.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The connection is of no use any more, or the server has rolled the transaction back by chance.
+    /// The connection is unusable, or the server rolled the transaction back for a transient reason.
     #[error("{0}")]
     Transient(String),
-    /// A repeat would fail alike.
+    /// A retry would fail in the same way.
     #[error("{0}")]
     Permanent(String),
 }
@@ -32,7 +32,7 @@ fn is_transient(error: &DbError) -> bool {
         SqlState::T_R_DEADLOCK_DETECTED,
         SqlState::T_R_SERIALIZATION_FAILURE,
     ];
-    // Class 08 is that of connections. PgBouncer gives it to all errors of its own.
+    // Class 08 is connection errors. PgBouncer uses it for all of its own errors.
     matches!(error.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
         || error.code().code().starts_with("08")
         || repeatable.contains(error.code())

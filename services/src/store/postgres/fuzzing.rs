@@ -10,7 +10,8 @@ use super::{
 /// A connection string, and the same bytes as a password file.
 ///
 /// # Panics
-/// If settings have no host or turn off TLS to another one, or pairs change when they are quoted and read again.
+/// If the settings have no host or disable TLS to a remote host, or the pairs do not round-trip through
+/// quoting.
 pub fn services_connection_string(bytes: &[u8]) {
     let password = passfile::find(bytes, ["db", "5432", "mail", "ada"]);
     assert!(password.is_none_or(|password| password.len() < bytes.len()));

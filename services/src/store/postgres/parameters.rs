@@ -1,6 +1,6 @@
-//! The parameters of a connection, from libpq's two forms of text and from its variables. Pure.
+//! Parses connection parameters from libpq's two string formats and its environment variables. Pure.
 //!
-//! No error quotes a value: a mistake in the text can put a password anywhere.
+//! Errors never quote a value, because a typo can put a password anywhere in the string.
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +48,7 @@ const SUPPORTED: [(&str, &str); 32] = [
     ("krbsrvname", ""),
     ("sslcompression", ""),
 ];
-/// To ignore one of these would weaken a check, or choose another database.
+/// Ignoring any of these would weaken a check or select a different database.
 const UNSUPPORTED: [(&str, &str); 10] = [
     ("min_protocol_version", "PGMINPROTOCOLVERSION"),
     ("require_auth", "PGREQUIREAUTH"),
@@ -165,7 +165,7 @@ fn check_names(pairs: &[Pair]) -> Result<(), String> {
     Ok(())
 }
 
-/// A parameter as errors name it.
+/// The name of a parameter in error messages.
 fn label(name: &str) -> String {
     let variable = SUPPORTED.iter().find(|(supported, variable)| *supported == name && !variable.is_empty());
     variable.map_or_else(|| name.to_owned(), |(_, variable)| format!("{name} (or {variable})"))
@@ -174,7 +174,7 @@ fn label(name: &str) -> String {
 // === impl Parameters ===
 
 impl Parameters {
-    /// The parameters of a text. The variables give those that it leaves out.
+    /// Parses a connection string. The environment variables supply omitted parameters.
     pub(super) fn read(text: &str, variables: &Variables) -> Result<Self, String> {
         let get = |name: &str| {
             variables.get(OsStr::new(name)).filter(|value| !name.is_empty() && !value.is_empty())
@@ -215,7 +215,7 @@ impl Parameters {
         number.transpose().map_err(|_text| format!("{} has to be a whole number", label(name)))
     }
 
-    /// The meaning of a parameter that is one of some words.
+    /// Maps a parameter's value to one of a fixed set of choices.
     pub(super) fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).ok_or_else(|| {
@@ -225,7 +225,7 @@ impl Parameters {
         Ok(Some(chosen.1))
     }
 
-    /// The items between the commas of all values of a parameter. They may be empty.
+    /// Returns the comma-separated items of all values of a parameter. Items may be empty.
     pub(super) fn list(&self, name: &str) -> Result<Vec<&str>, String> {
         let mut items = Vec::new();
         for (_, value) in self.pairs.iter().filter(|(given, _)| given == name) {

@@ -4,7 +4,8 @@ use std::{fs, io, path::Path};
 
 use super::settings::{DEFAULT_HOST, Host, Settings};
 
-/// The password for a host. As in libpq, a file that cannot be used is passed over: the server may want no password.
+/// Looks up the password for a host. As in libpq, an unusable file is skipped, since the server may not need
+/// a password.
 pub(super) fn password(settings: &Settings, host: &Host) -> Option<Vec<u8>> {
     let path = settings.passfile.as_ref()?;
     let file = read_secret(path).inspect_err(|why| {

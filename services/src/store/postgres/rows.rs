@@ -1,7 +1,7 @@
 //! The statements that read and change rows. Each function runs within a transaction.
 //!
-//! The table `qmesh_mailboxes` says which instance has a mailbox. Each batch locks these rows first, so an
-//! instance that has lost a mailbox cannot change it.
+//! The table `qmesh_mailboxes` records which instance owns each mailbox. Each batch locks these rows first,
+//! which fences off an instance that has lost a mailbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::store::{Applied, Batch, Change, Row, RowKey, Seq};
 /// Maximum rows loaded in one transaction. The next transaction continues from there.
 pub(super) const PAGE_ROWS_MAX: usize = 4096;
 
-/// One step through the index for each mailbox. It also forgets the holders of empty mailboxes, and the commit
+/// Lists mailboxes with one index step each. Also deletes the holders of empty mailboxes, and the commit
 /// counters of idle holders.
 const NAMES: &str = "
     WITH RECURSIVE names (name) AS (
@@ -44,7 +44,7 @@ const SET_ENTRY: &str = "
 const READ: &str = "
     SELECT r.entry, r.body FROM unnest($1, $2, $3) WITH ORDINALITY AS k (mailbox, at, origin, number)
     LEFT JOIN qmesh_rows r USING (mailbox, at, origin) ORDER BY number";
-/// The column `origin` is signed, and the order of [`Seq`] is not.
+/// The column `origin` is signed, but [`Seq`] orders it as unsigned.
 const PAGE: &str = "
     SELECT at, origin, entry FROM qmesh_rows
     WHERE mailbox = $1 AND at >= $2 AND (at > $2 OR origin & 4294967295 > $3)
@@ -67,7 +67,8 @@ pub(super) async fn names(client: &Client) -> Result<Vec<String>, Error> {
     client.query_typed(NAMES, &[]).await?.iter().map(|row| row.try_get(0)).collect()
 }
 
-/// The rows `after` a place, without their bodies. The first page takes the mailbox.
+/// Returns the rows `after` a sequence number, without their bodies. The first page takes ownership of the
+/// mailbox.
 pub(super) async fn page(
     client: &Client,
     holder: i64,
@@ -93,7 +94,7 @@ pub(super) async fn page(
     rows.iter().map(row).collect()
 }
 
-/// Makes the changes of the mailboxes that `holder` has, and then the reads.
+/// Applies the changes to the mailboxes that `holder` owns, then performs the reads.
 pub(super) async fn apply(client: &Client, holder: i64, batch: &Batch) -> Result<Applied, Error> {
     let changed = batch.changes.iter().map(|(key, _)| key);
     let names: BTreeSet<_> = changed.chain(&batch.reads).map(|key| &key.mailbox).collect();
@@ -131,7 +132,7 @@ pub(super) async fn apply(client: &Client, holder: i64, batch: &Batch) -> Result
     Ok(Applied { rows, lost, free_bytes: None })
 }
 
-/// One change for each row, with the effect of all its changes.
+/// Merges the changes of each row into one equivalent change.
 fn last_changes(batch: &Batch) -> BTreeMap<&RowKey, Change> {
     let mut changes = BTreeMap::new();
     for (key, change) in &batch.changes {

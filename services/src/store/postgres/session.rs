@@ -1,17 +1,18 @@
-//! Transactions that commit once, also if connections break and servers change.
+//! Transactions that commit exactly once, even if connections break and servers fail over.
 //!
-//! A session is one holder of mailboxes, on as many connections as it takes. Each of its transactions first counts
-//! itself in a row of `qmesh_mailboxes`. The lock of that row puts it behind what is left of a broken connection,
-//! and the count tells what became of the earlier transactions:
+//! A session is one holder of mailboxes, across any number of reconnections. Each transaction first
+//! increments the session's counter in a row of `qmesh_mailboxes`. The row lock orders it after any
+//! transaction left over from a broken connection, and the counter reveals the outcome of earlier
+//! transactions:
 //!
 //! | the count | means |
 //! |---|---|
-//! | includes a transaction whose COMMIT got no answer | it has committed, and its result holds |
-//! | does not include it | it never will, and is repeated |
-//! | lacks a commit that was confirmed | the database went back in time, and the instance has to read it anew |
+//! | includes a transaction whose COMMIT got no reply | it committed, and its result is valid |
+//! | does not include it | it will never commit, and is retried |
+//! | lacks a commit that was confirmed | the database lost commits, and the instance must reload it |
 //!
-//! Each transaction checks all this and the identity of the store, since a pooler can change the server behind a
-//! connection. For the same reason nothing outlives a transaction: no setting, lock or prepared statement.
+//! Every transaction checks the counter and the store's identity, since a pooler can change the server behind
+//! a connection. For the same reason, no setting, lock or prepared statement outlives a transaction.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,22 +29,22 @@ use crate::store::StoreError;
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Time after its first failure for which a transaction is retried. After it, the service restarts.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
-/// The second attempt follows at once. Then the pause doubles from this one.
+/// The first retry is immediate. After that, the backoff starts at this value and doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 /// Maximum backoff between attempts of a transaction.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// For how long the counter of an idle session surely stays. It is deleted after an hour.
+/// How long the counter of an idle session is guaranteed to exist. It is deleted after an hour.
 const COUNTER_KEPT: Duration = Duration::from_secs(50 * 60);
 
-/// Each statement has to see what was committed while the one before waited for a lock. The time limit frees the
-/// mailboxes of an instance that stands still in a transaction.
+/// Each statement must see what was committed while the previous statement waited for a lock. The timeout
+/// frees the mailboxes of an instance that stalls in a transaction.
 const BEGIN: &str = "
     BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL idle_in_transaction_session_timeout = '10s'";
 /// Only `remote_apply` is stronger than `on`.
 const SYNCED: &str = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'";
-/// If a crash loses such a commit, the count tells.
+/// If a crash loses such a commit, the counter reveals it.
 const BUFFERED: &str = "SET LOCAL synchronous_commit = off";
 /// Returns the number of this transaction, and the identity of the store.
 const COUNT: &str = "
@@ -61,7 +62,8 @@ pub(super) struct Session {
     /// The number of the last transaction whose commit was confirmed.
     confirmed: i64,
     confirmed_at: Instant,
-    /// A transaction takes it, and puts it back after its commit. So one that fails or is cancelled closes it.
+    /// A transaction takes the connection and puts it back after committing, so a failed or cancelled
+    /// transaction closes it.
     connection: Option<Connection>,
 }
 
@@ -79,7 +81,7 @@ async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T,
 // === impl Session ===
 
 impl Session {
-    /// Connects once, and checks the tables. They have to have the identity that is `known`.
+    /// Connects once and checks the tables. Their identity must match `known`.
     pub(super) async fn open(settings: Arc<Settings>, known: Option<u64>) -> Result<Self, StoreError> {
         let connection = Connection::open(&settings).await?;
         let id = in_time(async {
@@ -141,7 +143,7 @@ impl Session {
         Ok(())
     }
 
-    /// Closes the connection in good order.
+    /// Closes the connection gracefully.
     pub(super) async fn close(self) {
         if let Some(connection) = self.connection {
             connection.close().await;
@@ -163,7 +165,8 @@ impl Session {
         };
         let number = in_time(async {
             let number = self.begin(&connection.client, is_synced).await?;
-            // If the earlier attempt has committed, this one only waits until that is as durable as any commit.
+            // If the earlier attempt committed, this attempt only waits for that commit to be as durable as
+            // any other.
             if unconfirmed.as_ref().is_none_or(|earlier| earlier.number >= number) {
                 *unconfirmed = None;
                 let result = work(Arc::clone(&connection.client), self.holder).await?;

@@ -13,7 +13,7 @@ use super::{
     tls::{Mode, Tls},
 };
 
-/// Where the packages of a system put the server's socket.
+/// The default socket directory of packaged servers.
 pub(super) const DEFAULT_HOST: &str =
     if cfg!(target_os = "linux") { "/var/run/postgresql" } else { "localhost" };
 const DEFAULT_PORT: u16 = 5432;
@@ -32,9 +32,9 @@ pub(super) struct Settings {
     pub(super) hosts: Vec<Host>,
     /// Whether hosts and their addresses are tried in random order.
     pub(super) shuffles: bool,
-    /// For each attempt, up to the answer whether the server takes writes.
+    /// The timeout for each attempt, including the check that the server accepts writes.
     pub(super) connect_timeout: Duration,
-    /// What is the same for all hosts.
+    /// The settings common to all hosts.
     pub(super) config: Config,
     pub(super) tls: Tls,
     pub(super) passfile: Option<PathBuf>,
@@ -47,7 +47,7 @@ pub(super) struct Settings {
 pub(super) struct Host {
     /// A host name, an IP address, or the directory of a Unix socket.
     pub(super) name: String,
-    /// Where it is, instead of what the name resolves to.
+    /// The address to use instead of resolving the name.
     pub(super) address: Option<IpAddr>,
     pub(super) port: u16,
 }
@@ -81,7 +81,7 @@ fn hosts(parameters: &Parameters) -> Result<Vec<Host>, String> {
     (0..count).map(host).collect()
 }
 
-/// A time in some unit. For zero and less it is `None`: the default of the system.
+/// Parses a duration in the given unit. Zero or less gives `None`, which means the system default.
 fn time(
     parameters: &Parameters,
     name: &str,
@@ -122,7 +122,7 @@ fn config(parameters: &Parameters) -> Result<Config, String> {
     config.ssl_negotiation(
         parameters.choice("sslnegotiation", &negotiations)?.unwrap_or(SslNegotiation::Postgres),
     );
-    // There is no GSSAPI, and a server that takes no writes is of no use.
+    // GSSAPI is not supported, and a read-only server is useless here.
     parameters.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
     parameters.choice("target_session_attrs", &[("any", ()), ("read-write", ()), ("primary", ())])?;
     config.target_session_attrs(TargetSessionAttrs::ReadWrite);
@@ -177,7 +177,7 @@ impl Settings {
         })
     }
 
-    /// Whether nothing demands that another host proves who it is.
+    /// Whether a remote host would be used without authenticating it.
     pub(super) fn trusts_any_server(&self) -> bool {
         let is_bound = self.config.get_channel_binding() == ChannelBinding::Require;
         !is_bound && !self.tls.demands_authorities() && !self.hosts.iter().all(Host::is_local)
@@ -191,7 +191,7 @@ impl Host {
         cfg!(unix) && self.name.starts_with('/')
     }
 
-    /// Whether it is this host by its name and by its address, without asking a resolver.
+    /// Whether both the name and the address refer to the local host. Does not query DNS.
     pub(super) fn is_local(&self) -> bool {
         let is_loopback =
             self.name == "localhost" || self.name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());

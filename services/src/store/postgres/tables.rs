@@ -7,11 +7,11 @@ use crate::store::check_format;
 
 /// The version of the tables. Every later version of qmesh reads it.
 const FORMAT: u32 = 1;
-/// The row of `qmesh_mailboxes` whose `holder` is the identity. No mailbox has a space in its name, and no version
-/// forgets a row that is held since `infinity`.
+/// The row of `qmesh_mailboxes` whose `holder` is the store's identity. Mailbox names cannot contain spaces,
+/// and no version deletes a row whose `since` is `infinity`.
 pub(super) const ID_ROW: &str = "qmesh store id";
 
-/// Keeps instances that start together from making the same tables.
+/// Prevents instances that start at the same time from racing to create the tables.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtext('qmesh_mailboxes'))";
 const TABLES: [&str; 3] = ["qmesh_format", "qmesh_mailboxes", "qmesh_rows"];
 const MISSING: &str = "SELECT name FROM unnest($1) AS name WHERE to_regclass(name) IS NULL";
@@ -26,8 +26,8 @@ const CREATE: &str = "
 const NEW_ID: &str = "INSERT INTO qmesh_mailboxes VALUES ($1, $2, 'infinity') ON CONFLICT DO NOTHING";
 const ID: &str = "SELECT holder FROM qmesh_mailboxes WHERE name = $1";
 
-/// Checks the tables within a transaction, and returns their identity. Unless that is `known`, makes the tables
-/// of an empty database, and gives an identity to tables without one.
+/// Checks the tables within a transaction and returns their identity. If no identity is `known`, also creates
+/// the tables in an empty database, and assigns an identity if they have none.
 pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Failure> {
     client.batch_execute(LOCK).await?;
     let missing = client.query_typed(MISSING, &[(&TABLES.as_slice(), Type::TEXT_ARRAY)]).await?;
@@ -54,7 +54,7 @@ pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Fai
     check_id(found.map(|row| row.try_get(0)).transpose()?, known)
 }
 
-/// The identity that was `found`, unless another one is `known`.
+/// Returns the identity that was `found`, or fails if it differs from `known`.
 pub(super) fn check_id(found: Option<i64>, known: Option<u64>) -> Result<u64, Failure> {
     found.map(i64::cast_unsigned).filter(|found| known.is_none_or(|known| known == *found)).ok_or_else(|| {
         let why = "this is another database than the one that the node started with; bring that one back, or \
@@ -63,7 +63,7 @@ pub(super) fn check_id(found: Option<i64>, known: Option<u64>) -> Result<u64, Fa
     })
 }
 
-/// The format of the tables. New ones get the latest.
+/// Returns the format of the tables. New tables get the latest format.
 async fn format(client: &Client) -> Result<u32, tokio_postgres::Error> {
     let found = client.query_typed_one("SELECT max(version) FROM qmesh_format", &[]).await?;
     if let Some(found) = found.try_get::<_, Option<i32>>(0)? {

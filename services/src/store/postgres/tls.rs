@@ -45,20 +45,20 @@ pub(super) struct Tls {
     authorities: Option<PathBuf>,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
-    /// `~/.postgresql`, which may have the files that are not named.
+    /// `~/.postgresql`, the default location of files that are not configured.
     folder: Option<PathBuf>,
     sends_name: bool,
     allows_tls12: bool,
 }
 
-/// The `sslrootcert` that stands for the authorities of the operating system.
+/// The `sslrootcert` value that selects the operating system's CAs.
 const SYSTEM: &str = "system";
 
-/// Checks as much of a certificate as the mode asks for. In every mode the server has to prove that it has the key,
-/// since channel binding relies on that.
+/// Verifies a certificate as strictly as the mode requires. In every mode the server must prove that it has
+/// the private key, since channel binding relies on that.
 #[derive(Debug)]
 struct Verifier {
-    /// `None` takes any certificate.
+    /// `None` accepts any certificate.
     authorities: Option<Authorities>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -67,11 +67,12 @@ struct Verifier {
 #[derive(Debug)]
 struct Authorities {
     roots: RootCertStore,
-    /// A server may show one of these as its own, as with a self-signed certificate.
+    /// A server may present one of these as its own certificate, as with a self-signed certificate.
     certificates: Vec<CertificateDer<'static>>,
 }
 
-/// Adds what to do to the reason why a connection has failed. tokio-postgres hands on only the text of some reasons.
+/// Appends advice to a connection error. It matches on strings, because tokio-postgres exposes some causes
+/// only as text.
 pub(super) fn with_advice(why: String, is_local: bool) -> String {
     let advice = if why.contains("does not support TLS") && !is_local {
         "messages never travel unencrypted to another host: turn on ssl at the server, or use `qmesh forward`"
@@ -97,7 +98,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     if read.is_empty() { Err(about(path, "it has no certificate in PEM")) } else { Ok(read) }
 }
 
-/// Reads what webpki does not: certificates of version 1, and those of authorities.
+/// Decodes certificates that webpki rejects: X.509 version 1 and CA certificates.
 fn decode(certificate: &CertificateDer<'_>) -> Result<Certificate, Error> {
     Certificate::from_der(certificate).map_err(|_malformed| CertificateError::BadEncoding.into())
 }
@@ -137,7 +138,7 @@ impl Tls {
         })
     }
 
-    /// Whether a connection fails without authorities that vouch for the server.
+    /// Whether connecting requires a CA that verifies the server.
     pub(super) fn demands_authorities(&self) -> bool {
         self.mode >= Mode::VerifyCa || self.authorities.is_some()
     }
@@ -192,7 +193,7 @@ impl Tls {
         Ok(Some(Authorities { roots, certificates }))
     }
 
-    /// The client's certificate and key. The server judges them, so they need not be of a kind that webpki reads.
+    /// Loads the client's certificate and key. The server validates them, so webpki need not support them.
     fn identity(&self, provider: &CryptoProvider) -> Result<Option<CertifiedKey>, String> {
         let Some(certificate) = self.certificate.clone().or_else(|| self.in_folder("postgresql.crt")) else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The embedded store on a disk that changes its bytes.
+//! Tests of the embedded store on a disk that corrupts data.
 
 use std::{ops::Range, time::Duration};
 
@@ -60,7 +60,7 @@ async fn salvaged(bytes: Vec<u8>) -> (Verification, Rows) {
     (verification, rows_on(&new).await.unwrap())
 }
 
-/// A file after a kill that follows a commit of the tables, after one that follows writes to the journal, and at rest.
+/// Three files: killed after a table commit, killed after journal writes, and closed cleanly.
 async fn samples() -> Vec<Sample> {
     let (disk, mut rng) = (disk_with(Vec::new()), StdRng::seed_from_u64(5));
     let (node, mut owed, mut samples) = (node_on(&disk).await, BTreeMap::new(), Vec::new());
@@ -74,7 +74,7 @@ async fn samples() -> Vec<Sample> {
         }
         let sizes = Vec::from_iter((0..count).map(|_| [20, 300, 900, 900, 2500][rng.random_range(0..5)]));
         for (number, size) in sizes.into_iter().chain(last).enumerate() {
-            // The large payload is mostly zeros, so that it does not draw most of the damage.
+            // The large payload is mostly zeros, so that it does not attract most of the corruption.
             let mut payload = Vec::from_iter((0..size.min(5000)).map(|_| rng.random::<u8>()));
             payload.resize(size, 0);
             let receipt = mail.send(Message::to(MAILBOXES[number % 3], payload.clone())).await.unwrap();
@@ -129,7 +129,8 @@ impl Sample {
         bytes
     }
 
-    /// Checks that a node delivers each message unchanged, or has a marked dead letter for it. Counts those.
+    /// Checks that a node either delivers each message unchanged or has a marked dead letter for it. Returns
+    /// the number of those dead letters.
     async fn set_aside_by_a_node(&self, disk: &Disk) -> usize {
         let (node, mut owed, mut marked) = (node_on(disk).await, self.owed.clone(), 0);
         let mail = Mailboxes::new(&node);
@@ -151,7 +152,7 @@ impl Sample {
     }
 }
 
-/// Without a power cut, no damage can pass for a torn write, so this test makes no exception.
+/// Without a power cut, corruption cannot be mistaken for a torn write, so this test allows no exceptions.
 #[tokio::test(start_paused = true)]
 async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
     let (samples, mut rng) = (samples().await, StdRng::seed_from_u64(6));

@@ -1,4 +1,4 @@
-//! Which subscriber makes the publishers of a topic wait.
+//! Identifies the subscriber that blocks a topic's publishers.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use tokio::time::Instant;
 
 use crate::topics::table::{Offer, Place, Table};
 
-/// The least time between two warnings about one subscriber.
+/// The minimum time between two warnings about one subscriber.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
 impl Table {
-    /// The subscriber that has no room for a message, for people.
+    /// Returns a human-readable name of the subscriber that has no capacity for a message.
     pub(in crate::topics) fn blocked_by(&mut self, offer: Offer<'_>, own_node: &str) -> Option<String> {
         let key = self.blocker(offer)?;
         let node = match self.targets[key].place {
@@ -20,12 +20,13 @@ impl Table {
         Some(format!("{} on {node}", self.targets[key].request.owner.as_deref().unwrap_or("a subscriber")))
     }
 
-    /// Whether a publisher has waited in vain for that subscriber, which has taken nothing since.
+    /// Whether a publisher has timed out on the blocking subscriber, and that subscriber has read nothing
+    /// since.
     pub(in crate::topics) fn is_stuck(&mut self, offer: Offer<'_>) -> bool {
         self.blocker(offer).is_some_and(|key| self.targets[key].is_stuck)
     }
 
-    /// Notes that a publisher has given up. Returns whether a warning is due.
+    /// Records that a publisher timed out. Returns whether a warning is due.
     pub(in crate::topics) fn give_up(&mut self, offer: Offer<'_>, now: Instant) -> bool {
         let Some(key) = self.blocker(offer) else { return false };
         let target = &mut self.targets[key];

@@ -1,4 +1,4 @@
-//! A node that subscribes to what this node publishes, and the bytes that wait for it.
+//! A follower, which is a node that subscribes to this node's messages, and its send queue.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,13 +16,13 @@ use crate::topics::{
 
 /// An item of the stream is complete at this size.
 const ITEM_BYTES: usize = 64 << 10;
-/// When this many bytes wait for a node, publishers wait for those of its subscribers that ask for it.
+/// When this many bytes are queued for a node, publishers wait for its blocking subscribers.
 const CROWDED_BYTES: usize = 1 << 20;
-/// When this many bytes wait for a node, its messages are dropped, and counted.
+/// When this many bytes are queued for a node, its messages are dropped and counted.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// Further room, for publishers that have not filled the queue.
+/// Reserve capacity for publishers that did not fill the queue.
 const RESERVE_BYTES_MAX: usize = 8 << 20;
-/// A publisher has no more of the reserve when it has added this many bytes to a queue that was half full.
+/// A publisher may no longer use the reserve once it has added this many bytes to a half-full queue.
 const RESERVE_SHARE_BYTES: usize = 1 << 20;
 /// How many publishers may use the reserve.
 const RESERVE_USERS_MAX: usize = 1024;
@@ -35,9 +35,9 @@ pub(super) struct Follower {
     /// The number of the present stream. `None` while the node is out of reach.
     pub(super) stream: Option<u64>,
     pub(super) lost_at: Option<Instant>,
-    /// Whether the node has named all its subscriptions on the present stream.
+    /// Whether the node has sent all its subscriptions on the current stream.
     pub(super) is_complete: bool,
-    /// Whether the node has stated revision 2 or later on the present stream.
+    /// Whether the node has announced revision 2 or later on the current stream.
     pub(super) is_current: bool,
     /// The keys of its targets, by its ids.
     pub(super) targets: BTreeMap<u64, usize>,
@@ -48,7 +48,7 @@ pub(super) struct Follower {
     has_overflowed: bool,
     /// The bytes that each publisher has added since the queue was last half empty.
     added: BTreeMap<u64, usize>,
-    /// Whether messages were dropped, which the node has not been told yet.
+    /// Whether messages were dropped that have not yet been reported to the node.
     owes_counts: bool,
     /// Whether the present message goes to this node, and to which members of groups.
     is_reached: bool,
@@ -79,7 +79,7 @@ impl Follower {
         }
     }
 
-    /// Begins a stream, in the place of the present one.
+    /// Starts a stream, replacing the current one.
     pub(super) fn begin(&mut self, stream: u64, has_published: bool) {
         self.reset();
         self.stream = Some(stream);
@@ -116,7 +116,8 @@ impl Follower {
         self.complete_bytes < WAITING_BYTES_MAX / 2
     }
 
-    /// Checks that the node may name a further subscription. After a cut, its old ones still count.
+    /// Checks that the node may add another subscription. After an aborted stream, its old subscriptions
+    /// still count.
     pub(super) fn check_room(&self) -> Result<(), TopicError> {
         if self.targets.len() >= 2 * SUBSCRIPTIONS_MAX || self.complete_bytes >= 2 * WAITING_BYTES_MAX {
             return Err(TopicError::Full(format!(
@@ -144,8 +145,8 @@ impl Follower {
         self.wake();
     }
 
-    /// Notes that the present message is for a subscription of this node. Returns whether there is room.
-    /// Calls `first` for the first such subscription.
+    /// Records that the current message matches a subscription of this follower. Returns whether there is
+    /// capacity. Calls `first` for the first match.
     pub(super) fn offer(&mut self, offer: Offer<'_>, picked: Option<u64>, first: impl FnOnce()) -> bool {
         self.has_overflowed |= self.is_full();
         if !self.reads(offer.parts) || (self.has_overflowed && !self.has_reserve_for(offer.publisher())) {
@@ -197,7 +198,7 @@ impl Follower {
         Some(item)
     }
 
-    /// Whether messages were dropped and there is room again. The node has to get all counts then.
+    /// Whether messages were dropped and capacity is available again. The node must then be sent all counts.
     pub(super) const fn closes_gap(&mut self) -> bool {
         let closes = self.owes_counts && self.is_half_empty();
         self.owes_counts &= !closes;

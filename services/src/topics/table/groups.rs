@@ -6,12 +6,12 @@ use crate::topics::{
     table::{Offer, Place, Table},
 };
 
-/// How many nodes may pass a message on, each because its member had left. It is then dropped and counted.
+/// Maximum times that a message is redirected because its group member left. It is then dropped and counted.
 const HOPS_MAX: u8 = 16;
 
 impl Table {
-    /// Gives a message to one member of a group, on this node if one has room. It never waits. Returns
-    /// whether a member gets the message, or learns that it has missed it.
+    /// Gives a message to one group member, preferring a local member with capacity. Never waits. Returns
+    /// whether a member gets the message or is notified that it missed it.
     pub(in crate::topics) fn pass_on(
         &mut self,
         group: &str,
@@ -34,7 +34,7 @@ impl Table {
             let member = &mut self.targets[*key];
             let is_taken = member.wants(offer, &self.followers)
                 && match &member.place {
-                    // The message of another member must not end this one, or push out its own messages.
+                    // A redirected message must not close this member or evict its own messages.
                     Place::Here { subscriber, credit } => {
                         !subscriber.change(|queue| queue.is_full())
                             && subscriber.push(message, credit.as_ref())
