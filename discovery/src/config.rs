@@ -26,9 +26,9 @@ const _: () = assert!(
 
 /// The default protocol.
 #[cfg(feature = "chitchat")]
-const USUAL: Protocol = Protocol::Chitchat;
+const DEFAULT_PROTOCOL: Protocol = Protocol::Chitchat;
 #[cfg(not(feature = "chitchat"))]
-const USUAL: Protocol = Protocol::Pulse;
+const DEFAULT_PROTOCOL: Protocol = Protocol::Pulse;
 
 /// The gossip protocol. All nodes of a mesh must use the same protocol, since the two do not
 /// understand each other.
@@ -50,7 +50,7 @@ pub enum Protocol {
 
 impl Default for Protocol {
     fn default() -> Self {
-        USUAL
+        DEFAULT_PROTOCOL
     }
 }
 
@@ -121,7 +121,7 @@ impl Config {
     #[must_use]
     pub const fn local() -> Self {
         Self {
-            protocol: USUAL,
+            protocol: DEFAULT_PROTOCOL,
             interval: Duration::from_millis(200),
             phi_threshold: 7.0,
             silence_min: Duration::from_millis(1200),

@@ -136,8 +136,8 @@ impl GopherMap {
     /// Starts gossip. At first no other node is known: call [`greet`](Self::greet) for every peer
     /// that you have a session with.
     ///
-    /// `incarnation` must increase with each start of the node: use `max(stored + 1, milliseconds since
-    /// 1970)`. If it did not increase (nothing was stored, and the clock went back), the mesh reports a newer
+    /// `incarnation` must increase with each start of the node: use `max(stored + 1, Unix time in ms)`.
+    /// If it did not increase (nothing was stored, and the clock went back), the mesh reports a newer
     /// generation and [`stopped`](Self::stopped) returns that generation.
     ///
     /// # Errors
@@ -173,13 +173,13 @@ impl GopherMap {
         Ok(map)
     }
 
-    /// The directory of living nodes and their services. It stays valid when gossip restarts.
+    /// The directory of live nodes and their services. It stays valid when gossip restarts.
     #[must_use]
     pub fn directory(&self) -> &Directory {
         &self.node.directory
     }
 
-    /// Changes what this node announces. The new record goes to living peers at once, and to all
+    /// Changes what this node announces. The new record goes to live peers at once, and to all
     /// others by gossip. If `change` changes nothing, nothing is announced.
     ///
     /// `change` runs under a lock: it must be quick and must not call methods of this type.

@@ -359,12 +359,12 @@ impl Shared {
         }
     }
 
-    /// The living peers, and the peers that have just sent us a message but whose records we do not
+    /// The live peers, and the peers that have just sent us a message but whose records we do not
     /// have yet.
     fn known_peers(&self) -> BTreeSet<NodeId> {
         let snapshot = self.directory.snapshot();
         let living = snapshot.nodes().map(|record| record.id).filter(|id| *id != self.own);
-        let spoke = self.filter.lock().spoke_itself_at();
+        let spoke = self.filter.lock().heard_directly_at();
         let is_heard =
             |(id, at): &(NodeId, Instant)| at.elapsed() < self.config.silence_min && !snapshot.has_left(*id);
         living.chain(spoke.into_iter().filter(is_heard).map(|(id, _)| id)).collect()

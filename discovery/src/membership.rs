@@ -54,7 +54,7 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Starts gossip with our own record, and stops the previous run.
     async fn start(&self, own: Sealed);
 
-    /// Replaces our own record, and sends it to the living peers.
+    /// Replaces our own record, and sends it to the live peers.
     fn announce(&self, own: Sealed);
 
     /// Resolves once all live peers have acknowledged our newest record. This may never happen, so callers

@@ -2,9 +2,9 @@
 //! heard from.
 //!
 //! ```text
-//!   pulse     how long ago each living node was heard      three per interval, each to one peer
-//!   detail    what I know in the buckets where we differ   answers a pulse that differs
-//!   records   those you lack, and the ids of those I lack  answers a detail; new records go out at once
+//!   pulse     how long ago each live node was heard        three per interval, each to one peer
+//!   detail    the members of the buckets that differ       responds to a pulse that differs
+//!   records   missing records, and ids of wanted records   responds to a detail; new records go out at once
 //! ```
 //!
 //! **Liveness.** Any message proves that its sender is alive. Each node gossips the *age* of every node,

@@ -64,7 +64,7 @@
 //! not use other random numbers either: see [`simulate`]. [`MeshBuilder::chitchat`] runs the same test with
 //! the default gossip protocol, which cannot be replayed.
 //!
-//! # What goes wrong
+//! # Fault injection
 //!
 //! Inject faults manually with [`Mesh::crash`], [`Mesh::restart`], [`Mesh::stop`], [`Mesh::pause`],
 //! [`Mesh::resume`], [`Mesh::cut`], [`Mesh::cut_one_way`] and [`Mesh::heal`], or pass any [`Fault`] to
@@ -73,7 +73,7 @@
 //! loss of all seed nodes. To inject faults from a seed, use [`FaultPlan::draw`] and [`Mesh::play`], then repair
 //! them with [`Mesh::mend`].
 //!
-//! # What is checked
+//! # Invariants
 //!
 //! - continuously: no service holds more calls than its queue allows;
 //! - by [`Mesh::agree`]: every running node sees exactly the running nodes;

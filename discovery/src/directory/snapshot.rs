@@ -19,7 +19,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Groups the living nodes by service. `gone` are the nodes known to have left.
+    /// Groups the live nodes by service. `gone` are the nodes known to have left.
     pub(super) fn new(
         version: u64,
         living: impl Iterator<Item = Arc<NodeRecord>>,
@@ -52,7 +52,7 @@ impl Snapshot {
         self.nodes.values()
     }
 
-    /// The record of a living node.
+    /// The record of a live node.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Arc<NodeRecord>> {
         self.nodes.get(&id)

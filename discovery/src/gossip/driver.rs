@@ -49,10 +49,10 @@ pub(super) struct Driver {
     liveness: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     /// The version of our record that chitchat has.
     given_version: u64,
-    /// The living nodes that were last reported to the directory.
+    /// The live nodes that were last reported to the directory.
     alive: BTreeSet<NodeId>,
     /// The end of the startup grace period, during which no silent node is declared dead.
-    young_until: Instant,
+    grace_until: Instant,
     /// When the driver last ran. chitchat polls it in every interval.
     ran_at: Instant,
     /// The latest time for the next check of which nodes are alive.
@@ -60,7 +60,7 @@ pub(super) struct Driver {
     /// When the filter next drops the nodes that chitchat has dropped.
     clean_at: Instant,
     /// The earliest time for the next eviction.
-    room_at: Instant,
+    evict_at: Instant,
 }
 
 impl Driver {
@@ -80,11 +80,11 @@ impl Driver {
             chitchat,
             given_version: 0,
             alive: shared.directory.snapshot().nodes().map(|record| record.id).collect(),
-            young_until: now + shared.config.silence() * 2,
+            grace_until: now + shared.config.silence() * 2,
             ran_at: now,
             check_at: now,
             clean_at: now,
-            room_at: now,
+            evict_at: now,
             shared,
         }
     }
@@ -98,8 +98,8 @@ impl Driver {
             self.allow_for_own_delay();
             self.update_chitchat().await;
             self.check_newest()?;
-            if self.room_at <= Instant::now() && self.shared.filter.lock().is_short() {
-                self.make_room().await;
+            if self.evict_at <= Instant::now() && self.shared.filter.lock().is_short() {
+                self.evict().await;
             }
             if self.check_at <= Instant::now() {
                 self.check_alive().await;
@@ -124,7 +124,7 @@ impl Driver {
         let late = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
         if late > config.interval {
             let listens = late.min(config.silence() * 2) + late.min(self.shared.slowdown() * SUSPECT_PAUSES);
-            self.young_until = self.young_until.max(now + listens);
+            self.grace_until = self.grace_until.max(now + listens);
             self.shared.pace.lock().note_change(now);
         }
     }
@@ -158,16 +158,16 @@ impl Driver {
     /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so it is replaced by a new
     /// instance with only the nodes that the filter has kept. The filter tracks when each node was last heard
     /// from, so the set of live nodes is unaffected.
-    async fn make_room(&mut self) {
+    async fn evict(&mut self) {
         let now = Instant::now();
         let config = &self.shared.config;
-        self.room_at = now + config.interval * CLEANING_INTERVALS;
+        self.evict_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
         let limits = SilenceLimits { silence, memory: config.dead_grace / 2 };
         // Take this lock first: this future may be dropped while it waits, and the filter and chitchat must
         // drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;
-        let Some(RemovedNodes { left, gone }) = self.shared.filter.lock().make_room(limits, now) else {
+        let Some(RemovedNodes { left, gone }) = self.shared.filter.lock().evict(limits, now) else {
             return;
         };
         // Messages that passed the filter earlier may contain removed nodes. Gossip tolerates the
@@ -198,7 +198,7 @@ impl Driver {
         // The new instance also needs our own record.
         self.given_version = 0;
         // The new instance has not heard any node yet, as after a start.
-        self.young_until = now + config.silence() * 2;
+        self.grace_until = now + config.silence() * 2;
         *chitchat = next;
         drop(chitchat);
         self.shared.directory.apply(Event::Forgotten(gone));
@@ -210,7 +210,7 @@ impl Driver {
         if newest > self.generation { Err(GossipStopped::Superseded { generation: newest }) } else { Ok(()) }
     }
 
-    /// Reports the living nodes to the directory, and cleans up from time to time.
+    /// Reports the live nodes to the directory, and cleans up from time to time.
     async fn check_alive(&mut self) {
         let now = Instant::now();
         let chitchat = Arc::clone(&self.chitchat);
@@ -228,20 +228,20 @@ impl Driver {
         let mut alive: BTreeSet<_> = live.collect();
         let silence_min = self.shared.silence_min(SUSPECT_PAUSES);
         let trusted_silence = self.shared.silence_min(TRUSTED_PAUSES);
-        let spoke = self.shared.filter.lock().spoke_at();
+        let spoke = self.shared.filter.lock().heard_at();
         // chitchat requires several heartbeats from a node, some intervals apart. A node that has just sent
         // us a message is known to be alive without them.
-        for (id, at) in self.shared.filter.lock().spoke_itself_at() {
+        for (id, at) in self.shared.filter.lock().heard_directly_at() {
             let dies_at = at + silence_min;
             if dies_at > now && alive.insert(id) {
                 self.check_at = self.check_at.min(dies_at);
             }
         }
-        let young_until = self.young_until;
+        let grace_until = self.grace_until;
         let suspicions = self.shared.suspicions.lock();
         let silence =
             |id: &NodeId| if suspicions.is_suspected(*id, now) { silence_min } else { trusted_silence };
-        let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(young_until));
+        let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(grace_until));
         // chitchat is slow to detect the failure of a node whose first heartbeats were far apart. If the
         // node's session was also lost, a short silence is enough.
         alive.retain(|id| {
@@ -255,7 +255,7 @@ impl Driver {
         // chitchat is too quick in a small mesh, where heartbeats are very frequent. A short pause of a busy
         // machine is not a failure.
         for id in &self.alive {
-            let dies_at = dies_at(id).unwrap_or(young_until);
+            let dies_at = dies_at(id).unwrap_or(grace_until);
             if !alive.contains(id) && dies_at > now {
                 alive.insert(*id);
                 self.check_at = self.check_at.min(dies_at);

@@ -13,7 +13,7 @@
 //! | an update about this node | never; but a record of ours with a newer generation makes us continue above that generation |
 //!
 //! **Heartbeats are not signed.** A malicious member can make a dead node look alive for as long as it lies.
-//! It cannot make a living node look dead: the owner sees a heartbeat that is too high in the next digests,
+//! It cannot make a live node look dead: the owner sees a heartbeat that is too high in the next digests,
 //! and exceeds it. Only members can lie like this, and each has a certificate from the CA.
 
 use std::{
@@ -40,11 +40,11 @@ use crate::{
 /// The only key of every node. Its value is the node's record.
 pub(super) const KEY: &str = "r";
 
-/// Maximum runs (generations) to track per node. Beyond it, earlier runs are [evicted](Filter::make_room).
+/// Maximum runs (generations) to track per node. Beyond it, earlier runs are [evicted](Filter::evict).
 const RUNS_PER_NODE_MAX: usize = 64;
 
 /// Evicting dead nodes frees one in this many slots.
-const PLACES_PER_FREE: usize = 10;
+const SLOTS_PER_FREE: usize = 10;
 
 /// Maximum heartbeats per millisecond of a node's age. Higher values are dropped and counted. This is far
 /// above any real rate, and would not overflow in a thousand years.
@@ -130,9 +130,9 @@ struct Run {
     /// The highest heartbeat that was reported for the run.
     heartbeat: u64,
     /// When its heartbeat last increased.
-    spoke_at: Option<Instant>,
+    heard_at: Option<Instant>,
     /// When the node itself last reported a higher heartbeat.
-    spoke_itself_at: Option<Instant>,
+    heard_directly_at: Option<Instant>,
     /// Whether a record of the run was verified.
     is_proven: bool,
     /// Whether chitchat did not know the run at the last check.
@@ -201,13 +201,13 @@ impl Filter {
     }
 
     /// When the heartbeat of each node last increased.
-    pub(super) fn spoke_at(&self) -> BTreeMap<NodeId, Instant> {
-        self.latest(|run| run.spoke_at)
+    pub(super) fn heard_at(&self) -> BTreeMap<NodeId, Instant> {
+        self.latest(|run| run.heard_at)
     }
 
     /// When each node last reported a higher heartbeat itself, on its own session.
-    pub(super) fn spoke_itself_at(&self) -> BTreeMap<NodeId, Instant> {
-        self.latest(|run| run.spoke_itself_at)
+    pub(super) fn heard_directly_at(&self) -> BTreeMap<NodeId, Instant> {
+        self.latest(|run| run.heard_directly_at)
     }
 
     /// For each node, the latest `time` of its runs.
@@ -266,7 +266,7 @@ impl Filter {
 
     /// Evicts superseded runs and long-dead nodes. If capacity is still short, also evicts the nodes that
     /// have been dead longest. Returns `None` if nothing was evicted.
-    pub(super) fn make_room(&mut self, limits: SilenceLimits, now: Instant) -> Option<RemovedNodes> {
+    pub(super) fn evict(&mut self, limits: SilenceLimits, now: Instant) -> Option<RemovedNodes> {
         self.is_short = false;
         let before = self.runs;
         self.nodes.values_mut().for_each(KnownNode::forget_former);
@@ -278,7 +278,7 @@ impl Filter {
         dead.retain(|(silence, _)| *silence > limits.silence);
         dead.sort_unstable_by(|one, other| other.cmp(one));
         self.count_runs();
-        let places = self.nodes_max - self.nodes_max / PLACES_PER_FREE;
+        let places = self.nodes_max - self.nodes_max / SLOTS_PER_FREE;
         let mut gone = Vec::new();
         for (silence, id) in dead {
             if silence > limits.memory || self.digest_nodes() >= places {
@@ -560,8 +560,8 @@ impl Run {
         Self {
             known_since: now,
             heartbeat: 0,
-            spoke_at: None,
-            spoke_itself_at: None,
+            heard_at: None,
+            heard_directly_at: None,
             is_proven: false,
             is_missing: false,
         }
@@ -569,13 +569,13 @@ impl Run {
 
     /// Records a reported heartbeat. The first heartbeat reported by other nodes proves nothing, since the
     /// node may have died long ago. The first heartbeat that the node reports itself always counts.
-    fn record_heartbeat(&mut self, heartbeat: u64, is_said_by_itself: bool, now: Instant) {
+    fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) {
         let has_grown = heartbeat > self.heartbeat;
-        if is_said_by_itself && (has_grown || self.spoke_itself_at.is_none()) {
-            self.spoke_itself_at = Some(now);
-            self.spoke_at = Some(now);
+        if is_direct && (has_grown || self.heard_directly_at.is_none()) {
+            self.heard_directly_at = Some(now);
+            self.heard_at = Some(now);
         } else if has_grown && self.heartbeat != 0 {
-            self.spoke_at = Some(now);
+            self.heard_at = Some(now);
         }
         self.heartbeat = self.heartbeat.max(heartbeat);
     }
@@ -599,7 +599,7 @@ impl KnownNode {
 
     /// When the node was last known to be alive.
     fn last_sign(&self) -> Instant {
-        let signs = self.runs.values().map(|run| run.spoke_at.unwrap_or(run.known_since));
+        let signs = self.runs.values().map(|run| run.heard_at.unwrap_or(run.known_since));
         signs.max().expect("a node without runs is removed")
     }
 

@@ -14,10 +14,10 @@ const SMALL_MESH: f64 = 64.0;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// While the mesh is idle, the extra delay of a large mesh is multiplied by this factor.
-const RESTING_FACTOR: u32 = 6;
+const IDLE_FACTOR: u32 = 6;
 
 /// A mesh is idle this long after its last change.
-const REST_AFTER: Duration = Duration::from_secs(15);
+const IDLE_AFTER: Duration = Duration::from_secs(15);
 
 /// How many exchanges chitchat starts in each interval.
 const AT_ONCE: f64 = 3.0;
@@ -35,13 +35,13 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new(interval: Duration, now: Instant) -> Self {
-        let (pause, rests_from) = (interval.div_f64(AT_ONCE), now + REST_AFTER);
+        let (pause, rests_from) = (interval.div_f64(AT_ONCE), now + IDLE_AFTER);
         Self { pause, credit: AT_ONCE, since: now, rests_from, asked: BTreeSet::new() }
     }
 
     /// Records a change in the mesh: a new record, a node that may have failed or has returned, or a delay.
     pub(super) fn note_change(&mut self, now: Instant) {
-        self.rests_from = now + REST_AFTER;
+        self.rests_from = now + IDLE_AFTER;
     }
 
     /// Allows one exchange with this peer regardless of the limit.
@@ -54,7 +54,7 @@ impl Pace {
         if self.asked.remove(&peer) {
             return true;
         }
-        let pause = self.pause_among(nodes, if now < self.rests_from { 1 } else { RESTING_FACTOR });
+        let pause = self.pause_among(nodes, if now < self.rests_from { 1 } else { IDLE_FACTOR });
         if pause == self.pause {
             return true;
         }
@@ -67,7 +67,7 @@ impl Pace {
 
     /// How much the mean time between exchanges in an idle mesh exceeds the time in a small mesh.
     pub(super) fn slowdown(&self, nodes: usize) -> Duration {
-        self.pause_among(nodes, RESTING_FACTOR).saturating_sub(self.pause)
+        self.pause_among(nodes, IDLE_FACTOR).saturating_sub(self.pause)
     }
 
     /// The mean time between two exchanges in a mesh of this many nodes. Traffic per node falls as the mesh
@@ -106,9 +106,9 @@ mod tests {
             (0..60).filter(|turn| pace.may_begin(peer, nodes, from + interval * (turn / 3))).count()
         };
         let mut pace = Pace::new(interval, start);
-        assert_eq!(in_ten_seconds(&mut pace, 64, start + REST_AFTER), 60, "a small mesh keeps its pace");
-        assert_eq!(in_ten_seconds(&mut pace, 100, start + REST_AFTER * 2), 8);
-        pace.note_change(start + REST_AFTER * 3);
-        assert_eq!(in_ten_seconds(&mut pace, 100, start + REST_AFTER * 3), 26);
+        assert_eq!(in_ten_seconds(&mut pace, 64, start + IDLE_AFTER), 60, "a small mesh keeps its pace");
+        assert_eq!(in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 2), 8);
+        pace.note_change(start + IDLE_AFTER * 3);
+        assert_eq!(in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 3), 26);
     }
 }

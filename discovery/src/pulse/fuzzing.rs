@@ -29,7 +29,7 @@ pub fn discovery_pulse_message(bytes: &[u8]) {
     assert_eq!(message.encode(), bytes, "one message has one form");
 }
 
-/// Delivers the same message twice to a node that knows a living peer. In the input, an id of zeros stands
+/// Delivers the same message twice to a node that knows a live peer. In the input, an id of zeros stands
 /// for the peer, an id of `0x01` bytes for this node, and the text `R` for a record of the peer, since a
 /// fuzzer cannot forge a signature.
 pub fn discovery_pulse_machine(bytes: &[u8]) {

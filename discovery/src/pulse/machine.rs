@@ -451,7 +451,7 @@ impl Machine {
             return Ok(None);
         }
         if known.is_none() && self.members.len() >= self.nodes_max {
-            let forgotten = self.members.make_room(now.instant).ok_or(Rejection::Full)?;
+            let forgotten = self.members.evict(now.instant).ok_or(Rejection::Full)?;
             outcome.events.push(Event::Forgotten(vec![forgotten]));
         }
         let record = Arc::new(opened);

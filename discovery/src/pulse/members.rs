@@ -50,7 +50,7 @@ pub(super) struct Member {
     pub(super) record: Arc<NodeRecord>,
     pub(super) text: Arc<str>,
     /// The latest time at which the node is known to have sent something.
-    spoke_at: Option<Instant>,
+    heard_at: Option<Instant>,
     first_seen: Instant,
     /// Whether the node was alive at the last check.
     is_alive: bool,
@@ -62,7 +62,7 @@ pub(super) struct Member {
 
 /// The result of checking which members are alive.
 pub(super) struct AliveCheck {
-    /// All living nodes, if the set has changed.
+    /// All live nodes, if the set has changed.
     pub(super) alive: Option<BTreeSet<NodeId>>,
     pub(super) forgotten: Vec<NodeId>,
     /// When the next live node will be declared dead, unless it is heard from first.
@@ -105,7 +105,7 @@ impl Members {
         let state = xxh3_64_with_seed(&record.version.to_be_bytes(), presence);
         let former = self.known.get(&record.id);
         let member = Member {
-            spoke_at: former.and_then(|former| former.spoke_at),
+            heard_at: former.and_then(|former| former.heard_at),
             first_seen: former.map_or(now, |former| former.first_seen),
             is_alive: former.is_some_and(|former| former.is_alive),
             relayed_at: former.and_then(|former| former.relayed_at),
@@ -118,8 +118,8 @@ impl Members {
     }
 
     /// Evicts the node that has been dead longest. Returns `None` if no node is dead.
-    pub(super) fn make_room(&mut self, now: Instant) -> Option<NodeId> {
-        let last_sign = |member: &Member| member.spoke_at.unwrap_or(member.first_seen);
+    pub(super) fn evict(&mut self, now: Instant) -> Option<NodeId> {
+        let last_sign = |member: &Member| member.heard_at.unwrap_or(member.first_seen);
         let is_dead = |id: &NodeId, member: &Member| {
             let silence = now.saturating_duration_since(last_sign(member));
             !member.is_alive && *id != self.own && silence >= self.limits.silence
@@ -203,7 +203,7 @@ impl Members {
         for (id, member) in &mut self.known {
             let silence =
                 if suspicions.is_suspected(*id, now) { limits.silence_of_suspect } else { limits.silence };
-            let dies_at = member.spoke_at.filter(|_| *id != own).map(|at| at + silence);
+            let dies_at = member.heard_at.filter(|_| *id != own).map(|at| at + silence);
             let is_here = *id == own || dies_at.is_some_and(|at| at > judged);
             let is_alive = is_here
                 && member.record.state != NodeState::Gone
@@ -216,7 +216,7 @@ impl Members {
             }
         }
         let is_forgotten = |id: &NodeId, member: &mut Member| {
-            let seen = member.spoke_at.unwrap_or(member.first_seen);
+            let seen = member.heard_at.unwrap_or(member.first_seen);
             *id != own && !member.is_alive && now.saturating_duration_since(seen) > limits.memory
         };
         let forgotten: Vec<_> = self.known.extract_if(.., is_forgotten).map(|(id, _)| id).collect();
@@ -253,7 +253,7 @@ impl Members {
         u8::try_from(buckets.ilog2()).expect("there are 256 buckets at most")
     }
 
-    /// The living nodes by bucket, with the information that a pulse contains about each.
+    /// The live nodes by bucket, with the information that a pulse contains about each.
     pub(super) fn buckets(&self, split: u8, unit: Unit, now: Instant) -> Vec<Bucket> {
         let empty = Bucket { presence: 0, state: 0, ages: Vec::new() };
         let mut buckets = vec![empty; 1 << split];
@@ -292,7 +292,7 @@ impl Members {
         if id == self.own {
             return Age::NOW;
         }
-        let age = member.spoke_at.map(|at| now.saturating_duration_since(at));
+        let age = member.heard_at.map(|at| now.saturating_duration_since(at));
         age.map_or(Age::NEVER, |age| unit.encode_age(age))
     }
 }
@@ -302,8 +302,8 @@ impl Members {
 impl Member {
     /// Records a liveness report. Returns whether it ends a silence of at least `long`.
     fn hear(&mut self, age: Duration, now: Instant, long: Duration) -> bool {
-        let (former, heard) = (self.spoke_at, now.checked_sub(age));
-        self.spoke_at = former.max(heard);
+        let (former, heard) = (self.heard_at, now.checked_sub(age));
+        self.heard_at = former.max(heard);
         let was_silent = |at: Instant| now.saturating_duration_since(at) >= long;
         former.is_some_and(was_silent) && heard.is_some_and(|at| !was_silent(at))
     }

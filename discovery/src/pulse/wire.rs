@@ -33,7 +33,7 @@ pub(super) enum Message {
     Records(Records),
 }
 
-/// The living nodes in buckets. The number of buckets is a power of two, and the first bits of an
+/// The live nodes in buckets. The number of buckets is a power of two, and the first bits of an
 /// id determine its bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pulse {
@@ -43,7 +43,7 @@ pub(super) struct Pulse {
     pub(super) buckets: Vec<Bucket>,
 }
 
-/// The living nodes of a bucket, in the order of their ids. A receiver that knows the same nodes
+/// The live nodes of a bucket, in the order of their ids. A receiver that knows the same nodes
 /// needs no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {

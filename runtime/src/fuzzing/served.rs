@@ -91,7 +91,7 @@ impl Shapes for Shaped {
 }
 
 /// A node, and the session through which its caller is connected.
-struct Scene {
+struct Fixture {
     runtime: Runtime,
     endpoint: Arc<dyn Endpoint>,
     link: Arc<Link>,
@@ -103,13 +103,13 @@ struct Scene {
 
 thread_local! {
     /// Created once, because starting a node is slower than running an input.
-    static SCENE: OnceCell<&'static Scene> = const { OnceCell::new() };
+    static FIXTURE: OnceCell<&'static Fixture> = const { OnceCell::new() };
 }
 
 /// A caller's bytes on an established channel.
 pub fn runtime_served(bytes: &[u8]) {
-    let scene = SCENE.with(|scene| *scene.get_or_init(|| Box::leak(Box::new(Scene::new()))));
-    let (ended, said) = scene.serve(bytes);
+    let fixture = FIXTURE.with(|fixture| *fixture.get_or_init(|| Box::leak(Box::new(Fixture::new()))));
+    let (ended, said) = fixture.serve(bytes);
     let (asked, broken) = run(all_frames(Peer::frames(bytes, bytes.len())));
     let (said, cut) = run(all_frames(Peer::frames(&said, said.len())));
     assert_eq!(cut, None, "what it says are frames");
@@ -170,9 +170,9 @@ fn number(payload: &Bytes) -> Result<u64, FrameError> {
     frame::take_varint(&mut &payload[..], kind::CALL)
 }
 
-// === impl Scene ===
+// === impl Fixture ===
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let runtime = runtime();
         let authority = Authority::ephemeral("fuzz").expect("an authority needs nothing");
@@ -194,10 +194,10 @@ impl Scene {
             });
             let (dialer, listener) = (endpoints[0].dialer(), endpoints[1].listener());
             let there = Address::memory("there");
-            let knocked = async { listener.accept().await.expect("it listens").handshake().await };
-            let (dialled, knocked) = tokio::join!(dialer.dial(&there, None), knocked);
+            let accepted = async { listener.accept().await.expect("it listens").handshake().await };
+            let (dialled, accepted) = tokio::join!(dialer.dial(&there, None), accepted);
             let far = dialled.expect("both belong to the mesh");
-            let session = knocked.expect("both belong to the mesh");
+            let session = accepted.expect("both belong to the mesh");
             let (path, dial, lost) = (PathKind::Host, Dial::Theirs(0), LostDials::default());
             let rank = Rank { incarnation: 1, path, dial, lost };
             (node, Arc::new(Link::new(session, rank, Knows::default())), (endpoints, far))

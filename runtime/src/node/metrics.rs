@@ -238,7 +238,7 @@ fn of_services(node: &NodeInner, read: impl Fn(&dyn Endpoint) -> u64) -> Vec<Rea
 /// Lets the program's meter read the metrics of the node, for as long as the node runs.
 pub(crate) fn observe(node: &Arc<NodeInner>) {
     let Some(meter) = node.telemetry().meter() else { return };
-    meter.observe_books();
+    meter.observe_totals();
     for Observed { metric, read } in OBSERVED {
         let node = Arc::downgrade(node);
         meter.observe(metric, move || {

@@ -33,14 +33,14 @@ pub struct IdentityArgs {
     /// The data directory, which contains the CA.
     #[command(flatten)]
     pub data_dir: DataDir,
-    /// A certificate from `qmesh ca issue` (default: a new one from the authority in the data
+    /// A certificate from `qmesh ca issue` (default: a new one from the CA in the data
     /// directory).
     #[arg(long, env = CERT, hide_env_values = true, value_name = "FILE", value_parser = paths::parser())]
     pub cert: Option<PathBuf>,
     /// The private key of the certificate (default: NAME.key.pem beside NAME.pem).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     key: Option<PathBuf>,
-    /// The certificate of the mesh's authority (default: authority.pem beside the certificate).
+    /// The mesh's CA certificate (default: authority.pem beside the certificate).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     authority: Option<PathBuf>,
 }

@@ -76,7 +76,7 @@ async fn look_after(
             Some(work) => code = report(finish(node, work, wants_to_finish).await),
         }
     };
-    let hurried = signals::end_or_hurry(node, end, &mut signals).await;
+    let hurried = signals::end_or_abort(node, end, &mut signals).await;
     if hurried == ExitCode::SUCCESS { code } else { hurried }
 }
 

@@ -63,11 +63,11 @@ pub(super) fn announce_end(signal: &str) {
 
 /// Shuts a node down gracefully. Another signal stops it immediately.
 pub async fn shut_down(node: &Node, mut signals: Signals) -> ExitCode {
-    end_or_hurry(node, node.shutdown(), &mut signals).await
+    end_or_abort(node, node.shutdown(), &mut signals).await
 }
 
 /// Waits for a node to shut down. Another signal stops it immediately.
-pub(super) async fn end_or_hurry(
+pub(super) async fn end_or_abort(
     node: &Node,
     end: impl Future<Output = ()>,
     signals: &mut Signals,

@@ -124,7 +124,7 @@ pub(crate) fn begin(
         None => CallSpan { trace: Trace::inherited(), span: None },
     };
     let measured = side.map(|MeasuredMethod { metrics, number }| {
-        metrics.books().start();
+        metrics.totals().start();
         (Instant::now(), Arc::clone(metrics), number)
     });
     let is_on = span.is_some() || measured.is_some();
@@ -247,7 +247,7 @@ impl Recorded {
 
     fn finish(&mut self, status: Result<Status, &Failure>) {
         if let Some((since, side, method)) = self.measured.take() {
-            side.books().end(names::end_of(status));
+            side.totals().end(names::end_of(status));
             let told = status.unwrap_or_else(|failure| Status::Failed(failure.reason()));
             side.took(method, told, since.elapsed());
         }

@@ -29,7 +29,7 @@ pub(crate) struct Meter {
     pub(crate) node: StringValue,
     client: Histogram<f64>,
     server: Histogram<f64>,
-    pub(crate) books: CallTotals,
+    pub(crate) totals: CallTotals,
 }
 
 /// The totals of a node's outgoing calls and sends. Each started call has either finished or is in flight.
@@ -78,7 +78,7 @@ impl Meter {
         let client = duration(names::CLIENT_DURATION, "How long calls take, all attempts together.");
         let server =
             duration(names::SERVER_DURATION, "How long calls take at their service: queue and handler.");
-        Self { meter, node, client, server, books: CallTotals::default() }
+        Self { meter, node, client, server, totals: CallTotals::default() }
     }
 
     /// The metrics of a side of a service with these methods.
@@ -95,8 +95,8 @@ impl Meter {
 }
 
 impl CallMetrics {
-    pub(crate) fn books(&self) -> &CallTotals {
-        &self.meter.books
+    pub(crate) fn totals(&self) -> &CallTotals {
+        &self.meter.totals
     }
 
     /// Records how long a call took.

@@ -55,7 +55,7 @@ pub(crate) const ALONE: &str = "qmesh.alone";
 
 pub(crate) const CLIENT_DURATION: &str = "rpc.client.call.duration";
 pub(crate) const SERVER_DURATION: &str = "rpc.server.call.duration";
-/// The bucket boundaries in seconds: those of the conventions, and four lower ones, because calls
+/// The bucket boundaries in seconds: the conventions' values, and four lower ones, because calls
 /// within a host take microseconds.
 pub(crate) const DURATIONS: [f64; 18] = [
     0.000_05, 0.000_2, 0.000_5, 0.002, 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0,

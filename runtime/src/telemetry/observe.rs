@@ -83,20 +83,20 @@ impl Meter {
 
     /// Registers the totals of the node's calls. They stay readable after the node is gone, for the reader's
     /// final collection.
-    pub(crate) fn observe_books(self: &Arc<Self>) {
-        let (books, node) = (Arc::clone(self), [KeyValue::new(names::NODE, self.node.clone())]);
+    pub(crate) fn observe_totals(self: &Arc<Self>) {
+        let (meter, node) = (Arc::clone(self), [KeyValue::new(names::NODE, self.node.clone())]);
         let counter = self.meter.u64_observable_counter("qmesh.calls.started").with_unit("{call}");
         let _known = counter
             .with_description("Calls and sends of this node that were started.")
-            .with_callback(move |instrument| instrument.observe(books.books.read().started, &node))
+            .with_callback(move |instrument| instrument.observe(meter.totals.read().started, &node))
             .build();
-        let books = Arc::clone(self);
+        let meter = Arc::clone(self);
         let counter = self.meter.u64_observable_counter("qmesh.calls.ended").with_unit("{call}");
         let _known = counter
             .with_description("Calls that have ended, by outcome.")
             .with_callback(move |instrument| {
-                for (end, count) in names::ENDS.into_iter().zip(books.books.read().ended) {
-                    let node = KeyValue::new(names::NODE, books.node.clone());
+                for (end, count) in names::ENDS.into_iter().zip(meter.totals.read().ended) {
+                    let node = KeyValue::new(names::NODE, meter.node.clone());
                     instrument.observe(count, &[KeyValue::new(names::END, end), node]);
                 }
             })

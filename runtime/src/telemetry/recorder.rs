@@ -51,7 +51,7 @@ pub(crate) struct Recorder {
     begins: Bucket,
     failures: Bucket,
     ids: Random,
-    shelf: Mutex<TraceStore>,
+    store: Mutex<TraceStore>,
 }
 
 /// A position in a retained trace: the trace id, and the parent for the next span.
@@ -96,7 +96,7 @@ pub(crate) struct UnkeptFailure<'a> {
 }
 
 impl TracePosition {
-    /// The position in the trace of a context: the recorder's own, or that of a sampled span.
+    /// The position in the trace of a context: the recorder's own, or a sampled span's.
     pub(crate) fn of(context: &Context) -> Option<Self> {
         context.get::<Self>().copied().or_else(|| Self::sampled(context))
     }
@@ -125,7 +125,7 @@ impl Recorder {
             begins: Bucket::new(per_second),
             failures: Bucket::new(FAILURES_PER_SECOND),
             ids: Random::seeded(random.next()),
-            shelf: Mutex::default(),
+            store: Mutex::default(),
         })
     }
 
@@ -154,7 +154,7 @@ impl Recorder {
         // trace id for later lookup.
         let is_notable = span.is_root
             && (span.has_failed() || span.took >= self.slow || span.text(names::GUEST).is_some());
-        self.shelf.lock().add(mark.trace, span.bounded(), is_notable);
+        self.store.lock().add(mark.trace, span.bounded(), is_notable);
     }
 
     /// Stores one span for a failed call whose trace was not retained, subject to a rate limit.
@@ -183,13 +183,13 @@ impl Recorder {
             detail: call.failure.detail().to_owned(),
             attributes,
         };
-        self.shelf.lock().add(new_trace(&self.ids), span.bounded(), true);
+        self.store.lock().add(new_trace(&self.ids), span.bounded(), true);
     }
 
     /// The root calls on this node that match the filter, newest first.
     pub(crate) fn traces(&self, filter: &TraceFilter) -> Vec<TraceInfo> {
-        let shelf = self.shelf.lock();
-        let roots = shelf.traces().flat_map(|(trace, kept)| {
+        let store = self.store.lock();
+        let roots = store.traces().flat_map(|(trace, kept)| {
             kept.spans.iter().rev().filter(|span| span.is_root).map(move |span| (trace, kept, span))
         });
         let wanted = roots.filter(|(.., span)| wants(filter, span));
@@ -203,8 +203,8 @@ impl Recorder {
 
     /// The spans of all traces whose id starts with `prefix`.
     pub(crate) fn spans(&self, prefix: &str) -> Vec<SpanInfo> {
-        let shelf = self.shelf.lock();
-        let traces = shelf.traces().filter(|(trace, _)| trace.to_string().starts_with(prefix));
+        let store = self.store.lock();
+        let traces = store.traces().filter(|(trace, _)| trace.to_string().starts_with(prefix));
         let spans = traces.flat_map(|(trace, kept)| kept.spans.iter().map(move |span| (trace, span)));
         spans.take(ANSWER_SPANS_MAX).map(|(trace, span)| span.info(trace, &self.node)).collect()
     }

@@ -97,7 +97,7 @@ struct SampleRate {
 thread_local! {
     /// How many calls of this thread are skipped before the next sample, and the weight for which
     /// that number was drawn.
-    static PASSED_OVER: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
+    static SKIPS_LEFT: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
 }
 
 impl Watch {
@@ -151,15 +151,15 @@ impl Watch {
         }
         let weight = self.sample_rate.weight.load(Relaxed);
         if weight > 1 {
-            let (left, drawn_for) = PASSED_OVER.get();
+            let (left, drawn_for) = SKIPS_LEFT.get();
             // The number was drawn for another weight and has no meaning now. Draw again.
             let left = if drawn_for == weight { left } else { self.random.below(gap(weight)) };
             if let Some(left) = left.checked_sub(1) {
-                PASSED_OVER.set((left, weight));
+                SKIPS_LEFT.set((left, weight));
                 return None;
             }
             // On average one in `weight` calls is measured.
-            PASSED_OVER.set((self.random.below(2 * gap(weight) - 1), weight));
+            SKIPS_LEFT.set((self.random.below(2 * gap(weight) - 1), weight));
         }
         self.sample_rate.counted(weight, self.clock_us(Instant::now()));
         Some(weight)
@@ -191,12 +191,12 @@ impl Watch {
         drop(lease);
         if before == 0 {
             let watch = Arc::clone(self);
-            task::spawn_in(tasks, async move { watch.until_nobody_looks().await });
+            task::spawn_in(tasks, async move { watch.expire_leases().await });
         }
     }
 
     /// Stops each kind of watching when its lease expires.
-    async fn until_nobody_looks(&self) {
+    async fn expire_leases(&self) {
         while let Some(next) = self.end_leases(Instant::now()) {
             sleep_until(next).await;
         }

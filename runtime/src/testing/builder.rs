@@ -13,7 +13,7 @@ use crate::{
     testing::{
         Ledger, Log, Mesh, Site,
         checks::{self, AGREEMENT_MAX},
-        mesh::{Furnish, Listen, NodeSlot},
+        mesh::{Configure, Listen, NodeSlot},
     },
 };
 
@@ -31,7 +31,7 @@ pub struct MeshBuilder {
     link: Link,
     listen: Option<Listen>,
     ledger: Ledger,
-    furnish: Furnish,
+    furnish: Configure,
 }
 
 impl MeshBuilder {
@@ -137,7 +137,7 @@ impl MeshBuilder {
             network,
             log,
             ledger: self.ledger,
-            seats: Arc::new(Mutex::new((0..self.nodes).map(NodeSlot::new).collect())),
+            slots: Arc::new(Mutex::new((0..self.nodes).map(NodeSlot::new).collect())),
             start: Instant::now(),
             tasks_before,
             watcher: None,

@@ -15,7 +15,7 @@ use crate::{
 /// How long the nodes may take to converge, at the start and after all faults are repaired.
 pub(super) const AGREEMENT_MAX: Duration = Duration::from_secs(20);
 /// How often the queues are checked.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long calls, channels and tasks may take to finish after the last caller has stopped.
 const SETTLED_MAX: Duration = Duration::from_secs(30);
 
@@ -34,19 +34,19 @@ pub struct Report {
 
 /// Checks the queues periodically, until the returned task is dropped.
 pub(super) fn watch(mesh: &Mesh) -> task::Owned {
-    let (seats, ledger) = (Arc::clone(&mesh.seats), mesh.ledger.clone());
+    let (slots, ledger) = (Arc::clone(&mesh.slots), mesh.ledger.clone());
     task::spawn(async move {
         loop {
-            let nodes: Vec<_> = seats.lock().iter().filter_map(|seat: &NodeSlot| seat.node.clone()).collect();
-            nodes.iter().for_each(|node| look(node, &ledger));
+            let nodes: Vec<_> = slots.lock().iter().filter_map(|slot: &NodeSlot| slot.node.clone()).collect();
+            nodes.iter().for_each(|node| check_queues(node, &ledger));
             drop(nodes);
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     })
 }
 
 /// Checks that no service holds more calls than its queue allows.
-fn look(node: &Node, ledger: &Ledger) {
+fn check_queues(node: &Node, ledger: &Ledger) {
     for endpoint in node.inner().endpoints() {
         let (depth, bound) = (endpoint.depth(), endpoint.capacity());
         if depth > bound {
@@ -101,10 +101,10 @@ impl Mesh {
             one_way += node.counts().one_way;
         }
         drop(nodes);
-        let lives = {
-            let mut seats = self.seats.lock();
-            seats.iter_mut().for_each(|seat| seat.node = None);
-            seats.iter_mut().flat_map(|seat| std::mem::take(&mut seat.lives)).collect::<Vec<_>>()
+        let incarnations = {
+            let mut slots = self.slots.lock();
+            slots.iter_mut().for_each(|slot| slot.node = None);
+            slots.iter_mut().flat_map(|slot| std::mem::take(&mut slot.incarnations)).collect::<Vec<_>>()
         };
         violations.extend(self.ledger.violations());
         if one_way.accepted != one_way.handled + one_way.refused + one_way.unknown + one_way.lost {
@@ -118,7 +118,7 @@ impl Mesh {
                 self.tasks_before
             ));
         }
-        let lives_held = lives.iter().filter(|life| life.strong_count() > 0).count();
+        let lives_held = incarnations.iter().filter(|node| node.strong_count() > 0).count();
         self.log.note(format!("end {one_way:?} {:?}", self.ledger.sums()));
         Report { violations, one_way, lives_held }
     }

@@ -14,7 +14,7 @@ use crate::{
 /// How long after its deadline a call may finish. A channel checks deadlines up to 5 ms late.
 const LATE_MAX: Duration = Duration::from_millis(50);
 /// Maximum violations to list.
-const TOLD_MAX: usize = 20;
+const VIOLATIONS_MAX: usize = 20;
 
 /// A history of calls, for checking delivery guarantees. Callers record the start and result of each call,
 /// and handlers record that they started. Both identify the call by an id that is passed as an argument.
@@ -97,11 +97,11 @@ impl Ledger {
     /// Records a call that starts now and must finish within `limit`. Its id is unique in this ledger.
     #[must_use]
     pub fn start(&self, kind: CallKind, limit: Duration) -> Ticket {
-        let mut books = self.0.lock();
-        let id = books.entries.len() as u64;
+        let mut state = self.0.lock();
+        let id = state.entries.len() as u64;
         let entry = LedgerEntry { kind, started: Instant::now(), limit, began: 0, end: None };
-        books.entries.insert(id, entry);
-        books.tell(|| format!("call {id} {kind:?}"));
+        state.entries.insert(id, entry);
+        state.tell(|| format!("call {id} {kind:?}"));
         Ticket { ledger: self.clone(), id }
     }
 
@@ -126,11 +126,11 @@ impl Ledger {
 
     /// Records that a handler started the call with this id.
     pub fn began(&self, id: u64) {
-        let mut books = self.0.lock();
-        books.tell(|| format!("call {id} is handled"));
-        match books.entries.get_mut(&id) {
+        let mut state = self.0.lock();
+        state.tell(|| format!("call {id} is handled"));
+        match state.entries.get_mut(&id) {
             Some(entry) => entry.began += 1,
-            None => books.violations.push(format!("call {id} was handled and never started")),
+            None => state.violations.push(format!("call {id} was handled and never started")),
         }
     }
 
@@ -138,10 +138,10 @@ impl Ledger {
     /// order: on one channel, or from a client pinned to one endpoint. A number that does not increase is a
     /// violation.
     pub fn in_order(&self, sender: &str, number: u64) {
-        let mut books = self.0.lock();
-        let last = books.last.insert(sender.to_owned(), number);
+        let mut state = self.0.lock();
+        let last = state.last.insert(sender.to_owned(), number);
         if let Some(last) = last.filter(|last| *last >= number) {
-            books.violations.push(format!("{sender}: {number} was handled after {last}"));
+            state.violations.push(format!("{sender}: {number} was handled after {last}"));
         }
     }
 
@@ -182,28 +182,28 @@ impl Ledger {
     /// been handled at most once.
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
-        let books = self.0.lock();
-        let broken = books.entries.iter().filter_map(|(id, entry)| {
+        let state = self.0.lock();
+        let broken = state.entries.iter().filter_map(|(id, entry)| {
             let rule = entry.broken_rule()?;
             Some(format!(
                 "call {id} ({:?}, {:?}, began {} times): {rule}",
                 entry.kind, entry.end, entry.began
             ))
         });
-        books.violations.iter().cloned().chain(broken).take(TOLD_MAX).collect()
+        state.violations.iter().cloned().chain(broken).take(VIOLATIONS_MAX).collect()
     }
 
     fn end(&self, id: u64, end: CallEnd) {
         let now = Instant::now();
-        let mut books = self.0.lock();
-        let slack = books.slack;
-        books.tell(|| format!("call {id} ends: {end:?}"));
-        let Some(entry) = books.entries.get_mut(&id) else { return };
+        let mut state = self.0.lock();
+        let slack = state.slack;
+        state.tell(|| format!("call {id} ends: {end:?}"));
+        let Some(entry) = state.entries.get_mut(&id) else { return };
         entry.end = Some(end);
         let took = now - entry.started;
         if took > entry.limit + LATE_MAX + slack {
             let told = format!("call {id} ended {end:?} after {took:?}, and had {:?}", entry.limit);
-            books.violations.push(told);
+            state.violations.push(told);
         }
     }
 }
@@ -251,11 +251,11 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut books = self.ledger.0.lock();
-        let open = books.entries.get_mut(&self.id).filter(|entry| entry.end.is_none());
+        let mut state = self.ledger.0.lock();
+        let open = state.entries.get_mut(&self.id).filter(|entry| entry.end.is_none());
         if let Some(entry) = open {
             entry.end = Some(CallEnd::Cancelled);
-            books.tell(|| format!("call {} is given up", self.id));
+            state.tell(|| format!("call {} is given up", self.id));
         }
     }
 }

@@ -26,10 +26,10 @@ use crate::{
 };
 
 /// The start time of a simulation, in milliseconds since 1970.
-const BEGINNING_MS: i64 = 1_700_000_000_000;
+const START_MS: i64 = 1_700_000_000_000;
 
 /// A callback that configures a node's builder, for example to add services.
-pub(super) type Furnish = Arc<dyn Fn(&Site, NodeBuilder) -> NodeBuilder + Send + Sync>;
+pub(super) type Configure = Arc<dyn Fn(&Site, NodeBuilder) -> NodeBuilder + Send + Sync>;
 
 /// A callback that chooses the address of a node that uses real sockets.
 pub(super) type Listen = Arc<dyn Fn(&Site) -> Address + Send + Sync>;
@@ -44,7 +44,7 @@ pub struct Mesh {
     pub(super) network: MemoryNetwork,
     pub(super) log: Log,
     pub(super) ledger: Ledger,
-    pub(super) seats: Arc<Mutex<Vec<NodeSlot>>>,
+    pub(super) slots: Arc<Mutex<Vec<NodeSlot>>>,
     pub(super) start: Instant,
     /// The tasks of the runtime that do not belong to the mesh.
     pub(super) tasks_before: usize,
@@ -53,7 +53,7 @@ pub struct Mesh {
     pub(super) config: Config,
     pub(super) gossip: GossipProtocol,
     pub(super) listen: Option<Listen>,
-    pub(super) furnish: Furnish,
+    pub(super) furnish: Configure,
 }
 
 /// The slot for one node, which may or may not be running.
@@ -67,7 +67,7 @@ pub(super) struct NodeSlot {
     /// Held while a node starts in this slot.
     starting: Arc<tokio::sync::Mutex<()>>,
     /// A weak reference to each incarnation so far.
-    pub(super) lives: Vec<Weak<NodeInner>>,
+    pub(super) incarnations: Vec<Weak<NodeInner>>,
     clock_offset_ms: Arc<AtomicI64>,
 }
 
@@ -79,7 +79,7 @@ impl NodeSlot {
             node: None,
             stopping: None,
             starting: Arc::default(),
-            lives: Vec::new(),
+            incarnations: Vec::new(),
             clock_offset_ms: Arc::default(),
         }
     }
@@ -94,7 +94,7 @@ impl Mesh {
     /// Returns the number of nodes, including stopped ones.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.seats.lock().len()
+        self.slots.lock().len()
     }
 
     /// Returns `true` if the mesh has no nodes.
@@ -115,19 +115,19 @@ impl Mesh {
     /// Returns the node with this number, if it is running.
     #[must_use]
     pub fn running(&self, number: usize) -> Option<Node> {
-        self.seats.lock().get(number).and_then(|seat| seat.node.clone())
+        self.slots.lock().get(number).and_then(|slot| slot.node.clone())
     }
 
     /// Returns the node with this name (`node-0`, `node-1`, …), if it is running.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<Node> {
-        self.seats.lock().iter().find(|seat| seat.site.name() == name).and_then(|seat| seat.node.clone())
+        self.slots.lock().iter().find(|slot| slot.site.name() == name).and_then(|slot| slot.node.clone())
     }
 
     /// Returns all running nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<Node> {
-        self.seats.lock().iter().filter_map(|seat| seat.node.clone()).collect()
+        self.slots.lock().iter().filter_map(|slot| slot.node.clone()).collect()
     }
 
     /// Creates a client on the node with this number.
@@ -145,7 +145,7 @@ impl Mesh {
     /// Panics if there is no node with that number.
     #[must_use]
     pub fn site(&self, number: usize) -> Site {
-        self.seats.lock()[number].site.clone()
+        self.slots.lock()[number].site.clone()
     }
 
     /// The log of the mesh.
@@ -177,11 +177,11 @@ impl Mesh {
     /// Kills a node, as if its process had been killed. Does nothing if the node is not running.
     pub fn crash(&self, number: usize) {
         let (name, node) = {
-            let mut seats = self.seats.lock();
-            let Some(seat) = seats.get_mut(number) else { return };
-            let (running, stopping) = (seat.node.take(), seat.stopping.take());
+            let mut slots = self.slots.lock();
+            let Some(slot) = slots.get_mut(number) else { return };
+            let (running, stopping) = (slot.node.take(), slot.stopping.take());
             let Some(node) = running.or(stopping) else { return };
-            (seat.site.name().to_owned(), node)
+            (slot.site.name().to_owned(), node)
         };
         self.log.note(format!("crash {name}"));
         self.network.crash(&name);
@@ -224,18 +224,18 @@ impl Mesh {
     pub async fn stop(&self, number: usize) {
         self.resume(number);
         let node = {
-            let mut seats = self.seats.lock();
-            let Some(seat) = seats.get_mut(number) else { return };
-            let Some(node) = seat.node.take() else { return };
-            seat.stopping = Some(node.clone());
+            let mut slots = self.slots.lock();
+            let Some(slot) = slots.get_mut(number) else { return };
+            let Some(node) = slot.node.take() else { return };
+            slot.stopping = Some(node.clone());
             node
         };
         self.log.note(format!("stop {}", node.name()));
         node.shutdown().await;
-        let mut seats = self.seats.lock();
+        let mut slots = self.slots.lock();
         // The node may have been killed and replaced during the shutdown.
         let is_this = |stopping: &mut Node| Arc::ptr_eq(stopping.inner(), node.inner());
-        drop(seats[number].stopping.take_if(is_this));
+        drop(slots[number].stopping.take_if(is_this));
     }
 
     /// Starts a new incarnation of a node. If the node is running, it is killed first.
@@ -243,52 +243,52 @@ impl Mesh {
     /// # Panics
     /// Panics if the node fails to start.
     pub async fn restart(&self, number: usize) {
-        let starting = Arc::clone(&self.seats.lock()[number].starting);
+        let starting = Arc::clone(&self.slots.lock()[number].starting);
         let _one_at_a_time = starting.lock().await;
         self.crash(number);
         let (builder, name) = self.next_life(number);
         self.log.note(format!("start {name}"));
         let started = task::Process::simulated().run(builder.start()).await;
         let node = started.unwrap_or_else(|error| panic!("{name} does not start: {error}"));
-        let mut seats = self.seats.lock();
-        seats[number].lives.push(Arc::downgrade(node.inner()));
-        seats[number].node = Some(node);
+        let mut slots = self.slots.lock();
+        slots[number].incarnations.push(Arc::downgrade(node.inner()));
+        slots[number].node = Some(node);
     }
 
     fn next_life(&self, number: usize) -> (NodeBuilder, String) {
-        let seats = self.seats.lock();
-        let seat = &seats[number];
-        let (site, life) = (seat.site.clone(), seat.lives.len() as u64);
+        let slots = self.slots.lock();
+        let slot = &slots[number];
+        let (site, restarts) = (slot.site.clone(), slot.incarnations.len() as u64);
         let mut builder = Node::builder(site.name()).identity(self.identity.clone());
-        builder = builder.config(self.config.clone()).store_peers(seat.peers.clone());
+        builder = builder.config(self.config.clone()).store_peers(slot.peers.clone());
         let seeds: Vec<_> = match &self.listen {
             None => {
                 builder = builder.memory(&self.network);
-                seats.iter().take(self.seed_nodes).map(|other| Address::memory(other.site.name())).collect()
+                slots.iter().take(self.seed_nodes).map(|other| Address::memory(other.site.name())).collect()
             }
             Some(listen) => {
                 builder = builder.listen(listen(&site));
-                let running = seats.iter().filter_map(|other| other.node.as_ref()).take(self.seed_nodes);
+                let running = slots.iter().filter_map(|other| other.node.as_ref()).take(self.seed_nodes);
                 running.flat_map(Node::addresses).collect()
             }
         };
         for seed in seeds {
             builder = builder.seed(seed);
         }
-        let (offset, start) = (Arc::clone(&seat.clock_offset_ms), self.start);
+        let (offset, start) = (Arc::clone(&slot.clock_offset_ms), self.start);
         // A later incarnation has a higher number, even if it starts in the same millisecond.
         let clock = WallClock::of(move || {
             let elapsed = i64::try_from(start.elapsed().as_millis()).unwrap_or(i64::MAX);
-            (BEGINNING_MS + elapsed + offset.load(Relaxed)).unsigned_abs() + life
+            (START_MS + elapsed + offset.load(Relaxed)).unsigned_abs() + restarts
         });
-        drop(seats);
-        let seed = self.seed ^ ((number as u64 + 1) << 48) ^ ((life + 1) << 32);
+        drop(slots);
+        let seed = self.seed ^ ((number as u64 + 1) << 48) ^ ((restarts + 1) << 32);
         let name = site.name().to_owned();
         ((self.furnish)(&site, builder).simulated(seed, clock, self.gossip), name)
     }
 
     pub(super) fn turn_clock(&self, number: usize, by_ms: i64) {
-        self.seats.lock()[number].clock_offset_ms.fetch_add(by_ms, Relaxed);
+        self.slots.lock()[number].clock_offset_ms.fetch_add(by_ms, Relaxed);
     }
 }
 

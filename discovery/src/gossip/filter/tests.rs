@@ -265,11 +265,11 @@ fn only_growth_is_a_sign_of_life() {
     fixture.ack(about(&sealed));
     let mut hear = |heartbeat| {
         fixture.pass(syn(vec![entry(peer, 5, heartbeat)]));
-        fixture.filter.spoke_at().contains_key(&peer)
+        fixture.filter.heard_at().contains_key(&peer)
     };
     assert_eq!([9, 9, 9, 8].map(&mut hear), [false; 4]);
     assert!(hear(10));
-    assert!(fixture.filter.spoke_itself_at().is_empty(), "it was told by another");
+    assert!(fixture.filter.heard_directly_at().is_empty(), "it was told by another");
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn what_a_node_says_of_itself_is_a_sign_of_life_the_first_time_too() {
     let mut hear = |heartbeat| {
         let now = now();
         fixture.filter.pass(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
-        [fixture.filter.spoke_at(), fixture.filter.spoke_itself_at()]
+        [fixture.filter.heard_at(), fixture.filter.heard_directly_at()]
             .map(|spoke| spoke.get(&peer) == Some(&now.instant))
     };
     assert_eq!([7, 7, 6, 8].map(&mut hear), [[true; 2], [false; 2], [false; 2], [true; 2]]);

@@ -25,7 +25,7 @@ use crate::run::{
 const DEFAULT: &str = "qmesh.toml";
 
 /// Typographic spaces and quotes from web pages and word processors, which are invalid in TOML.
-const COPIED: [char; 8] =
+const TYPOGRAPHIC: [char; 8] =
     ['\u{a0}', '\u{200b}', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{feff}'];
 
 /// A parsed settings file.
@@ -100,7 +100,7 @@ impl SettingsFile {
             let line = line(text, &error.span().unwrap_or_default());
             let what = format!("{}, line {line}: {}", path.display(), error.message());
             let written = text.lines().nth(line - 1).unwrap_or_default().trim();
-            let copied = written.chars().find(|c| COPIED.contains(c)).map(|sign| {
+            let copied = written.chars().find(|c| TYPOGRAPHIC.contains(c)).map(|sign| {
                 format!("U+{:04X} probably came from copy and paste: retype this line", u32::from(sign))
             });
             let form = || "write KEY = VALUE, with strings in straight quotes: name = \"lobby\"".to_owned();

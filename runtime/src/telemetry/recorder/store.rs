@@ -102,41 +102,41 @@ mod tests {
         }
     }
 
-    fn ids(shelf: &TraceStore) -> Vec<u128> {
-        shelf.traces().map(|(trace, _)| u128::from_be_bytes(trace.to_bytes())).collect()
+    fn ids(store: &TraceStore) -> Vec<u128> {
+        store.traces().map(|(trace, _)| u128::from_be_bytes(trace.to_bytes())).collect()
     }
 
     #[test]
     fn what_is_notable_stays_with_all_of_its_spans_after_any_number_of_others() {
-        let mut shelf = TraceStore::default();
-        shelf.add(1.into(), span(false), false);
-        shelf.add(2.into(), span(true), true);
-        shelf.add(1.into(), span(true), true);
+        let mut store = TraceStore::default();
+        store.add(1.into(), span(false), false);
+        store.add(2.into(), span(true), true);
+        store.add(1.into(), span(true), true);
         for fast in 10..20_000_u128 {
-            shelf.add(fast.into(), span(false), false);
-            shelf.add(fast.into(), span(true), false);
+            store.add(fast.into(), span(false), false);
+            store.add(fast.into(), span(true), false);
         }
-        let kept = ids(&shelf);
+        let kept = ids(&store);
         assert_eq!(kept.len(), SPANS_MAX / 2 + 2);
         assert_eq!((kept[0], &kept[kept.len() - 2..]), (19_999, &[1, 2][..]));
-        assert_eq!(shelf.traces.len(), kept.len());
-        assert_eq!(shelf.traces[&1.into()].spans.len(), 2);
+        assert_eq!(store.traces.len(), kept.len());
+        assert_eq!(store.traces[&1.into()].spans.len(), 2);
         // The further spans of the trace are kept with it.
-        shelf.add(1.into(), span(false), false);
-        assert_eq!(ids(&shelf)[0], 1);
+        store.add(1.into(), span(false), false);
+        assert_eq!(ids(&store)[0], 1);
     }
 
     #[test]
     fn notable_ones_are_bounded_too_and_the_last_to_be_heard_of_stay() {
-        let mut shelf = TraceStore::default();
+        let mut store = TraceStore::default();
         for slow in 0..10_000_u128 {
-            shelf.add(slow.into(), span(true), true);
-            shelf.add(7.into(), span(false), false);
+            store.add(slow.into(), span(true), true);
+            store.add(7.into(), span(false), false);
         }
-        let kept = ids(&shelf);
-        assert_eq!((shelf.notable.spans, shelf.recent.spans), (SPANS_MAX, 0));
+        let kept = ids(&store);
+        assert_eq!((store.notable.spans, store.recent.spans), (SPANS_MAX, 0));
         assert!(kept.contains(&7) && !kept.contains(&8), "it was heard of all the time");
-        assert_eq!(shelf.traces[&7.into()].spans.len(), SPANS_PER_TRACE_MAX);
-        assert_eq!(shelf.traces[&7.into()].left_out, 10_001 - SPANS_PER_TRACE_MAX);
+        assert_eq!(store.traces[&7.into()].spans.len(), SPANS_PER_TRACE_MAX);
+        assert_eq!(store.traces[&7.into()].left_out, 10_001 - SPANS_PER_TRACE_MAX);
     }
 }

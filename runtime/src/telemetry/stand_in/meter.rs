@@ -31,7 +31,7 @@ impl Meter {
 }
 
 impl CallMetrics {
-    pub(crate) const fn books(&self) -> &Self {
+    pub(crate) const fn totals(&self) -> &Self {
         self
     }
 

@@ -6,7 +6,7 @@ use crate::call::Reason;
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The violations for a call of this kind whose handler starts `began` times, and that has the given result.
-fn books(kind: CallKind, began: u32, answer: Result<(), &Failure>) -> Vec<String> {
+fn violations_of(kind: CallKind, began: u32, answer: Result<(), &Failure>) -> Vec<String> {
     let ledger = Ledger::default();
     let ticket = ledger.start(kind, LIMIT);
     (0..began).for_each(|_| ledger.began(ticket.id()));
@@ -34,7 +34,7 @@ async fn outcomes_and_handlers_must_agree() {
         (CallKind::Once, 1, Err(&not_sent), false),
         (CallKind::Idempotent, 1, Err(&not_executed), false),
     ] {
-        let violations = books(kind, began, answer);
+        let violations = violations_of(kind, began, answer);
         assert_eq!(violations.is_empty(), holds, "{kind:?} {began} {answer:?}: {violations:?}");
     }
 }
