@@ -175,7 +175,7 @@ impl Codec {
             }
             used
         });
-        used.unwrap_or_else(|_ending| Err(EncodeError("the thread is ending".into())))
+        used.unwrap_or_else(|_ending| Err(EncodeError("the thread is exiting".into())))
     }
 
     /// Encodes a value into a new buffer.
@@ -237,8 +237,8 @@ impl Codec {
         let Err(error) = self.decode::<T>(bytes) else { return Ok(()) };
         let within = if within.is_empty() { type_name::<T>() } else { within };
         let detail = format!(
-            "nobody could read `{within}` ({error}): serde reads no integer of 128 bits below `flatten`, `untagged` \
-             or `tag`; let the integer travel as text, for example by `DisplayFromStr` of serde_with"
+            "`{within}` could not be decoded ({error}): serde cannot read 128-bit integers below `flatten`, `untagged` \
+             or `tag`; send the integer as a string, for example with `DisplayFromStr` of serde_with"
         );
         Err(EncodeError(detail.into()))
     }

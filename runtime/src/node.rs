@@ -8,7 +8,7 @@
 //!  |- connection/<peer>                  a supervisor: one session, dialled on demand
 //!  |    |- session                       a loop, restarted with backoff
 //!  |    '- channel/<n>                   a loop; its calls fail with an outcome when it ends
-//!  |- client/<n>                         a loop: the session of a command line
+//!  |- client/<n>                         a loop: the session of a control client
 //!  |- callback/<name>/<n>                an actor, restarted by the policy of its server
 //!  '- service/<name>                     an actor, restarted by the policy of the service
 //! ```
@@ -44,7 +44,7 @@ pub use data_dir::DataDirError;
 pub(crate) use metrics::observe;
 pub(crate) use peers::peer::Peer;
 pub(crate) use state::{KeptRoutes, NodeInner, Parts};
-pub(crate) use target::{Target, TargetLife, stale};
+pub(crate) use target::{Target, TargetLiveness, stale};
 pub(crate) use watched::{Watched, offers};
 
 /// The path of a node's own supervisor.

@@ -93,7 +93,7 @@ pub(crate) struct DedicatedChannel {
 }
 
 /// The source of a call's final reply.
-pub(super) enum Sequel {
+pub(super) enum ReplySource {
     /// The original attempt has the reply.
     Answered,
     /// Another instance replied instead.
@@ -221,9 +221,9 @@ impl CallAttempts {
         let attempt = attempt.map(|ended| ended.keep(&mut answer, |reply| classify(codec, reply)));
         let sequel = self.follow(at, pin!(attempt), arguments, classify).await?;
         Ok(match sequel {
-            Sequel::Answered => answer,
-            Sequel::Replaced(reply) => Some(reply),
-            Sequel::Retry => None,
+            ReplySource::Answered => answer,
+            ReplySource::Replaced(reply) => Some(reply),
+            ReplySource::Retry => None,
         })
     }
 

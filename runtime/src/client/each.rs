@@ -8,7 +8,7 @@ use qmesh_discovery::NodeRecord;
 use crate::{client::Route, node::NodeInner};
 
 /// Maximum instances that `each` calls concurrently. The next is called when one replies.
-const ASKED_MAX: usize = 256;
+const CONCURRENCY_MAX: usize = 256;
 
 /// The result from one node's instance. See [`ServiceClient::each`](crate::ServiceClient::each).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ where
             let answer = asked.await;
             (id, FromNode { node, answer })
         });
-        let mut answers: Vec<_> = stream::iter(asking).buffer_unordered(ASKED_MAX).collect().await;
+        let mut answers: Vec<_> = stream::iter(asking).buffer_unordered(CONCURRENCY_MAX).collect().await;
         answers.sort_by(|(id, one), (other_id, other)| (&one.node, id).cmp(&(&other.node, other_id)));
         answers.into_iter().map(|(_, answer)| answer).collect()
     }

@@ -29,7 +29,7 @@ impl EncodedArguments {
 
     /// Wraps arguments that arrived encoded. They go only to endpoints that support their codec.
     pub(crate) fn verbatim(codec: Codec, bytes: Bytes) -> Self {
-        let rewrite = |encoded: &Self, _older| Err(unspoken(encoded.codec));
+        let rewrite = |encoded: &Self, _older| Err(unsupported_codec(encoded.codec));
         Self { codec, bytes, older: None, last_tried: codec, rewrite }
     }
 
@@ -70,11 +70,8 @@ impl EncodedArguments {
 }
 
 /// The failure for a call whose codec the endpoint's node does not support.
-pub(crate) fn unspoken(codec: Codec) -> Failure {
-    Failure::not_sent(
-        Reason::UnknownCodec,
-        format!("the node of the endpoint does not speak {}", codec.name()),
-    )
+pub(crate) fn unsupported_codec(codec: Codec) -> Failure {
+    Failure::not_sent(Reason::UnknownCodec, format!("the endpoint's node does not support {}", codec.name()))
 }
 
 fn rewrite<A: Serialize + DeserializeOwned>(

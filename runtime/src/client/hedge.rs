@@ -14,7 +14,7 @@ use crate::{
     client::{
         EncodedArguments,
         answer::Classify,
-        attempts::{AttemptPlace, CallAttempts, Sequel},
+        attempts::{AttemptPlace, CallAttempts, ReplySource},
         balance::{AnswerKind, Tier},
         outgoing_calls::AttemptResult,
     },
@@ -37,7 +37,7 @@ impl CallAttempts {
         mut attempt: RunningAttempt<'_>,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
-    ) -> Result<Sequel, Failure> {
+    ) -> Result<ReplySource, Failure> {
         let may_repeat = at.may_run_twice && self.allows_two_runs() && !self.has_second_run;
         let AttemptResult { result, retries_spent } = tokio::select! {
             biased;
@@ -49,13 +49,16 @@ impl CallAttempts {
         self.terms.record_attempt_end(retries_spent, result.as_ref().copied());
         let kind = match result {
             Ok(kind) => kind,
-            Err(failure) => return self.retry(at, failure).map(|()| Sequel::Retry),
+            Err(failure) => return self.retry(at, failure).map(|()| ReplySource::Retry),
         };
         if !(may_repeat && kind.server_fault().is_some() && self.allow_hedge(at.node)) {
-            return Ok(Sequel::Answered);
+            return Ok(ReplySource::Answered);
         }
         // If no other instance answers, the caller gets the service's error.
-        Ok(self.call_elsewhere(arguments, classify).await.map_or(Sequel::Answered, Sequel::Replaced))
+        Ok(self
+            .call_elsewhere(arguments, classify)
+            .await
+            .map_or(ReplySource::Answered, ReplySource::Replaced))
     }
 
     /// Resolves when the instance has stalled and the call may go to another one.
@@ -95,7 +98,7 @@ impl CallAttempts {
         mut first: RunningAttempt<'_>,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
-    ) -> Result<Sequel, Failure> {
+    ) -> Result<ReplySource, Failure> {
         let mut record = self.terms.detach_attempt();
         let mut second = self.call_elsewhere(arguments, classify);
         let mut second_failure = None;
@@ -106,17 +109,17 @@ impl CallAttempts {
                 other = &mut second, if second_failure.is_none() => match other {
                     Ok(reply) => {
                         record.end(Err(&Failure::unknown(Reason::Unavailable, STALLED)));
-                        return Ok(Sequel::Replaced(reply));
+                        return Ok(ReplySource::Replaced(reply));
                     }
                     Err(failure) => second_failure = Some(failure),
                 },
             }
         };
         record.end(result.as_ref().copied());
-        let Err(failure) = result else { return Ok(Sequel::Answered) };
+        let Err(failure) = result else { return Ok(ReplySource::Answered) };
         let other = if second_failure.is_none() { second.await.ok() } else { None };
         // One of the two attempts may have run.
-        other.map(Sequel::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))
+        other.map(ReplySource::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))
     }
 
     /// Calls the other instances. `arguments` keeps the codec of the first attempt unless one of them answers.

@@ -17,7 +17,7 @@ use crate::{
     client::{
         Choice, Client, EncodedArguments,
         answer::{self, decode},
-        attempts::{AttemptPlace, CallAttempts, Sequel},
+        attempts::{AttemptPlace, CallAttempts, ReplySource},
         options::CallTerms,
         outgoing_calls::AttemptResult,
     },
@@ -97,12 +97,12 @@ where
                         .map(|ended| result(&local, ended).keep(&mut answer, answer::of_result::<C, _, _>));
                     attempts.follow(at, pin!(attempt), &mut copy, &classify).await?
                 }
-                Err(failure) => attempts.retry(at, failure).map(|()| Sequel::Retry)?,
+                Err(failure) => attempts.retry(at, failure).map(|()| ReplySource::Retry)?,
             };
             match sequel {
-                Sequel::Answered => return answer.ok_or_else(Failure::unanswered),
-                Sequel::Replaced(raw) => return decode::<R>(forms, copy.answer_codec(), &raw),
-                Sequel::Retry => copy,
+                ReplySource::Answered => return answer.ok_or_else(Failure::unanswered),
+                ReplySource::Replaced(raw) => return decode::<R>(forms, copy.answer_codec(), &raw),
+                ReplySource::Retry => copy,
             }
         };
         let raw = attempts.call(&mut copy, &classify).await?;

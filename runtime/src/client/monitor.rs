@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::{
     call::Cancel,
     client::Route,
-    node::{NodeInner, Target, TargetLife, Watched, offers},
+    node::{NodeInner, Target, TargetLiveness, Watched, offers},
     report::{EndReason, Ended, Monitored},
 };
 
@@ -99,18 +99,18 @@ async fn target_end(node: Arc<NodeInner>, target: Target, watched: Watched) -> E
         loop {
             let mut changes = node.follow_changes();
             match target.life(&node, &node.snapshot()) {
-                TargetLife::Unheard => changes.changed().await,
+                TargetLiveness::Unheard => changes.changed().await,
                 known => return known,
             }
         }
     });
     match heard.await {
-        Ok(TargetLife::Activations(record)) => {
+        Ok(TargetLiveness::Alive(record)) => {
             node.control().monitor(Arc::clone(&node), Watched { instance: Some(record), ..watched }).await
         }
-        Ok(TargetLife::Over(EndReason::Silent)) => Ended::presumed(watched.shown(), EndReason::Silent),
-        Ok(TargetLife::Over(why)) => Ended::proven(watched.shown(), why),
-        Ok(TargetLife::Unheard) | Err(_) => Ended::presumed(watched.shown(), EndReason::NotThere),
+        Ok(TargetLiveness::Over(EndReason::Silent)) => Ended::presumed(watched.shown(), EndReason::Silent),
+        Ok(TargetLiveness::Over(why)) => Ended::proven(watched.shown(), why),
+        Ok(TargetLiveness::Unheard) | Err(_) => Ended::presumed(watched.shown(), EndReason::NotThere),
     }
 }
 

@@ -102,7 +102,7 @@ where
 
     fn try_send_now(&mut self) -> Result<(), Failure> {
         let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done) else {
-            return Err(Failure::not_sent(Reason::Cancelled, "the send has begun already"));
+            return Err(Failure::not_sent(Reason::Cancelled, "the send has already started"));
         };
         if self.invocation.client.has_layers() {
             // The layers may respond late, but the result of the inner send is available immediately.

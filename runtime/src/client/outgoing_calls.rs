@@ -29,7 +29,7 @@ use crate::{
     client::{
         load::{Load, ReplyTimes},
         one_way_credit::OneWayCredit,
-        one_way_refusals::{NEWS_BYTES_MAX, Refusals},
+        one_way_refusals::{Refusals, UPDATE_BYTES_MAX},
         open,
         pending_calls::{PendingCalls, ResultSlot, SentCall},
         turns::{RouteTurns, Turns},
@@ -445,7 +445,7 @@ impl ChannelCaller {
                     kind::REPLY => self
                         .receive_reply(pending, chunk, payload, &mut times)
                         .map(|caller| callers.extend(caller)),
-                    _ => self.receive_news(kind, &chunk.bytes[payload]),
+                    _ => self.receive_update(kind, &chunk.bytes[payload]),
                 };
                 if received.is_err() {
                     break;
@@ -494,7 +494,7 @@ impl ChannelCaller {
     }
 
     /// Processes a frame that acknowledges one-way sends, or lists the refused one-way methods.
-    fn receive_news(&self, kind: u8, mut bytes: &[u8]) -> Result<(), FrameError> {
+    fn receive_update(&self, kind: u8, mut bytes: &[u8]) -> Result<(), FrameError> {
         match kind {
             kind::ACKNOWLEDGE => {
                 let mut outcomes = [0; 3];
@@ -505,7 +505,7 @@ impl ChannelCaller {
                 self.progress.notify_waiters();
                 Ok(())
             }
-            kind::OPENED if bytes.len() <= NEWS_BYTES_MAX => {
+            kind::OPENED if bytes.len() <= UPDATE_BYTES_MAX => {
                 let news = framed::decode_news(bytes)?;
                 if news.has_ended {
                     self.retire();

@@ -129,7 +129,7 @@ async fn replace_channel(
 }
 
 fn turn_timed_out(_: Elapsed) -> Failure {
-    let detail = "calls before it on the pinned client did not begin in time";
+    let detail = "earlier calls on the pinned client did not start in time";
     Failure::not_sent(Reason::DeadlineExceeded, detail)
 }
 

@@ -38,7 +38,7 @@ impl CallAttempts {
                 return Ok(ReachedEndpoint::Remote { remote, channel });
             }
             let opening = Box::pin(remote.open_channel(&self.node, &self.route, self.deadline()));
-            match self.unless_silent(&remote, opening).await {
+            match self.unless_stalled(&remote, opening).await {
                 Ok(channel) => return Ok(ReachedEndpoint::Remote { remote, channel }),
                 Err(failure) => self.retry_after(&remote, failure)?,
             }
@@ -56,7 +56,7 @@ impl CallAttempts {
                 PickedEndpoint::Local(local) => return Ok(StreamEndpoint::Local(local)),
                 PickedEndpoint::Remote(remote) => remote,
             };
-            match self.unless_silent(&remote, Box::pin(self.open_dedicated(&remote))).await {
+            match self.unless_stalled(&remote, Box::pin(self.open_dedicated(&remote))).await {
                 Ok(channel) => return Ok(StreamEndpoint::Remote(channel)),
                 Err(failure) => self.retry_after(&remote, failure)?,
             }
@@ -65,7 +65,7 @@ impl CallAttempts {
 
     /// Waits for a channel to open. Abandons the wait if it takes long and a healthy instance is available.
     /// Nothing has been sent yet, so any call may fail over.
-    async fn unless_silent<T>(
+    async fn unless_stalled<T>(
         &self,
         remote: &PeerEndpoint,
         mut opening: BoxFuture<'_, Result<T, Failure>>,

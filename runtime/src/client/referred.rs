@@ -7,7 +7,7 @@ use qmesh_discovery::{NodeRecord, NodeState, Snapshot};
 use crate::{
     call::{Failure, Reason},
     client::selection::Selection,
-    node::{NodeInner, Target, TargetLife, stale},
+    node::{NodeInner, Target, TargetLiveness, stale},
 };
 
 /// A call by reference waits for an unknown incarnation up to this age, since gossip may be late or clocks
@@ -26,8 +26,8 @@ impl Referred<'_> {
     /// Returns the record of the target's node, while the referenced incarnation is alive.
     pub(super) fn record(self, node: &NodeInner, snapshot: &Snapshot) -> Option<Arc<NodeRecord>> {
         match self.target.life(node, snapshot) {
-            TargetLife::Activations(record) => Some(record),
-            TargetLife::Unheard | TargetLife::Over(_) => None,
+            TargetLiveness::Alive(record) => Some(record),
+            TargetLiveness::Unheard | TargetLiveness::Over(_) => None,
         }
     }
 
@@ -39,9 +39,9 @@ impl Referred<'_> {
         }
         let snapshot = node.snapshot();
         let record = match self.target.life(node, &snapshot) {
-            TargetLife::Activations(record) => record,
-            TargetLife::Unheard => return self.end_of_unheard(node),
-            TargetLife::Over(why) => return Some(stale(&why)),
+            TargetLiveness::Alive(record) => record,
+            TargetLiveness::Unheard => return self.end_of_unheard(node),
+            TargetLiveness::Over(why) => return Some(stale(&why)),
         };
         if record.id == node.id()
             && let Err(failure) = self.target.find_here(node, self.service)
@@ -81,7 +81,7 @@ impl Referred<'_> {
     /// The failure for a call that found no endpoint before its deadline.
     pub(super) fn absence(self, node: &NodeInner) -> Failure {
         let detail = match self.record(node, &node.snapshot()) {
-            Some(record) => format!("{} does not take the calls of this reference now", record.name),
+            Some(record) => format!("{} is not accepting calls for this reference", record.name),
             None => format!(
                 "this node has not heard of the referenced incarnation of node {}: it has stopped, or \
                  belongs to another mesh",

@@ -51,20 +51,22 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -
     let mut decoder = Decoder::new(bytes, form, Stack::Usual);
     match T::deserialize(&mut decoder) {
         Ok(value) if decoder.rest.is_empty() && decoder.stack == Stack::Usual => Ok(value),
-        read => decode_after_trouble(bytes, &decoder, read.map(drop)),
+        read => decode_slow_path(bytes, &decoder, read.map(drop)),
     }
 }
 
 /// Continues after the `first` decoder failed, left trailing bytes, or ran short of stack.
 #[cold]
 #[inline(never)]
-fn decode_after_trouble<T: DeserializeOwned>(
+fn decode_slow_path<T: DeserializeOwned>(
     bytes: &[u8],
     first: &Decoder<'_>,
     read: Read<()>,
 ) -> Result<T, BadArguments> {
     let value = match (first.stack, read) {
-        (Stack::Scarce, _) => depth::with_much_room(|| Decoder::new(bytes, first.form, Stack::Large).whole()),
+        (Stack::Scarce, _) => {
+            depth::with_large_stack(|| Decoder::new(bytes, first.form, Stack::Large).whole())
+        }
         (_, Ok(())) => Err(followed_by(first.rest.len())),
         (_, Err(failed)) => Err(failed),
     };
@@ -176,7 +178,7 @@ impl<'de> Decoder<'de> {
     #[inline]
     fn text(&mut self, length: usize) -> Read<Token<'de>> {
         let text = std::str::from_utf8(self.bytes(length)?);
-        text.map(Token::Text).map_err(|error| DecodeFailed::custom(format!("a text is not UTF-8: {error}")))
+        text.map(Token::Text).map_err(|error| DecodeFailed::custom(format!("a string is not UTF-8: {error}")))
     }
 
     /// Checks that at least this many bytes are left, so that a claimed length allocates nothing.
@@ -226,7 +228,7 @@ impl<'de> Decoder<'de> {
             Marker::Str32 | Marker::Bin32 | Marker::Array32 | Marker::Map32 | Marker::Ext32 => {
                 self.length_32()?
             }
-            _ => return Err(DecodeFailed::custom("this is no MessagePack")),
+            _ => return Err(DecodeFailed::custom("this is not MessagePack")),
         };
         Ok(match marker {
             Marker::Str8 | Marker::Str16 | Marker::Str32 => self.text(length)?,
@@ -282,8 +284,8 @@ impl<'de> Decoder<'de> {
         }
         // The guard exits the level on drop, so that the value can be built directly in the return slot.
         let inside = Inside { decoder: self, level };
-        if inside.decoder.depth.is_time_to_look() {
-            depth::with_room(|| read(inside.decoder))
+        if inside.decoder.depth.is_stack_check_due() {
+            depth::with_enough_stack(|| read(inside.decoder))
         } else {
             read(inside.decoder)
         }

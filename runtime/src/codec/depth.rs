@@ -9,7 +9,7 @@ const CONTAINERS_MAX: u16 = 1024;
 /// fail to encode or decode.
 pub(super) const WRAPPERS_MAX: u16 = 4096;
 /// The stack is checked once per this number of levels.
-pub(super) const LOOK_EVERY: u16 = 8;
+pub(super) const STACK_CHECK_EVERY: u16 = 8;
 /// Stack in bytes reserved for the levels between two checks: several times their use in unoptimized builds.
 const STACK_LEFT_MIN: usize = 256 * 1024;
 /// The size of an additional stack in bytes.
@@ -24,7 +24,7 @@ const LARGE_STACK: usize = 64 * 1024 * 1024;
 
 /// The error message for a value that is nested too deeply.
 pub(super) const TOO_DEEP: &str =
-    "the value is nested too deeply: at most 1024 sequences, maps and structs may be within each other";
+    "the value is nested too deeply: the limit is 1024 levels of sequences, maps and structs";
 
 /// The current depth of the value that is read or written.
 #[derive(Debug, Default)]
@@ -75,19 +75,19 @@ impl Depth {
 
     /// Whether the stack has to be checked at this level.
     #[inline]
-    pub(super) const fn is_time_to_look(&self) -> bool {
-        (self.containers + self.wrappers) % LOOK_EVERY as u32 == LOOK_EVERY as u32 - 1
+    pub(super) const fn is_stack_check_due(&self) -> bool {
+        (self.containers + self.wrappers) % STACK_CHECK_EVERY as u32 == STACK_CHECK_EVERY as u32 - 1
     }
 }
 
 /// Runs `work` with enough stack.
 #[inline(never)]
-pub(super) fn with_room<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn with_enough_stack<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STACK_LEFT_MIN, STACK, work)
 }
 
 /// Runs `work` that may need much more stack than usual.
 #[cold]
-pub(super) fn with_much_room<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn with_large_stack<T>(work: impl FnOnce() -> T) -> T {
     stacker::grow(LARGE_STACK, work)
 }

@@ -76,8 +76,8 @@ impl Encoder {
     /// Writes the content of a container.
     #[inline]
     fn inner<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        if self.depth.is_time_to_look() {
-            return depth::with_room(|| value.serialize(self));
+        if self.depth.is_stack_check_due() {
+            return depth::with_enough_stack(|| value.serialize(self));
         }
         value.serialize(self)
     }
@@ -185,7 +185,7 @@ fn length(length: usize) -> Result<u32, EncodeError> {
 /// The error for a `Serialize` implementation that declared the wrong length.
 #[cold]
 fn miscounted(said: usize, count: usize) -> EncodeError {
-    EncodeError(format!("its type says that there are {said} elements, and gives {count}").into())
+    EncodeError(format!("its `Serialize` declared {said} elements, but wrote {count}").into())
 }
 
 /// A sequence being written, which may turn out to contain only `u8`.

@@ -3,7 +3,7 @@
 use serde::{Deserializer, de::Visitor, forward_to_deserialize_any};
 
 use crate::codec::{
-    depth::{self, LOOK_EVERY},
+    depth::{self, STACK_CHECK_EVERY},
     unreadable::DecodeFailed,
 };
 
@@ -18,7 +18,11 @@ impl Nothing {
     fn open<'de, V: Visitor<'de>>(self, visitor: V) -> Result<Result<V::Value, DecodeFailed>, V> {
         let Some(somes) = self.somes.checked_sub(1) else { return Err(visitor) };
         let read = || visitor.visit_some(Self { somes });
-        Ok(if somes % LOOK_EVERY == LOOK_EVERY - 1 { depth::with_room(read) } else { read() })
+        Ok(if somes % STACK_CHECK_EVERY == STACK_CHECK_EVERY - 1 {
+            depth::with_enough_stack(read)
+        } else {
+            read()
+        })
     }
 }
 

@@ -200,11 +200,11 @@ impl Search {
         let is_wanted = |issuing: &Issuing| rank(issuing).is_some();
         let mut issuers = node.issuer_links();
         if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
-            node.meet_again(is_wanted).await;
+            node.connect_known_issuers(is_wanted).await;
             issuers = node.issuer_links();
         }
         if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
-            node.meet_others(self.host.as_deref(), self.at_once).await;
+            node.search_for_issuers(self.host.as_deref(), self.at_once).await;
             issuers = node.issuer_links();
         }
         let ranked = issuers

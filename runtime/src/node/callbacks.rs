@@ -62,13 +62,13 @@ pub enum CallbackError {
     #[error("the node has {CALLBACKS_MAX} callbacks, which is its limit: drop those that are not needed")]
     TooMany,
     /// The server has [entities](crate::Server::per_key).
-    #[error("a callback has one state: make its server with `new`, not with `per_key`")]
+    #[error("a callback has one state: create its server with `new`, not with `per_key`")]
     Entities,
     /// The node is shutting down or has stopped.
     #[error("the node stops")]
     Stopping,
     /// A server setting is invalid, or the server's factory failed.
-    #[error("the callback does not start: {0}")]
+    #[error("the callback failed to start: {0}")]
     Start(String),
 }
 

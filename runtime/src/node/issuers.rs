@@ -15,9 +15,9 @@ use self::known::Issuing;
 use crate::{node::NodeInner, wire::link::Link};
 
 /// Timeout for establishing a session with a member.
-const MEETING_TIME: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum interval between searches for a member with a CA.
-const MEETING_EVERY: Duration = Duration::from_secs(10);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A session with a member that issues certificates.
 pub(crate) struct IssuerLink {
@@ -32,16 +32,16 @@ impl NodeInner {
     }
 
     /// Opens sessions with the known issuers that match `is_wanted`.
-    pub(crate) async fn meet_again(&self, is_wanted: impl Fn(&Issuing) -> bool) {
+    pub(crate) async fn connect_known_issuers(&self, is_wanted: impl Fn(&Issuing) -> bool) {
         let snapshot = self.snapshot();
         let known = self.issuers.list(is_wanted).into_iter();
-        self.meet(known.filter(|id| snapshot.node(*id).is_some())).await;
+        self.connect_all(known.filter(|id| snapshot.node(*id).is_some())).await;
     }
 
-    /// Opens sessions with some members that were not contacted recently, starting with `name`.
+    /// Opens sessions with some members that have no session yet, starting with `name`.
     /// Unauthenticated peers can trigger this, so it is rate limited.
-    pub(crate) async fn meet_others(&self, name: Option<&str>, count: usize) {
-        if !self.issuers.may_meet_others(MEETING_EVERY) {
+    pub(crate) async fn search_for_issuers(&self, name: Option<&str>, count: usize) {
+        if !self.issuers.may_search(SEARCH_INTERVAL) {
             return;
         }
         let linked: Vec<_> = self.links().iter().map(|link| link.session().peer().id()).collect();
@@ -51,11 +51,11 @@ impl NodeInner {
             .map(|record| (name != Some(record.name.as_str()), self.random().next(), record.id))
             .collect();
         others.sort_unstable();
-        self.meet(others.into_iter().take(count).map(|(_, _, id)| id)).await;
+        self.connect_all(others.into_iter().take(count).map(|(_, _, id)| id)).await;
     }
 
-    async fn meet(&self, members: impl Iterator<Item = NodeId>) {
-        let end = Instant::now() + MEETING_TIME;
+    async fn connect_all(&self, members: impl Iterator<Item = NodeId>) {
+        let end = Instant::now() + CONNECT_TIMEOUT;
         let peers: Vec<_> = members.map(|id| self.peer(id)).collect();
         // An unreachable member is not counted as an issuer for now. Its connection reports the cause.
         drop(join_all(peers.iter().map(|peer| peer.link(self, end))).await);

@@ -55,7 +55,7 @@ pub(crate) enum PeerEvent {
     /// The peer has left, or is absent from the directory and has not been heard from.
     Unused(NodeId),
     /// The session was closed because neither node needs it.
-    AtRest(NodeId),
+    ClosedIdle(NodeId),
 }
 
 /// Capacity of the peer loop's queue. When it is full, events are dropped and their senders retry.
@@ -188,7 +188,7 @@ async fn handle_event(node: &Arc<NodeInner>, event: PeerEvent) {
                 stop_connection(node, &peer).await;
             }
         }
-        PeerEvent::AtRest(id) => {
+        PeerEvent::ClosedIdle(id) => {
             let peer = node.peer(id);
             if !peer.is_requested() && is_idle(node, &peer) {
                 stop_connection(node, &peer).await;

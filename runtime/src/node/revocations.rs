@@ -38,7 +38,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of times that [`PAUSE`] doubles.
 const DOUBLINGS_MAX: u32 = 5;
 /// Maximum revocation lists that a peer may announce. The rest are ignored.
-const TOLD_MAX: usize = 32;
+const ANNOUNCED_MAX: usize = 32;
 /// Maximum owners of revoked certificates listed in an event. The rest are counted.
 const OWNERS_MAX: usize = 8;
 
@@ -133,7 +133,7 @@ impl NodeInner {
         self.check_own_certificate();
         self.lists_replaced.bump();
         for link in self.links() {
-            self.tell_lists(&link);
+            self.announce_lists(&link);
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl NodeInner {
     }
 
     /// Announces the sequence numbers of this node's lists to a peer.
-    pub(crate) fn tell_lists(&self, link: &Link) {
+    pub(crate) fn announce_lists(&self, link: &Link) {
         let lists = self.revocations().lists();
         let newest: BTreeMap<_, _> = lists.iter().map(|list| (list.authority(), list.number())).collect();
         let number = |list: RevocationList| ListNumber {
@@ -178,13 +178,13 @@ impl NodeInner {
     }
 
     /// Handles a peer's announcement of its lists.
-    pub(crate) fn hear_lists(&self, link: &Link, told: messages::Revocations) {
+    pub(crate) fn handle_lists(&self, link: &Link, told: messages::Revocations) {
         let authorities = self.credentials().authority_ids();
         let list = |ListNumber { authority, number, is_older }: ListNumber| {
             let authority = NodeId::from_bytes(authority.try_into().ok()?);
             authorities.contains(&authority).then_some(ToldList { authority, number, is_older })
         };
-        link.told_lists.lock().lists = told.lists.into_iter().filter_map(list).take(TOLD_MAX).collect();
+        link.told_lists.lock().lists = told.lists.into_iter().filter_map(list).take(ANNOUNCED_MAX).collect();
         if self.lacks_list_of(link) {
             self.lists_told.bump();
         }

@@ -41,14 +41,14 @@ const STRANDED: &str = "the tokio runtime in which this node was started has end
 /// A drain that takes longer than this reports what it waits for.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum items listed in the report of a slow drain. The rest are counted.
-const TOLD_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 
 /// Time to wait for peers to see the sessions close. Live peers need three round trips. Without this limit, a
 /// pending dial to a dead peer would take three seconds.
-const GOODBYE: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for `stopping` hooks when the drain timeout has already expired. After it, they are dropped.
-const LAST_JOBS: Duration = Duration::from_secs(2);
+const STOPPING_HOOKS_MIN: Duration = Duration::from_secs(2);
 
 /// Time for aborted streams to notify their callers at the end of a drain, before the session closes.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
@@ -73,7 +73,7 @@ impl NodeInner {
     /// Records unfinished work. Only the first few entries are kept.
     pub(crate) fn note_unfinished(&self, what: String) {
         let mut unfinished = self.end.unfinished.lock();
-        if unfinished.len() < TOLD_MAX {
+        if unfinished.len() < LISTED_MAX {
             unfinished.push(what);
         }
     }
@@ -84,7 +84,7 @@ impl NodeInner {
 
     /// The minimum time that a drain allows for a service's `stopping` hook.
     pub(crate) fn time_to_stop(&self) -> Duration {
-        self.config().drain_timeout.max(LAST_JOBS)
+        self.config().drain_timeout.max(STOPPING_HOOKS_MIN)
     }
 
     /// The failure of calls that begin after the node has ended.
@@ -127,7 +127,7 @@ impl NodeInner {
         let sockets = self.sockets();
         sockets.close();
         // Live peers have seen the close by then.
-        let _elapsed = timeout(GOODBYE, sockets.wait_idle()).await;
+        let _elapsed = timeout(CLOSE_TIMEOUT, sockets.wait_idle()).await;
     }
 
     /// Stops the node after its tokio runtime, and all of the node's tasks, have shut down.
@@ -177,8 +177,8 @@ impl NodeInner {
             sleep(IDLE_CHECK).await;
         }
         // Services save their state now: after the last call, and before the node leaves.
-        let last_jobs = run_last_jobs(&endpoints);
-        let _late = timeout_at(end.max(Instant::now() + LAST_JOBS), last_jobs).await;
+        let last_jobs = run_stopping_hooks(&endpoints);
+        let _late = timeout_at(end.max(Instant::now() + STOPPING_HOOKS_MIN), last_jobs).await;
         for endpoint in endpoints {
             endpoint.close(&format!("{} has stopped", self.name()));
         }
@@ -199,8 +199,8 @@ impl NodeInner {
         if what.is_empty() {
             what.push("one-way sends of its own".to_owned());
         }
-        let more = what.len().saturating_sub(TOLD_MAX);
-        what.truncate(TOLD_MAX);
+        let more = what.len().saturating_sub(LISTED_MAX);
+        what.truncate(LISTED_MAX);
         if more > 0 {
             what.push(format!("{more} more"));
         }
@@ -258,7 +258,7 @@ impl NodeInner {
 
 /// Runs the `stopping` hooks of all services. An entity's hook may activate entities of a service that had
 /// already finished.
-async fn run_last_jobs(endpoints: &[Arc<dyn Endpoint>]) {
+async fn run_stopping_hooks(endpoints: &[Arc<dyn Endpoint>]) {
     join_all(endpoints.iter().map(|endpoint| endpoint.finish())).await;
     let has_entities = |endpoint: &Arc<dyn Endpoint>| {
         endpoint

@@ -24,9 +24,9 @@ pub(crate) struct Target {
 
 /// The state of a target's incarnation, according to the directory.
 #[derive(Debug)]
-pub(crate) enum TargetLife {
+pub(crate) enum TargetLiveness {
     /// The incarnation is alive, and has this record.
-    Activations(Arc<NodeRecord>),
+    Alive(Arc<NodeRecord>),
     /// Gossip has not reported this incarnation yet.
     Unheard,
     /// The incarnation has stopped or is stopping.
@@ -64,24 +64,28 @@ impl Target {
     }
 
     /// Returns the state of the target's incarnation. A draining node never accepts new remote calls again.
-    pub(crate) fn life(&self, node: &NodeInner, snapshot: &Snapshot) -> TargetLife {
+    pub(crate) fn life(&self, node: &NodeInner, snapshot: &Snapshot) -> TargetLiveness {
         let is_own = self.node == node.id();
         if is_own && self.incarnation != node.incarnation() {
-            return TargetLife::Over(EndReason::Replaced);
+            return TargetLiveness::Over(EndReason::Replaced);
         }
         match snapshot.node(self.node) {
-            Some(record) if record.incarnation > self.incarnation => TargetLife::Over(EndReason::Replaced),
-            Some(record) if record.incarnation < self.incarnation => TargetLife::Unheard,
-            Some(record) if record.state == NodeState::Draining && !is_own => {
-                TargetLife::Over(EndReason::Left)
+            Some(record) if record.incarnation > self.incarnation => {
+                TargetLiveness::Over(EndReason::Replaced)
             }
-            Some(record) => TargetLife::Activations(Arc::clone(record)),
+            Some(record) if record.incarnation < self.incarnation => TargetLiveness::Unheard,
+            Some(record) if record.state == NodeState::Draining && !is_own => {
+                TargetLiveness::Over(EndReason::Left)
+            }
+            Some(record) => TargetLiveness::Alive(Arc::clone(record)),
             None => match node.directory().last_departure(self.node) {
-                Some(last) if last.incarnation > self.incarnation => TargetLife::Over(EndReason::Replaced),
-                Some(last) if last.incarnation == self.incarnation => {
-                    TargetLife::Over(if last.has_left { EndReason::Left } else { EndReason::Silent })
+                Some(last) if last.incarnation > self.incarnation => {
+                    TargetLiveness::Over(EndReason::Replaced)
                 }
-                _ => TargetLife::Unheard,
+                Some(last) if last.incarnation == self.incarnation => {
+                    TargetLiveness::Over(if last.has_left { EndReason::Left } else { EndReason::Silent })
+                }
+                _ => TargetLiveness::Unheard,
             },
         }
     }

@@ -7,14 +7,14 @@
 //! +------+----------------+----------------+
 //! ```
 //!
-//! The first frame of a channel determines what the channel is for:
+//! A channel's first frame determines its purpose:
 //!
 //! | kind | from | payload |
 //! |---|---|---|
 //! | `HELLO`, then `CONTROL` | both | Protobuf: the control channel, the first of a session |
 //! | `GOSSIP` | both | one gossip message |
 //! | `OPEN` | caller | Protobuf: the service, codec and methods of a call channel |
-//! | `OPENED`, `REFUSED` | service | Protobuf: the answer to `OPEN` |
+//! | `OPENED`, `REFUSED` | service | Protobuf: the response to `OPEN` |
 //! | `CALL` | caller | call id (varint), method and head, milliseconds that remain (varint), arguments |
 //! | `ONE_WAY` | caller | method and head, arguments |
 //! | `CANCEL` | caller | call id (varint) |
@@ -22,26 +22,24 @@
 //! | `ITEM` | both | one item of a stream |
 //! | `END` | both | the stream is complete |
 //! | `CUT` | both | Protobuf: the stream ends early, and why |
-//! | `REPLY` | service | call id (varint), status (u8), queue age (u8, log2 of microseconds), retries spent (varint, if the status has bit 0x80), notes (if it has bit 0x40), body |
+//! | `REPLY` | service | call id (varint), status (u8), queue age (u8, log2 of microseconds), retries spent (varint, if the status has bit 0x80), response metadata (if it has bit 0x40), body |
 //! | `ACKNOWLEDGE` | service | one-way sends handled, refused, unknown so far (three varints) |
-//! | `QUESTION` | a node | JSON: a question about the other node; the channel carries nothing else |
+//! | `QUESTION` | a node | JSON: a query about the other node; the channel carries nothing else |
 //! | `ANSWER` | the other node | JSON |
-//! | `CLAIM` | the new owner of a key | Protobuf: asks an instance of a service to let the key go; the channel carries nothing else |
-//! | `YIELDED` | the other instance | Protobuf: it has |
-//! | `KEY_QUESTION` | a node | Protobuf: a question about keys or entities, which may be for a third node; the channel carries nothing else |
+//! | `CLAIM` | the new owner of a key | Protobuf: asks an instance of a service to release the key; the channel carries nothing else |
+//! | `YIELDED` | the other instance | Protobuf: confirms the release |
+//! | `KEY_QUESTION` | a node | Protobuf: a query about keys or entities, possibly for a third node; the channel carries nothing else |
 //! | `KEY_ANSWER` | the other node | Protobuf |
 //! | `RELAY` | a node | Protobuf: asks a relay for a channel to another node |
 //! | `RELAYED` | the relay | nothing: the channel comes from another node |
 //! | `RELAY_READY` | that node | nothing: TLS follows, and no further frame |
 //!
-//! - **Varints** are those of Protobuf.
-//! - **Method and head** begin with a varint: twice the method's number, plus one if a head
-//!   follows. The head is a length (varint) and Protobuf. It holds what few calls need (see
-//!   `wire/head.rs`).
+//! - **Varints** use Protobuf's encoding.
+//! - **Method and head** start with a varint: twice the method's index, plus one if a head follows. The head
+//!   is a length (varint) and a Protobuf message with rarely used fields (see `wire/head.rs`).
 //! - **Arguments** are an array in MessagePack, in the order of the method's signature, on which
 //!   both sides agreed when the channel was opened. In JSON they are an object by parameter name.
-//! - **Every call gets exactly one reply**, also if it was cancelled. Its id may be used again
-//!   after the reply.
+//! - **Every call gets exactly one reply**, even if it was cancelled. Its id may be reused after the reply.
 
 use std::{ops::Range, sync::Arc};
 
@@ -52,9 +50,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::wire::credit::ChannelCredit;
 
-/// The length of the kind and the length of a frame.
+/// Size of a frame's header: its kind and its length.
 pub(crate) const HEADER_BYTES: usize = 5;
-/// The most bytes that one read takes from the transport.
+/// Maximum bytes per read from the transport.
 const READ_BYTES: usize = 64 * 1024;
 /// Larger frames are limited by [`LargeFrames`]. Once this many bytes of a frame have arrived,
 /// reads end at the end of that frame.
@@ -87,24 +85,24 @@ pub(crate) mod kind {
     pub(crate) const RELAY_READY: u8 = 0x42;
 }
 
-/// The status byte of a reply, which says what the body is.
+/// The status byte of a reply, which identifies the type of its body.
 pub(crate) mod status {
     pub(crate) const VALUE: u8 = 0;
     pub(crate) const SERVICE_ERROR: u8 = 1;
     pub(crate) const FAILURE: u8 = 2;
-    /// A flag beside one of the other values: the number of retries that were made follows.
+    /// A flag, combined with any other status: the number of retries spent follows.
     pub(crate) const SPENT: u8 = 0x80;
-    /// A flag beside a value or a service's own error: the body begins with notes. Only a call that asks
-    /// for notes gets such a reply.
+    /// A flag, combined with a value or a service error: the body starts with response metadata. It is set
+    /// only if the call requested response metadata.
     pub(crate) const NOTED: u8 = 0x40;
 
-    /// Whether the status of an answer is that of a value, and not of the service's own error.
+    /// Whether a reply's status indicates a value rather than a service error.
     pub(crate) const fn is_value(status: u8) -> bool {
         status & !NOTED == VALUE
     }
 }
 
-/// The received bytes break the protocol, or the channel cannot be read. The channel is closed.
+/// A protocol violation or a read error. The channel is closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("a frame of {length} bytes; the limit is {limit}")]
@@ -145,17 +143,17 @@ pub(crate) fn put(buffer: &mut BytesMut, kind: u8, write: impl FnOnce(&mut Bytes
     buffer[start..start + HEADER_BYTES].copy_from_slice(&header);
 }
 
-/// The bytes in front of a payload of this length.
+/// Returns the header for a payload of this length.
 #[inline]
 pub(crate) fn header(kind: u8, length: usize) -> [u8; HEADER_BYTES] {
     let [a, b, c, d] = u32::try_from(length).expect("payloads are bounded far below 4 GiB").to_be_bytes();
     [kind, a, b, c, d]
 }
 
-/// Counts the first frame, which is complete and has `length` bytes, and the complete frames directly behind it
-/// that begin with the same `N` bytes. Stops at `count_max`.
+/// Counts the first frame, which is complete and `length` bytes long, and the complete frames directly after
+/// it that start with the same `N` bytes. Stops at `count_max`.
 ///
-/// The place of each frame is known before its header is read, so the processor reads many headers at once.
+/// Each frame's offset is known before its header is read, so the CPU can load many headers in parallel.
 #[inline]
 pub(crate) fn count_alike<const N: usize>(frames: &[u8], length: usize, count_max: usize) -> usize {
     let (first, mut count) = (frames.first_chunk::<N>(), 1);
@@ -172,7 +170,8 @@ pub(crate) fn put_varint(buffer: &mut BytesMut, value: u64) {
     let [low, high, ..] = value.to_le_bytes();
     match value {
         0..0x80 => buffer.extend_from_slice(&[low]),
-        // Such as the milliseconds of a usual deadline. `encode_varint` appends byte by byte.
+        // Fast path for two bytes, such as a typical deadline in milliseconds. `encode_varint` appends byte
+        // by byte.
         0x80..0x4000 => buffer.extend_from_slice(&[low | 0x80, (high << 1) | (low >> 7)]),
         _ => put_long_varint(buffer, value),
     }
@@ -212,12 +211,12 @@ pub(crate) fn take_u8(payload: &mut &[u8], kind: u8) -> Result<u8, FrameError> {
     Ok(byte)
 }
 
-/// Limits the memory for the large frames of one session: those that have not arrived in full, and
-/// those whose calls wait for a slot.
+/// Limits the memory for one session's large frames, both incomplete frames and frames whose calls are
+/// waiting for a slot.
 ///
-/// While a frame waits for memory, its first bytes occupy the flow-control window of the session,
-/// which the frames that have memory need as well. With many waiting frames the whole session would
-/// stall. So only a few frames may wait, and further ones are refused.
+/// While a frame waits for memory, its first bytes occupy the session's flow-control window, which the frames
+/// that have memory also need. Many waiting frames would stall the whole session, so only a few may wait and
+/// further ones are rejected.
 #[derive(Debug)]
 pub(crate) struct LargeFrames {
     /// A permit for each byte.
@@ -257,7 +256,7 @@ pub(crate) struct Frames {
     share: Option<Arc<LargeFrames>>,
     /// The memory for the frame that is arriving, if it is large.
     permit: Option<OwnedSemaphorePermit>,
-    /// The flow control for streams on this channel. None if a command line is at one end.
+    /// The flow control for streams on this channel. `None` if either end is a control client.
     pub(crate) credit: Option<ChannelCredit>,
 }
 
@@ -271,7 +270,7 @@ pub(crate) struct Chunk {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A frame whose payload is not decoded yet. `P` is the bytes of the payload, or their place in a chunk.
+/// A frame with an undecoded payload. `P` is the payload's bytes, or their range in a chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RawFrame<P> {
     pub(crate) kind: u8,
@@ -279,7 +278,7 @@ pub(crate) struct RawFrame<P> {
 }
 
 impl Frames {
-    /// Frames with payloads of at most `limit` bytes.
+    /// Creates a reader for frames with payloads of at most `limit` bytes.
     pub(crate) fn new(reader: ChannelReader, limit: usize) -> Self {
         Self { reader, buffer: BytesMut::new(), limit, share: None, permit: None, credit: None }
     }
@@ -294,7 +293,8 @@ impl Frames {
         self.next_with(|_| {})
     }
 
-    /// As [`next`](Self::next). Tells `before_read` how many bytes of an incomplete frame have arrived.
+    /// Like [`next`](Self::next), but passes `before_read` the number of bytes received of an incomplete
+    /// frame.
     pub(crate) async fn next_with(
         &mut self,
         mut before_read: impl FnMut(usize),
@@ -313,7 +313,7 @@ impl Frames {
         }
     }
 
-    /// Reads until this many bytes wait here, or the channel has ended. The next read finds that end again.
+    /// Reads until this many bytes are buffered, or the channel ends. The next read reports that end again.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -323,15 +323,15 @@ impl Frames {
         {}
     }
 
-    /// After [`FrameError::Crowded`]: waits for the frame's memory, however many others wait. The caller must see to it
-    /// that the frame occupies no window meanwhile.
+    /// Waits for a frame's memory after [`FrameError::Crowded`], regardless of how many other frames are
+    /// waiting. The caller must ensure that the frame occupies no flow-control window during the wait.
     pub(crate) fn queue_for_memory(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
         let memory = self.share.as_ref().map(|share| Arc::clone(&share.memory));
         let bytes = self.announced_length().and_then(|length| u32::try_from(length).ok());
         async move { memory?.acquire_many_owned(bytes?).await.ok() }
     }
 
-    /// Takes the memory for the frame that is arriving.
+    /// Supplies the memory permit for the incoming frame.
     pub(crate) fn grant(&mut self, memory: OwnedSemaphorePermit) {
         self.permit = Some(memory);
     }
@@ -358,9 +358,9 @@ impl Frames {
             self.permit = Some(share.acquire(bytes).await?);
         }
         if length > READ_BYTES && (self.permit.is_some() || self.buffer.len() >= READ_BYTES) {
-            // Reserved in one step, since a buffer that grows in steps is copied several times. A peer
-            // may announce a length and send nothing: so the frame has to count against the session's
-            // share, or 64 KiB of it have to be here.
+            // Reserve in one step, because growing the buffer gradually copies it several times. A peer may
+            // announce a length and send nothing, so this requires that the frame counts against the
+            // session's limit, or that 64 KiB of it have arrived.
             self.buffer.reserve((HEADER_BYTES + length).saturating_sub(self.buffer.len()));
         }
         Ok(if self.buffer.len() < LARGE_BYTES {
@@ -393,7 +393,8 @@ impl Frames {
         }
     }
 
-    /// The channel, for bytes that are no frames. None if some of them were read already.
+    /// Returns the underlying reader, for unframed bytes. Returns `None` if some of them are already
+    /// buffered.
     pub(crate) fn into_reader(self) -> Option<ChannelReader> {
         self.buffer.is_empty().then_some(self.reader)
     }
@@ -430,9 +431,8 @@ impl Frames {
         Ok((self.buffer.len() - at >= HEADER_BYTES + length).then_some(HEADER_BYTES + length))
     }
 
-    /// How many bytes the complete frames have. A frame that is too large is an error only after
-    /// the frames before it were taken, so that the result does not depend on how the bytes were
-    /// split.
+    /// Returns the total size of the complete frames. An oversized frame is an error only after the frames
+    /// before it were taken, so that the result does not depend on how the bytes were split.
     fn complete_bytes(&self) -> Result<usize, FrameError> {
         let mut at = 0;
         loop {
@@ -448,7 +448,7 @@ impl Frames {
 }
 
 impl Chunk {
-    /// Frames that did not come by a channel. They have to be complete.
+    /// Wraps frames that did not come from a channel. They must be complete.
     pub(crate) const fn of(bytes: Bytes) -> Self {
         Self { bytes, at: 0, permit: None }
     }
@@ -459,8 +459,8 @@ impl Chunk {
         self.permit
     }
 
-    /// Gives back the permit for the memory of these frames. For streams, whose frames may wait
-    /// here for the program, and must not block other frames of the peer meanwhile.
+    /// Releases the memory permit of these frames. Used for streams, whose frames may wait here for the
+    /// application and must not block the peer's other frames.
     pub(crate) fn release(&mut self) {
         self.permit = None;
     }
@@ -477,14 +477,13 @@ impl Chunk {
         &self.bytes[self.at..]
     }
 
-    /// Passes over whole frames of this length together.
+    /// Skips `bytes` bytes, which must cover whole frames.
     #[inline]
     pub(crate) const fn skip(&mut self, bytes: usize) {
         self.at += bytes;
     }
 
-    /// Takes the next frames, as far as they are of this kind. After the last frame, the chunk lets go of its
-    /// bytes.
+    /// Takes the next consecutive frames of this kind. The chunk releases its buffer after the last frame.
     pub(crate) fn take_run(&mut self, kind: u8) -> Bytes {
         let start = self.at;
         while self.kind() == Some(kind) && self.next().is_some() {}

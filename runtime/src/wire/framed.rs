@@ -25,17 +25,17 @@ pub(crate) async fn read_request(frames: &mut Frames) -> Result<Option<Open>, Fr
     }
 }
 
-/// Decodes the news that a service sends to the caller of an open channel.
+/// Decodes an update that a service sends on an open channel.
 pub(crate) fn decode_news(payload: &[u8]) -> Result<Opened, FrameError> {
     Opened::decode(payload).map_err(|_bad| FrameError::Malformed(kind::OPENED))
 }
 
-/// Decodes the answer to a question about keys.
+/// Decodes the response to a query about keys.
 pub(crate) fn decode_key_answer(payload: Bytes) -> Result<KeyAnswer, FrameError> {
     KeyAnswer::decode(payload).map_err(|_bad| FrameError::Malformed(kind::KEY_ANSWER))
 }
 
-/// Decodes the answer of an instance that lets a key go.
+/// Decodes the response of an instance that releases a key.
 pub(crate) fn decode_yielded(payload: Bytes) -> Result<Yielded, FrameError> {
     Yielded::decode(payload).map_err(|_bad| FrameError::Malformed(kind::YIELDED))
 }

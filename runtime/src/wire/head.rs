@@ -1,5 +1,5 @@
-//! The head of a call: what travels with it beside its arguments and its deadline. A call with
-//! default values needs no head.
+//! A call's head: everything sent with it other than its arguments and deadline. A call with default values
+//! needs no head.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -40,13 +40,12 @@ pub(crate) const fn bytes_max(limits: &Limits) -> usize {
     limits.metadata_bytes_max + ENTRIES_MAX * ENTRY_OVERHEAD + HEAD_OVERHEAD
 }
 
-/// The most bytes that Protobuf adds to an entry of the metadata.
+/// Maximum Protobuf overhead per metadata entry.
 const ENTRY_OVERHEAD: usize = 16;
-/// The most bytes of the other fields. The data of a trace needs no further room: it only uses what
-/// the metadata leaves free, and drops the rest (`telemetry/trace.rs`).
+/// Maximum size of the other fields. Trace data needs no extra allowance: it uses only the space that the
+/// metadata leaves free, and the excess is dropped (`telemetry/trace.rs`).
 const HEAD_OVERHEAD: usize = 64;
-/// The encoded head of a call that only says that it is not traced: its length, and an empty field
-/// 4.
+/// The encoded head of a call that is unsampled and otherwise default: its length, and an empty field 4.
 const UNSAMPLED_HEAD: [u8; 3] = [2, 0x22, 0];
 
 impl Head {
@@ -64,20 +63,21 @@ impl Head {
         Self { trace, ..self }
     }
 
-    /// What [`put`](Self::put) appends for the usual head, if that is one byte: for the first 64 methods.
+    /// Returns the single byte that [`put`](Self::put) appends for the default head. Only the first 64
+    /// methods have one.
     #[inline]
     pub(crate) fn usual_in_one_byte(method: usize) -> Option<u8> {
         u8::try_from(method).ok().filter(|method| *method < 64).map(|method| method << 1)
     }
 
-    /// The method's number, if this byte is all that [`take`](Self::take) would take: then the head is the
-    /// usual one.
+    /// Returns the method index, if this byte is all that [`take`](Self::take) would consume, which implies
+    /// the default head.
     #[inline]
     pub(crate) fn method_in_one_byte(byte: u8) -> Option<usize> {
         (byte & 0x81 == 0).then_some(usize::from(byte >> 1))
     }
 
-    /// Whether both heads hold nothing of their own, and give their handlers the same.
+    /// Whether neither head has call-specific data, and both look the same to a handler.
     #[inline]
     pub(crate) fn is_plain_like(&self, other: &Self) -> bool {
         let traces = (&self.trace, &other.trace);

@@ -4,8 +4,8 @@
 //! Receiver --encoding--> frames --sending--> channel --receiving--> runs of frames --decoding--> Receiver
 //! ```
 //!
-//! All items that are ready leave in one write, and all items of one read reach the program together, as
-//! bytes. If the program takes no items, the sender runs out of [credit](super::credit).
+//! All ready items are sent in one write, and all items of one read are passed to the application together,
+//! still encoded. If the application stops receiving, the sender runs out of [credit](super::credit).
 
 mod decoding;
 mod encoding;

@@ -1,15 +1,16 @@
-//! The Protobuf messages with which nodes ask each other about keys and entities, directly or through other nodes.
+//! Protobuf messages for queries about keys and entities, sent directly or through other nodes.
 
 use prost::{Message, Oneof};
 
 use crate::wire::messages::{Claim, Yielded};
 
-/// A question for the node `to`. Any other node forwards it.
+/// A query for the node `to`. Any other node forwards it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct KeyQuestion {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) to: Vec<u8>,
-    /// The ids of the nodes that had the question before its sender, 16 bytes each. The first one asks.
+    /// The ids of the nodes that handled the query before its sender, 16 bytes each. The first is the
+    /// requester.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) path: Vec<u8>,
     #[prost(oneof = "Topic", tags = "3, 4, 5")]
@@ -22,25 +23,25 @@ pub(crate) enum Topic {
     Claim(Claim),
     #[prost(message, tag = "4")]
     Takeovers(TakeoverQuestion),
-    /// Which entities wait for the entity with this address.
+    /// Asks which entities are waiting for the entity with this address.
     #[prost(fixed64, tag = "5")]
     Waiters(u64),
 }
 
-/// Asks an instance which of the asker's keys have had entities there.
+/// Asks an instance for which of the requester's keys it has run entities.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct TakeoverQuestion {
     #[prost(string, tag = "1")]
     pub(crate) service: String,
-    /// The latest epoch that the asker has heard of.
+    /// The latest epoch that the requester has seen.
     #[prost(uint64, tag = "2")]
     pub(crate) epoch: u64,
-    /// Whether the asker has run entities while its directory lacked the asked instance.
+    /// Whether the requester ran entities while the queried instance was missing from its directory.
     #[prost(bool, tag = "3")]
     pub(crate) was_absent: bool,
 }
 
-/// Has the field of the question's topic. Empty if the asked node does not know that topic.
+/// A response. The field for the query's topic is set, or none if the node does not support that topic.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct KeyAnswer {
     #[prost(message, optional, tag = "1")]
@@ -53,18 +54,18 @@ pub(crate) struct KeyAnswer {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Takeovers {
-    /// For each key, the epoch until which its entity has lived at the asked instance.
+    /// For each key, the epoch until which its entity was active at the queried instance.
     #[prost(btree_map = "string, uint64", tag = "1")]
     pub(crate) keys: std::collections::BTreeMap<String, u64>,
-    /// Until this epoch, entities of further keys may have lived there.
+    /// Entities of unlisted keys may have been active there until this epoch.
     #[prost(uint64, tag = "2")]
     pub(crate) forgotten: u64,
 }
 
-/// The calls of other entities that wait or run at an entity.
+/// The calls from other entities that are queued or running at an entity.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Waiters {
-    /// The service and the key of the entity, for people.
+    /// The entity's service and key, in human-readable form.
     #[prost(string, tag = "1")]
     pub(crate) name: String,
     #[prost(message, repeated, tag = "2")]
@@ -82,7 +83,7 @@ pub(crate) struct WaitingCall {
     /// Whether the calling entity runs nothing else until the call ends.
     #[prost(bool, tag = "3")]
     pub(crate) blocks_caller: bool,
-    /// Whether the call cannot end before all that the called entity runs now.
+    /// Whether the call cannot finish until everything that the called entity is now running has finished.
     #[prost(bool, tag = "4")]
     pub(crate) awaits_all: bool,
 }

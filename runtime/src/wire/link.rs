@@ -46,9 +46,9 @@ pub(crate) const MONITORS_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Link {
     session: Arc<dyn Session>,
-    /// The shortest round trip that [`distance`](Self::distance) has seen.
+    /// The minimum round-trip time that [`distance`](Self::distance) has seen.
     least_round_trip: Mutex<Option<Duration>>,
-    /// Where the tasks of the session and its channels run.
+    /// The executor for the tasks of the session and its channels.
     executor: Executor,
     rank: Rank,
     since: Instant,
@@ -60,66 +60,66 @@ pub(crate) struct Link {
     pub(crate) credit: Arc<SessionCredit>,
     /// The channels on which this node calls.
     callers: Mutex<CallingEnds>,
-    /// How many channels there are on which the peer calls.
+    /// The number of channels on which the peer calls.
     served: AtomicUsize,
-    /// How many calls with streams are under way, in both directions.
+    /// The number of calls with streams in flight, in both directions.
     streams: AtomicUsize,
     /// Memory for the peer's large calls and streams.
     large_frames: OnceLock<Arc<LargeFrames>>,
-    /// Memory for the peer's large answers. It is separate, so that the peer's queued calls do not
-    /// hold up answers that this node waits for.
+    /// Memory for the peer's large replies. It is separate, so that the peer's queued calls cannot block
+    /// replies that this node is waiting for.
     large_answers: OnceLock<Arc<LargeFrames>>,
     /// Answers that the peer has not read yet.
     unread: OnceLock<Arc<Unread>>,
-    /// The pace of this node's streams.
+    /// The pacer for this node's streams.
     stream_pace: OnceLock<Arc<StreamPace>>,
-    /// Limits how many questions about this node the peer may have open at once.
+    /// Limits the peer's concurrent queries about this node.
     pub(crate) questions: Arc<Semaphore>,
     /// Limits how many services of this node the peer may monitor at once.
     pub(crate) monitors: Arc<Semaphore>,
-    /// What the peer has told of its lists of revoked certificates.
+    /// The revocation lists that the peer has announced.
     pub(crate) told_lists: Mutex<ToldLists>,
 }
 
-/// The lists of revoked certificates that a peer says it has.
+/// The revocation lists that a peer has announced.
 #[derive(Debug, Default)]
 pub(crate) struct ToldLists {
     pub(crate) lists: Vec<ToldList>,
-    /// How often the peer did not give the lists of which it had told.
+    /// The number of times that the peer failed to return its announced lists.
     pub(crate) failures: u32,
 }
 
-/// The number of a list that a peer says it has.
+/// The sequence number of a list that a peer has announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ToldList {
     pub(crate) authority: NodeId,
     pub(crate) number: u64,
-    /// Whether the peer has a newer one, too, which lacks some of its revocations.
+    /// Whether the peer also has a newer list that lacks some of this list's revocations.
     pub(crate) is_older: bool,
 }
 
 /// The optional features of the protocol that the peer supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Knows {
-    /// The peer answers questions about itself.
+    /// The peer answers queries about itself.
     pub(crate) questions: bool,
     /// The peer supports [`Codec::Exact`](crate::Codec::Exact).
     pub(crate) exact: bool,
     /// The peer can issue certificates of the mesh.
     pub(crate) issues: bool,
-    /// The key with which it signs them. Older versions do not say.
+    /// The peer's signing key. Older versions do not report it.
     pub(crate) signer: Option<NodeId>,
-    /// The peer lets keys go when it is asked.
+    /// The peer releases keys on request.
     pub(crate) keys: bool,
-    /// The peer answers and forwards questions about keys.
+    /// The peer answers and forwards queries about keys.
     pub(crate) key_questions: bool,
-    /// The peer can agree to end a session that is not needed.
+    /// The peer can agree to close an idle session.
     pub(crate) rest: bool,
-    /// The peer takes relayed sessions, and takes part in hole punching.
+    /// The peer accepts relayed sessions, and takes part in hole punching.
     pub(crate) relayed: bool,
 }
 
-/// Tells the sessions with one peer apart.
+/// Identifies one of the sessions with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SessionId {
     /// The incarnation of the peer.
@@ -135,7 +135,7 @@ struct CallingEnds {
 
 /// The calling end of a channel, as its session sees it.
 pub(crate) trait CallingEnd: fmt::Debug + Send + Sync {
-    /// Begins no further calls. The channel ends when all calls under way are answered.
+    /// Stops new calls. The channel closes when all calls in flight have their replies.
     fn retire(&self);
     /// Whether calls are unanswered, or one-way sends unacknowledged.
     fn is_busy(&self) -> bool;
@@ -161,7 +161,7 @@ pub(crate) struct GossipSlot {
 }
 
 impl Link {
-    /// A link whose tasks run where this function is called.
+    /// Creates a link whose tasks run on the current executor.
     pub(crate) fn new(session: Arc<dyn Session>, rank: Rank, knows: Knows) -> Self {
         let control = Arc::new(Outbox::new(HIGH_WATER));
         Self {
@@ -200,7 +200,7 @@ impl Link {
         self.rank.incarnation
     }
 
-    /// What decides whether this session or another one stays.
+    /// The rank that decides between this session and another with the same peer.
     pub(crate) const fn rank(&self) -> &Rank {
         &self.rank
     }
@@ -213,7 +213,7 @@ impl Link {
         SessionId { incarnation: self.rank.incarnation, dial: self.rank.dial }
     }
 
-    /// The round trip without the queues that load adds to it. Zero within a host, and until it is measured.
+    /// The round-trip time without queueing delay. Zero within a host, and until it is measured.
     pub(crate) fn distance(&self) -> Duration {
         let (now, mut least) = (self.session.stats().round_trip, self.least_round_trip.lock());
         if !now.is_zero() && least.is_none_or(|least| now < least) {
@@ -234,7 +234,7 @@ impl Link {
         callers + self.served.load(Relaxed)
     }
 
-    /// The path of the session, as people see it: `quic`, `unix`.
+    /// The display name of the session's path, such as `quic` or `unix`.
     pub(crate) fn path_name(&self) -> &'static str {
         PathKind::name_of(&*self.session)
     }
@@ -254,7 +254,7 @@ impl Link {
         }
     }
 
-    /// Begins no further calls on this session. Calls under way go on.
+    /// Stops new calls on this session. Calls in flight continue.
     pub(crate) fn retire(&self) {
         let mut callers = self.callers.lock();
         callers.retired = true;
@@ -263,8 +263,7 @@ impl Link {
         }
     }
 
-    /// Whether calls may be under way on this session. For calls of the peer, an open channel
-    /// counts as a call.
+    /// Whether calls may be in flight on this session. Any open channel of the peer counts as a call.
     pub(crate) fn is_busy(&self) -> bool {
         self.served.load(Relaxed) > 0 || self.is_calling()
     }
@@ -274,7 +273,7 @@ impl Link {
         self.any_caller(|caller| caller.is_busy())
     }
 
-    /// Whether the peer waits for an answer about this node, or monitors a service of this node.
+    /// Whether the peer has a pending query about this node, or monitors one of its services.
     pub(crate) fn is_asked(&self) -> bool {
         self.questions.available_permits() < QUESTIONS_MAX || self.monitors.available_permits() < MONITORS_MAX
     }
@@ -304,13 +303,13 @@ impl Link {
         Arc::clone(self.large_answers.get_or_init(|| new_large_frames(limits)))
     }
 
-    /// The pace of the streams that this node sends on this session, unless the limits switch it off.
+    /// The pacer for the streams that this node sends on this session, unless the limits disable pacing.
     pub(crate) fn stream_pace(&self, limits: &Limits) -> Option<Arc<StreamPace>> {
         let new = || Arc::new(StreamPace::new(Arc::clone(&self.control)));
         limits.pace_streams.then(|| Arc::clone(self.stream_pace.get_or_init(new)))
     }
 
-    /// Takes the peer's answer to a ping.
+    /// Handles the peer's pong.
     pub(crate) fn hear_pong(&self, number: u64) {
         self.stream_pace.get().inspect(|pace| pace.hear_pong(number));
     }
@@ -327,7 +326,7 @@ impl Link {
         StreamingCall(Arc::clone(self))
     }
 
-    /// Whether streams are under way on this session.
+    /// Whether this session has open streams.
     pub(crate) fn has_streams(&self) -> bool {
         self.streams.load(Relaxed) > 0
     }
@@ -351,7 +350,7 @@ impl ServingGuard {
         Arc::clone(self.0.unread.get_or_init(|| Arc::new(Unread::new(limits))))
     }
 
-    /// As [`Link::stream_pace`].
+    /// See [`Link::stream_pace`].
     pub(crate) fn stream_pace(&self, limits: &Limits) -> Option<Arc<StreamPace>> {
         self.0.stream_pace(limits)
     }
@@ -369,7 +368,7 @@ impl Drop for ServingGuard {
 }
 
 impl StreamingCall {
-    /// Where the tasks of the session run.
+    /// The executor for the session's tasks.
     pub(crate) fn executor(&self) -> &Executor {
         self.0.executor()
     }

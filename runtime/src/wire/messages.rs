@@ -15,7 +15,7 @@ pub(crate) struct Hello {
     pub(crate) mesh: String,
     #[prost(string, tag = "3")]
     pub(crate) name: String,
-    /// Increases with every start of the node; 0 from a command line.
+    /// Increases with every start of the node; 0 from a control client.
     #[prost(uint64, tag = "4")]
     pub(crate) incarnation: u64,
     #[prost(string, repeated, tag = "5")]
@@ -25,15 +25,15 @@ pub(crate) struct Hello {
     /// Why the sender refuses the session; empty if it accepts.
     #[prost(string, tag = "7")]
     pub(crate) refused: String,
-    /// Increases with every session that the sender dials between its start and its end; 0 if the
-    /// sender did not dial, and from a command line.
+    /// Increases with every session that the sender dials in its incarnation; 0 if the sender did not dial,
+    /// or is a control client.
     #[prost(uint64, tag = "8")]
     pub(crate) dial: u64,
-    /// The latest session with the receiver that the sender has dialled and lost, by the number of its
-    /// dial; 0 if there is none.
+    /// The dial number of the latest lost session that the sender had dialled to the receiver; 0 if there is
+    /// none.
     #[prost(uint64, tag = "9")]
     pub(crate) lost: u64,
-    /// The same of the sessions that the receiver has dialled.
+    /// Like `lost`, for sessions that the receiver dialled.
     #[prost(uint64, tag = "10")]
     pub(crate) lost_of_receiver: u64,
 }
@@ -53,7 +53,7 @@ pub(crate) mod control {
         Ping(u64),
         #[prost(uint64, tag = "2")]
         Pong(u64),
-        /// The sender drains: the peer must open no further channels.
+        /// The sender is draining, and the peer must open no further channels.
         #[prost(bool, tag = "3")]
         GoAway(bool),
         #[prost(message, tag = "4")]
@@ -62,19 +62,19 @@ pub(crate) mod control {
         Response(super::Response),
         #[prost(message, tag = "6")]
         Revocations(super::Revocations),
-        /// False: the sender does not need the session, and offers to end it. True: the sender agrees
-        /// to the peer's offer, and begins nothing more on the session.
+        /// False: the sender offers to close the idle session. True: the sender accepts the peer's offer, and
+        /// starts nothing more on the session.
         #[prost(bool, tag = "7")]
         Rest(bool),
         #[prost(message, tag = "8")]
         Ended(super::Ended),
-        /// The sender reports what it consumes of streams. Together they may exceed their own windows by
-        /// this many bytes.
+        /// The sender will report the stream bytes that it consumes. Together, streams may exceed their own
+        /// windows by this many bytes.
         #[prost(uint64, tag = "9")]
         StreamBudget(u64),
         #[prost(message, tag = "10")]
         Consumed(super::Consumed),
-        /// The address from which the sender gets the receiver's packets.
+        /// The receiver's source address, as the sender sees it.
         #[prost(string, tag = "12")]
         Observed(String),
         #[prost(message, tag = "13")]
@@ -82,8 +82,8 @@ pub(crate) mod control {
     }
 }
 
-/// The sender, or a peer that told the sender, has lost its session with a node. The receiver checks
-/// for itself whether the node has ended.
+/// Reports that the sender, or one of its peers, lost its session with a node. The receiver verifies for
+/// itself whether that node has stopped.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Ended {
     /// The 16 bytes of the id of the node.
@@ -93,23 +93,23 @@ pub(crate) struct Ended {
     pub(crate) incarnation: u64,
 }
 
-/// A step of hole punching, which other members pass on.
+/// A hole punching step, forwarded by other members.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Rendezvous {
-    /// The 16 bytes of the id of the node that has made the message.
+    /// The 16-byte id of the originating node.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) from: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) to: Vec<u8>,
     #[prost(enumeration = "Step", tag = "3")]
     pub(crate) step: i32,
-    /// Where the peers of `from` see it.
+    /// The observed addresses of `from`.
     #[prost(string, repeated, tag = "4")]
     pub(crate) addresses: Vec<String>,
     /// A random number, which is the same in all copies of the message.
     #[prost(fixed64, tag = "5")]
     pub(crate) number: u64,
-    /// How many members in a row may still pass the message on.
+    /// The remaining number of hops.
     #[prost(uint32, tag = "6")]
     pub(crate) hops: u32,
 }
@@ -131,8 +131,7 @@ pub(crate) struct Relay {
     pub(crate) node: Vec<u8>,
 }
 
-/// The newest lists of revoked certificates that the sender has. A node that has an older one asks
-/// for the list.
+/// Announces the sender's newest revocation lists. A node with an older list requests the newer one.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Revocations {
     #[prost(message, repeated, tag = "1")]
@@ -141,13 +140,13 @@ pub(crate) struct Revocations {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ListNumber {
-    /// The 16 bytes of the id of the authority's key.
+    /// The 16-byte id of the CA's key.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) authority: Vec<u8>,
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
-    /// Whether the sender has a newer list of this authority, too, which lacks some of the revocations in
-    /// this one. The newest list comes last.
+    /// Whether the sender also has a newer list from this CA that lacks some of this list's revocations. The
+    /// newest list comes last.
     #[prost(bool, tag = "3")]
     pub(crate) is_older: bool,
 }
@@ -161,7 +160,7 @@ pub(crate) struct Consumed {
     pub(crate) bytes: u64,
 }
 
-/// A question of a command line.
+/// A query from a control client.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
     #[prost(uint64, tag = "1")]
@@ -191,20 +190,20 @@ pub(crate) struct Open {
     /// methods.
     #[prost(message, repeated, tag = "3")]
     pub(crate) methods: Vec<OpenMethod>,
-    /// How long the node may look for an endpoint, if a command line asks; 0 between nodes.
+    /// How long the node may wait for an endpoint on behalf of a control client; 0 between nodes.
     #[prost(uint64, tag = "4")]
     pub(crate) patience_ms: u64,
-    /// The command line for which the caller calls.
+    /// The control client on whose behalf the caller calls.
     #[prost(message, optional, tag = "5")]
     pub(crate) guest: Option<DelegatedCaller>,
-    /// Whether the service may send further [`Opened`] frames when the caller's rights change. Only
-    /// their field `forbidden` counts.
+    /// Whether the service may send further [`Opened`] frames when the caller's permissions change. Only
+    /// their `forbidden` fields apply.
     #[prost(bool, tag = "6")]
     pub(crate) takes_news: bool,
-    /// Set if the caller calls by a reference: the life of the node that the reference means.
+    /// The node incarnation that the reference refers to, if the call is by reference.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) incarnation: Option<u64>,
-    /// The 16 bytes of the id of the callback that the reference means; empty for a service.
+    /// The 16-byte id of the referenced callback; empty for a service.
     #[prost(bytes = "vec", tag = "8")]
     pub(crate) callback: Vec<u8>,
 }
@@ -218,8 +217,8 @@ pub(crate) struct OpenMethod {
     pub(crate) signature: String,
 }
 
-/// The service's answer, with one entry for each method that the caller asked for, in the same
-/// order. The place in this list is the method's number on the channel.
+/// The service's response, with one entry per requested method, in the same order. A method's position in
+/// this list is its index on the channel.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Opened {
     #[prost(message, repeated, tag = "1")]
@@ -230,13 +229,14 @@ pub(crate) struct Opened {
     /// How many calls may be unanswered.
     #[prost(uint64, tag = "3")]
     pub(crate) calls_max: u64,
-    /// The largest arguments in bytes.
+    /// Maximum size of the arguments in bytes.
     #[prost(uint64, tag = "4")]
     pub(crate) message_bytes_max: u64,
-    /// The largest metadata of a call in bytes: keys and values.
+    /// Maximum size of a call's metadata in bytes, counting keys and values.
     #[prost(uint64, tag = "5")]
     pub(crate) metadata_bytes_max: u64,
-    /// In a further `Opened` frame: the endpoint has ended, so the caller begins no more calls on the channel.
+    /// In a later `Opened` frame: the endpoint has stopped, so the caller must start no more calls on the
+    /// channel.
     #[prost(bool, tag = "6")]
     pub(crate) has_ended: bool,
 }
@@ -264,8 +264,8 @@ pub(crate) struct OpenedMethod {
     /// The signature; empty if the caller asked for this method by name.
     #[prost(string, tag = "8")]
     pub(crate) signature: String,
-    /// Why the caller may not use this one-way method; empty if it may. For other methods, the
-    /// reply of a call says so.
+    /// Why the caller may not use this one-way method; empty if it may. Other methods report this in the
+    /// call's reply.
     #[prost(string, tag = "9")]
     pub(crate) forbidden: String,
 }
@@ -290,31 +290,31 @@ pub(crate) struct CallHead {
     pub(crate) tracestate: String,
     #[prost(message, repeated, tag = "6")]
     pub(crate) baggage: Vec<BaggageEntry>,
-    /// The place of the call in a trace that the nodes keep in their own memory: the ids of that trace
-    /// and of the span above the call. If absent, the nodes keep the trace of field 4, if it is recorded.
+    /// The call's position in a trace that the nodes retain in memory: the trace id and the parent span id.
+    /// If absent, the nodes retain the trace of field 4, if it is sampled.
     #[prost(bytes = "vec", optional, tag = "7")]
     pub(crate) kept: Option<Vec<u8>>,
-    /// The key that the call is for.
+    /// The routing key.
     #[prost(string, optional, tag = "8")]
     pub(crate) key: Option<String>,
     /// Whether the reply may have [`WireNotes`].
     #[prost(bool, tag = "9")]
     pub(crate) takes_notes: bool,
-    /// The address of the entity that makes this call for a key.
+    /// The address of the entity that makes this keyed call.
     #[prost(fixed64, optional, tag = "10")]
     pub(crate) entity: Option<u64>,
-    /// What that entity runs: see [`EntityWork`](crate::call::waiter::EntityWork).
+    /// The kind of work that the entity is running. See [`EntityWork`](crate::call::waiter::EntityWork).
     #[prost(uint32, tag = "11")]
     pub(crate) entity_work: u32,
 }
 
-/// What a handler says beside its answer.
+/// Response metadata: a handler's headers, trailers and error details.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct WireNotes {
-    /// The text of the service's own error.
+    /// The message of a service error.
     #[prost(string, optional, tag = "1")]
     pub(crate) text: Option<String>,
-    /// The status code of gRPC that the error names; 0 if it names none.
+    /// The error's gRPC status code; 0 if it has none.
     #[prost(uint32, tag = "2")]
     pub(crate) code: u32,
     #[prost(message, repeated, tag = "3")]
@@ -343,14 +343,14 @@ pub(crate) struct BaggageEntry {
     pub(crate) properties: String,
 }
 
-/// Asks an instance of a service to let a key go, since the sender owns the key now.
+/// Asks an instance of a service to release a key that the sender now owns.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Claim {
     #[prost(string, tag = "1")]
     pub(crate) service: String,
     #[prost(string, tag = "2")]
     pub(crate) key: String,
-    /// The latest epoch that the sender has heard of.
+    /// The latest epoch that the sender has seen.
     #[prost(uint64, tag = "3")]
     pub(crate) epoch: u64,
     /// The instances of the service, as the sender knows them: see [`key::view`](crate::call::key::view).
@@ -358,18 +358,18 @@ pub(crate) struct Claim {
     pub(crate) view: u64,
 }
 
-/// The answer, when the last call for the key has ended.
+/// The response to a claim, sent when the last call for the key has finished.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Yielded {
-    /// Whether the instance has the same view, and holds no key at all that belongs to another one.
+    /// Whether the instance has the same view, and holds no key that belongs to another instance.
     #[prost(bool, tag = "1")]
     pub(crate) is_clear: bool,
-    /// The latest epoch that the instance has heard of.
+    /// The latest epoch that the instance has seen.
     #[prost(uint64, tag = "2")]
     pub(crate) epoch: u64,
 }
 
-/// A command line, as the node that it is connected to identifies it.
+/// A control client, as identified by the node that it is connected to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DelegatedCaller {
     /// The 16 bytes of its id.

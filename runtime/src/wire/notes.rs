@@ -1,5 +1,5 @@
-//! The notes of an answer as bytes: their length (varint) and Protobuf, in front of the body of a reply
-//! whose status has the flag `NOTED`.
+//! Encodes response metadata (`Notes`) as a length (varint) and a Protobuf message. It precedes the body of a
+//! reply whose status has the `NOTED` flag.
 
 use bytes::Bytes;
 use prost::Message;
@@ -20,7 +20,7 @@ use crate::{
 /// trailers. A larger reply is *unknown: bad reply*.
 const NOTES_BYTES_MAX: usize = 16 * 1024;
 
-/// The notes and the body, as one body.
+/// Prepends the response metadata to the body.
 pub(crate) fn put(notes: Notes, body: &[u8]) -> Vec<u8> {
     let entries =
         |list: Vec<(String, String)>| list.into_iter().map(|(key, value)| WireEntry { key, value }).collect();
@@ -35,20 +35,20 @@ pub(crate) fn put(notes: Notes, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Takes the notes off the front of `body`.
+/// Takes the response metadata off the front of `body`.
 ///
 /// # Errors
-/// The notes are malformed or exceed their bounds: *unknown*, since the service ran.
+/// The metadata is malformed or exceeds its limits: *unknown*, because the service ran.
 pub(crate) fn take(body: &mut Bytes) -> Result<Notes, Failure> {
     let unreadable = |why: &dyn std::fmt::Display| {
-        let detail = format!("the service ran, but the notes of its answer cannot be read: {why}");
+        let detail = format!("the service ran, but its response metadata cannot be read: {why}");
         Failure::unknown(Reason::BadReply, detail)
     };
     let mut rest = &body[..];
     let length = frame::take_varint(&mut rest, kind::REPLY).map_err(|error| unreadable(&error))?;
     let length = usize::try_from(length).ok().filter(|length| *length <= NOTES_BYTES_MAX);
     let Some((encoded, rest)) = length.and_then(|length| rest.split_at_checked(length)) else {
-        return Err(unreadable(&"their length is wrong"));
+        return Err(unreadable(&"the length is wrong"));
     };
     let wire = WireNotes::decode(encoded).map_err(|error| unreadable(&error))?;
     let mut notes = Notes::default();

@@ -1,7 +1,7 @@
-//! The buffer for frames that leave on a channel.
+//! A channel's buffer for outgoing frames.
 //!
-//! Any task can append a frame. One writer takes all frames that have gathered, and writes them at
-//! once. So no task waits for another one, and a busy channel has large writes.
+//! Any task can append a frame. A single writer takes all accumulated frames and writes them together, so
+//! tasks do not wait for each other and a busy channel batches its writes.
 
 use std::{
     mem,
@@ -20,7 +20,8 @@ pub(crate) struct OutboxClosed;
 /// After a larger batch, the buffer is freed instead of being kept for the next batch.
 const KEPT_BYTES: usize = 64 * 1024;
 
-/// `T` is what the channel knows of its calls. Each call changes it and appends a frame, so one lock guards both.
+/// A channel's outgoing buffer. `T` is the channel's call state. Each call updates it and appends a frame, so
+/// one lock guards both.
 #[derive(Debug)]
 pub(crate) struct Outbox<T = ()> {
     state: Mutex<(Queued, T)>,
@@ -28,7 +29,7 @@ pub(crate) struct Outbox<T = ()> {
     has_frames: AtomicBool,
     /// Wakes the writer.
     filled: Notify,
-    /// Wakes the tasks that wait for room.
+    /// Wakes the tasks that are waiting for capacity.
     emptied: Notify,
     high_water: usize,
 }
@@ -77,8 +78,8 @@ impl<T: Default> Outbox<T> {
         }
     }
 
-    /// Runs `work` under the lock, and wakes the writer for the frames that `work` appends. If `work` uses the
-    /// outbox itself, it waits for the lock for ever.
+    /// Runs `work` under the lock, and wakes the writer for the frames that it appends. Deadlocks if `work`
+    /// uses the outbox itself.
     #[inline]
     pub(crate) fn with<R>(&self, work: impl FnOnce(&mut Queued, &mut T) -> R) -> R {
         let mut state = self.state.lock();
@@ -93,7 +94,7 @@ impl<T: Default> Outbox<T> {
         result
     }
 
-    /// As [`Queued::push`].
+    /// See [`Queued::push`].
     #[inline]
     pub(crate) fn push(&self, write: impl FnOnce(&mut BytesMut)) -> Result<u64, OutboxClosed> {
         self.with(|queued, _| queued.push(write))
@@ -175,7 +176,7 @@ impl<T: Default> Outbox<T> {
         Ok(())
     }
 
-    /// As [`write_to`](Self::write_to), but cancel safe: the next call goes on inside the same frame.
+    /// Like [`write_to`](Self::write_to), but cancel safe: the next call resumes within the same frame.
     pub(crate) async fn resume_writing(&self, writer: &mut ChannelWriter) -> Result<(), WriteError> {
         while let Some(bytes) = self.take().await {
             writer.write(&mut Unwritten { outbox: self, bytes }.bytes).await?;

@@ -1,11 +1,11 @@
-//! The path that a session takes between two nodes, and which path is the cheaper one.
+//! The kinds of path between two nodes, ordered by cost.
 
 use qmesh_transport::{Address, Session};
 
 /// The kinds of paths, the cheapest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PathKind {
-    /// The standard streams of a child process. Nobody can dial them again, so their session stays.
+    /// The standard streams of a child process. They cannot be redialled, so their session is never replaced.
     Pipes,
     /// Within one host: a Unix socket, or memory.
     Host,
@@ -33,13 +33,13 @@ impl PathKind {
         }
     }
 
-    /// The path of a session. Both sides come to the same answer, although each side of a WebSocket
-    /// or of a session in memory has an address of its own kind.
+    /// Returns a session's path. Both sides get the same result, even though the two ends of a WebSocket or
+    /// in-memory session have different kinds of address.
     pub(crate) fn of_session(session: &dyn Session) -> Self {
         Self::of(&session.local_address()).max(Self::of(&session.remote_address()))
     }
 
-    /// The path of a session, as people see it: `quic`, `unix`.
+    /// Returns the display name of a session's path, such as `quic` or `unix`.
     pub(crate) fn name_of(session: &dyn Session) -> &'static str {
         let (kind, address) = (Self::of_session(session), session.local_address());
         match address {

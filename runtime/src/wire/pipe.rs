@@ -1,5 +1,5 @@
-//! Connects a stream that is sent with one that is received, within one node. The items pass as the
-//! frames that a channel would carry.
+//! Connects an outgoing stream to an incoming stream within one node. Items pass as the frames that a channel
+//! would carry.
 
 use std::{future::poll_fn, pin::pin};
 
@@ -11,8 +11,8 @@ use crate::{
     },
 };
 
-/// Passes the items on until either end is over, and then ends the other one in the same way. Both
-/// end when `cut` resolves.
+/// Forwards items until either side ends, and then ends the other side in the same way. Both are aborted when
+/// `cut` resolves.
 pub(crate) async fn pass(mut from: Box<dyn Outgoing>, mut to: Incoming, cut: impl Future<Output = Failure>) {
     let mut cut = pin!(cut);
     loop {
@@ -26,7 +26,7 @@ pub(crate) async fn pass(mut from: Box<dyn Outgoing>, mut to: Incoming, cut: imp
             gone = to.closed() => return from.give_up(gone.unreadable.unwrap_or_else(items::stopped_reading)),
         };
         match items::take_items(&mut Chunk::of(frames.into_bytes()), &mut to).await {
-            // The last frame ends the stream, so there is more.
+            // The stream has not ended yet.
             None => {}
             Some(IncomingEnd::Ended(Ok(()))) => return to.finish(),
             Some(IncomingEnd::Ended(Err(cut)) | IncomingEnd::Lost(cut, _)) => return to.fail(cut),

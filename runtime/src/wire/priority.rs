@@ -1,6 +1,6 @@
-//! The channels that go first on a saturated link. All others have the priority 0, and take turns.
+//! Channel priorities on a saturated link. All other channels have priority 0, and are served round-robin.
 
 /// The control channel between two nodes.
 pub(crate) const CONTROL: i32 = 2;
-/// Gossip, whose rate its interval bounds.
+/// Gossip, whose rate is limited by its interval.
 pub(crate) const GOSSIP: i32 = 1;

@@ -1,27 +1,28 @@
-//! Which of two sessions of the same nodes stays. Both nodes decide alike, without a message.
+//! Chooses between two sessions of the same pair of nodes. Both nodes reach the same decision without
+//! exchanging a message.
 
 use crate::wire::path_kind::PathKind;
 
-/// What decides between two sessions with the same peer, as this node sees it.
+/// The properties that decide between two sessions with the same peer, from this node's perspective.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rank {
     /// The peer's incarnation, which increases with every start of the peer.
     pub(crate) incarnation: u64,
     pub(crate) path: PathKind,
     pub(crate) dial: Dial,
-    /// What the side that dialled had lost by then.
+    /// The sessions that the dialler had lost when it dialled.
     pub(crate) lost: LostDials,
 }
 
-/// Who dialled a session, and the number of the dial since that node started; 0 if the node sent no
-/// number.
+/// The side that dialled a session, and the dial's sequence number in that node's incarnation; 0 if the node
+/// sent none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dial {
     Ours(u64),
     Theirs(u64),
 }
 
-/// The latest dials whose sessions a node has lost, by who dialled; 0 if there was none.
+/// The numbers of the latest dials whose sessions a node has lost, per dialling side; 0 if there was none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LostDials {
     pub(crate) ours: u64,
@@ -33,16 +34,16 @@ impl Rank {
     ///
     /// - A session with a newer incarnation of the peer always does.
     /// - So does a session that a node has dialled after it had lost this one.
-    /// - Otherwise the session on the cheaper [path](PathKind) stays.
-    /// - If both sides dialled at the same time, the session stays that the node with the lower id
-    ///   dialled. So both sides keep the same session.
-    /// - If one side dialled both sessions, the one that it dialled later stays, since that side
-    ///   may have lost the older one.
+    /// - Otherwise the session on the cheaper [path](PathKind) wins.
+    /// - If both sides dialled simultaneously, the session dialled by the lower id wins, so both sides keep
+    ///   the same session.
+    /// - If one side dialled both sessions, the later one wins, because that side may have lost the earlier
+    ///   one.
     ///
-    /// The order in which the sessions became ready does not matter, since it may differ between
-    /// the two sides. Nodes that know QUIC alone apply all of this but the second and third rule.
-    /// With them, each session has the same path, and the second rule only decides where such a node
-    /// would end the session that this node has lost anyway.
+    /// The order in which the sessions became ready is ignored, because it may differ between the two sides.
+    /// Older nodes that support only QUIC skip the second and third rules. This is compatible: all their
+    /// sessions have the same path, and the second rule applies only where such a node would close the
+    /// session that this node has already lost.
     pub(crate) fn gives_way_to(&self, newer: &Self, own_id_is_lower: bool) -> bool {
         if newer.incarnation != self.incarnation {
             return newer.incarnation > self.incarnation;
@@ -65,7 +66,7 @@ impl Rank {
 }
 
 impl LostDials {
-    /// The same, as the peer sees it.
+    /// Returns the same dials from the peer's perspective.
     pub(crate) const fn seen_by_peer(self) -> Self {
         Self { ours: self.theirs, theirs: self.ours }
     }

@@ -1,4 +1,4 @@
-//! What the peer has said of ending a session that neither node needs.
+//! Tracks the peer's offers and agreements to close an idle session.
 
 use std::sync::atomic::{
     AtomicBool,
@@ -15,14 +15,14 @@ pub(crate) struct RestOffers {
 }
 
 impl RestOffers {
-    /// Takes a message of the peer: an offer, or the answer to ours.
+    /// Handles a message from the peer: an offer, or its agreement to this node's offer.
     pub(crate) fn hear(&self, agrees: bool) {
         let said = if agrees { &self.agreed } else { &self.offered };
         said.store(true, Release);
         self.told.notify_one();
     }
 
-    /// Waits until the peer says something.
+    /// Waits for a message from the peer.
     pub(crate) async fn told(&self) {
         self.told.notified().await;
     }

@@ -1,9 +1,9 @@
-//! Keeps the streams of a session from filling the queues in which its calls wait.
+//! Paces a session's streams, so that they do not fill the network queues and delay calls.
 //!
-//! A stream that is written as fast as flow control allows keeps a whole window of bytes in the peer's
-//! socket, and each call waits behind them for milliseconds. Priorities do not help: they order only what has
-//! not left yet. So while calls are frequent, streams write little at a time, and wait until a ping on the
-//! control channel has followed their bytes. Without calls, streams are not held back.
+//! A stream written as fast as flow control allows keeps a whole window of bytes in the peer's socket, and
+//! each call waits behind them for milliseconds. Priorities do not help, because they only order unsent data.
+//! So while calls are frequent, streams write small amounts, and wait until a ping sent after their bytes on
+//! the control channel returns. Without calls, streams are not paced.
 
 mod window;
 
@@ -28,10 +28,10 @@ use crate::wire::{control, messages::control::Kind, outbox::Outbox};
 
 /// Writes of at most this many bytes never wait: they delay a call no more than another call does.
 const FREE_BYTES_MAX: usize = 4096;
-/// How many bytes an unpaced stream writes before it looks again whether calls have begun.
-const LOOK_BYTES: usize = 128 * 1024;
+/// Bytes that an unpaced stream writes before it checks again for calls.
+const CHECK_BYTES: usize = 128 * 1024;
 
-/// The pace of all streams that this node sends on one session.
+/// The pacer for all streams that this node sends on one session.
 #[derive(Debug)]
 pub(crate) struct StreamPace {
     /// The outbox of the session's control channel.
@@ -41,11 +41,11 @@ pub(crate) struct StreamPace {
     window: Mutex<StreamWindow>,
     /// Notified when the peer has answered a ping.
     answered: Notify,
-    /// Streams wait here for room, in order, so that a busy stream cannot take all room.
+    /// FIFO queue for streams that are waiting for capacity, so that a busy stream cannot starve the others.
     queue: tokio::sync::Mutex<()>,
 }
 
-/// The part of `bytes` that is being written. Dropping it takes what was written off `bytes`.
+/// The part of `bytes` that is being written. Dropping it removes the written prefix from `bytes`.
 pub(super) struct Slice<'a> {
     bytes: &'a mut Bytes,
     length: usize,
@@ -63,25 +63,25 @@ impl StreamPace {
         }
     }
 
-    /// Notes that calls, or replies to calls, have arrived.
+    /// Records that calls or replies have arrived.
     #[inline]
     pub(crate) fn note_calls(&self) {
         self.call_rounds.fetch_add(1, Relaxed);
     }
 
-    /// Takes the peer's answer to a ping.
+    /// Handles the peer's pong.
     pub(crate) fn hear_pong(&self, number: u64) {
         self.window.lock().answered(number, Instant::now());
         self.answered.notify_waiters();
     }
 
-    /// Writes bytes of a stream, and leaves those in `bytes` that are not written yet.
+    /// Writes bytes of a stream, leaving the unwritten remainder in `bytes`.
     ///
     /// # Errors
-    /// As [`ChannelWriter::write`].
+    /// Same as [`ChannelWriter::write`].
     ///
     /// # Cancel safety
-    /// As [`ChannelWriter::write`].
+    /// Same as [`ChannelWriter::write`].
     pub(crate) async fn write(
         &self,
         writer: &mut ChannelWriter,
@@ -92,7 +92,7 @@ impl StreamPace {
         }
         while !bytes.is_empty() {
             let room = self.wait_for_room().await;
-            let length = room.unwrap_or(LOOK_BYTES).min(bytes.len());
+            let length = room.unwrap_or(CHECK_BYTES).min(bytes.len());
             let mut slice = Slice::new(bytes, length);
             writer.write(&mut slice.unwritten).await?;
             if room.is_some() {
@@ -107,7 +107,7 @@ impl StreamPace {
     async fn wait_for_room(&self) -> Option<usize> {
         let _first_in_queue = self.queue.lock().await;
         loop {
-            // Made before the look, or an answer between the two would be missed.
+            // Register before checking, so that a pong in between is not missed.
             let answered = pin!(self.answered.notified());
             let until = {
                 let (mut window, now) = (self.window.lock(), Instant::now());

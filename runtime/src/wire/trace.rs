@@ -26,7 +26,7 @@ impl Trace {
         })
     }
 
-    /// The ids as they travel.
+    /// Returns the ids in wire format.
     #[cfg(any(test, feature = "__fuzzing"))]
     pub(crate) fn ids(&self) -> Option<Vec<u8>> {
         let mut head = CallHead::default();

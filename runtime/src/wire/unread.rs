@@ -1,10 +1,8 @@
-//! Limits the memory for answers that a peer has not read yet, on all channels of its session
-//! together.
+//! Limits the memory for replies that a peer has not yet read, across all channels of its session.
 //!
-//! Without a limit, a caller that reads no answers could make a service fill its memory. So while
-//! the free part of the limit is smaller than the largest possible answer, no further calls of the
-//! session are read or begun. If a call that runs already has an answer that does not fit, the
-//! answer is dropped.
+//! Without a limit, a caller that never reads its replies could exhaust a service's memory. While the free
+//! capacity is smaller than the largest possible reply, no further calls of the session are read or started.
+//! If the reply of a running call does not fit, it is dropped.
 
 use std::sync::atomic::{
     AtomicUsize,
@@ -23,9 +21,9 @@ use crate::{
 pub(crate) struct Unread {
     bytes: AtomicUsize,
     limit: usize,
-    /// The size of the largest answer. This much must be free for a call to begin.
+    /// Maximum reply size. This much must be free for a call to start.
     answer_bytes_max: usize,
-    /// Notified when there is room for the largest answer again.
+    /// Notified when a maximum-size reply fits again.
     has_room: Notify,
 }
 
@@ -37,15 +35,15 @@ pub(crate) struct UnreadBytes<'a> {
 }
 
 impl Unread {
-    /// The limit of the settings, but at least two of the largest answers: one that waits for the
-    /// peer, and one that a handler makes meanwhile.
+    /// Uses the configured limit, but at least two maximum-size replies: one waiting for the peer, and one
+    /// that a handler is producing.
     pub(crate) fn new(limits: &Limits) -> Self {
         let answer_bytes_max = limits.message_bytes_max;
         let limit = limits.unread_answers_bytes_max.max(2 * answer_bytes_max);
         Self { bytes: AtomicUsize::new(0), limit, answer_bytes_max, has_room: Notify::new() }
     }
 
-    /// Whether there is no room for the largest answer.
+    /// Whether a maximum-size reply would not fit.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.is_full_with(self.bytes.load(Acquire))
@@ -56,7 +54,7 @@ impl Unread {
         bytes > self.limit - self.answer_bytes_max
     }
 
-    /// Whether there is room for an answer of this size.
+    /// Whether a reply of this size fits.
     #[inline]
     pub(crate) fn fits(&self, bytes: usize) -> bool {
         self.bytes.load(Acquire).saturating_add(bytes) <= self.limit
@@ -83,7 +81,7 @@ impl Unread {
         UnreadBytes { unread: self, bytes }
     }
 
-    /// Waits until there is room for the largest answer.
+    /// Waits until a maximum-size reply fits.
     pub(crate) async fn wait_for_room(&self) {
         loop {
             let has_room = self.has_room.notified();
@@ -96,7 +94,7 @@ impl Unread {
         }
     }
 
-    /// The failure of a call that does not begin because the caller has too many unread answers.
+    /// The failure for a call that is not started because the caller has too many unread replies.
     #[cold]
     pub(crate) fn call_refused(&self) -> Failure {
         Failure::not_executed(Reason::Overloaded, self.explain("the call did not begin"))

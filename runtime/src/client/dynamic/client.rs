@@ -176,7 +176,7 @@ impl DynamicCall {
 /// The error for a reply of the wrong shape. It should be unreachable, because the method is checked before
 /// the call.
 fn other_form() -> DynamicError {
-    let detail = "the service ran, but its answer has another form than its method says";
+    let detail = "the service ran, but its reply does not match the method's signature";
     CallError::Failed(Failure::unknown(Reason::BadReply, detail))
 }
 

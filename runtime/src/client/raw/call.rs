@@ -14,7 +14,7 @@ use crate::{
     client::{
         CallOptions, Choice, DedicatedChannel, EncodedArguments, Route, answer,
         attempts::{CallAttempts, StreamEndpoint},
-        encoded::unspoken,
+        encoded::unsupported_codec,
     },
     node::NodeInner,
     service::{
@@ -144,7 +144,7 @@ async fn call_there<T: Send + 'static>(
 ) -> Result<Answered<T>, Failure> {
     let DedicatedChannel { remote, codec, open, streams: session } = channel;
     if codec != streams.codec {
-        return Err(unspoken(streams.codec).at(remote.name()));
+        return Err(unsupported_codec(streams.codec).at(remote.name()));
     }
     if let Some(known) = open.opened.methods.first() {
         let method = &attempts.route.spec.methods[0].name;

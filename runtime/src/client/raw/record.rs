@@ -40,7 +40,7 @@ fn shown(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
         return Err(format!("they came as {}, and the caller knows no contract", codec.name()));
     }
     let json: &RawValue =
-        serde_json::from_slice(arguments).map_err(|error| format!("they are no JSON: {error}"))?;
+        serde_json::from_slice(arguments).map_err(|error| format!("they are not JSON: {error}"))?;
     telemetry::shown(&json)
 }
 

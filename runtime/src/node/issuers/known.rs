@@ -22,7 +22,7 @@ pub(crate) struct Issuing {
 pub(crate) struct KnownIssuers {
     met: Mutex<BTreeMap<NodeId, (Instant, Issuing)>>,
     /// The time of the last search for an issuer.
-    last_meeting: Mutex<Option<Instant>>,
+    last_search: Mutex<Option<Instant>>,
 }
 
 impl KnownIssuers {
@@ -45,8 +45,8 @@ impl KnownIssuers {
     }
 
     /// Rate-limits searches: returns `true` at most once per `pause`.
-    pub(crate) fn may_meet_others(&self, pause: Duration) -> bool {
-        let (now, mut last) = (Instant::now(), self.last_meeting.lock());
+    pub(crate) fn may_search(&self, pause: Duration) -> bool {
+        let (now, mut last) = (Instant::now(), self.last_search.lock());
         let may = last.is_none_or(|last| now.saturating_duration_since(last) >= pause);
         if may {
             *last = Some(now);
@@ -72,8 +72,8 @@ mod tests {
         known.remember(id(19), None);
         assert_eq!(known.list(|issuing| issuing.name.ends_with('9')), [id(9)]);
         let pause = Duration::from_secs(10);
-        assert!(known.may_meet_others(pause) && !known.may_meet_others(pause));
+        assert!(known.may_search(pause) && !known.may_search(pause));
         tokio::time::advance(pause).await;
-        assert!(known.may_meet_others(pause));
+        assert!(known.may_search(pause));
     }
 }

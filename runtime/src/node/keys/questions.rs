@@ -121,7 +121,7 @@ pub(crate) fn answer(
         let to = <[u8; 16]>::try_from(&*question.to).map(NodeId::from_bytes).map_err(lost)?;
         let (before, rest) = question.path.as_chunks();
         if before.len() > FORWARDS_MAX || !rest.is_empty() || node.snapshot().node(to).is_none() {
-            return Err(lost("the question has no valid path"));
+            return Err(lost("the query has no valid path"));
         }
         let path: Vec<_> = before.iter().copied().map(NodeId::from_bytes).chain([peer]).collect();
         let answer = match question.topic {
@@ -172,7 +172,7 @@ fn reply(
         };
         // Expected during a partition. The requester reports it if no path works.
         let Ok(answer) = answer.inspect_err(|failure| {
-            tracing::debug!(target: "qmesh::runtime", %failure, "a question about a key has no answer");
+            tracing::debug!(target: "qmesh::runtime", %failure, "a key query got no reply");
         }) else {
             return Ok(());
         };

@@ -44,7 +44,7 @@ impl NodeInner {
                 self.parts.control.admit(self, newcomer.request()).await
             }
             _ => {
-                let why = "too many new hosts ask at once: try again in a few seconds".to_owned();
+                let why = "too many hosts are joining at once: try again in a few seconds".to_owned();
                 Err(NoCertificate { why, may_change: true })
             }
         };

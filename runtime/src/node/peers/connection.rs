@@ -44,7 +44,7 @@ const OWN_DIAL_GRACE: Duration = Duration::from_millis(300);
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
 /// Time that an unneeded connection waits for a session request before its actor is stopped.
-const REST_MIN: Duration = Duration::from_secs(5);
+const IDLE_LINGER: Duration = Duration::from_secs(5);
 
 /// The close reason for the loser of two sessions between the same nodes.
 const ANOTHER_STAYS: &str = "the two nodes had two sessions, and keep the other one";
@@ -67,7 +67,7 @@ enum ConnectionEnd {
     ClosedForAnother(String),
     Replaced(GreetedSession),
     /// Neither node needs the session.
-    AtRest,
+    ClosedIdle,
 }
 
 /// Closes the session when the loop exits, even if it is stopped or panics.
@@ -94,7 +94,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
                 replacement = Some(newer);
                 continue;
             }
-            ConnectionEnd::AtRest => {
+            ConnectionEnd::ClosedIdle => {
                 peer.rest();
                 node.outdate_routes();
                 node.gopher_map().part(peer.id());
@@ -155,8 +155,8 @@ async fn wait_for_session(
             if !peer.is_usable() && !node.is_draining() {
                 // The session was lost, but gossip reports the peer alive, so keep dialling.
                 peer.request_session(node);
-            } else if !peer.is_kept() && !peer.is_requested() && waits_since.elapsed() >= REST_MIN {
-                node.send_peer_event(PeerEvent::AtRest(peer.id()));
+            } else if !peer.is_kept() && !peer.is_requested() && waits_since.elapsed() >= IDLE_LINGER {
+                node.send_peer_event(PeerEvent::ClosedIdle(peer.id()));
             }
         } else if peer.has_left.load(Relaxed) || last_in_directory.elapsed() >= FORGET_AFTER {
             // Remove it even if gossip still requests sessions in case the peer comes back.
@@ -256,14 +256,14 @@ async fn hold_session(
     peer.set_session(Arc::clone(&link));
     node.notify_change();
     node.gopher_map().greet(peer.id());
-    node.tell_lists(&link);
+    node.announce_lists(&link);
     node.remember_issuer(&link);
     let control = control_channel::run(node, Some(peer), &link, &mut frames, &mut writer);
     let ended = tokio::select! {
         biased;
         closed = link.session().closed() => ConnectionEnd::Lost(closed.to_string()),
         newer = wait_for_replacement(node, &link, adopted) => ConnectionEnd::Replaced(newer),
-        () = rests => ConnectionEnd::AtRest,
+        () = rests => ConnectionEnd::ClosedIdle,
         newer = path_upgrade::find(node, peer, &link) => ConnectionEnd::Replaced(newer),
         why = accept::run(node, peer, &link) => ConnectionEnd::Lost(why),
         why = control => ConnectionEnd::Lost(why),
@@ -295,7 +295,7 @@ async fn hold_session(
             let retired = Retired { calls_max, why: ANOTHER_STAYS };
             retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
         }
-        ConnectionEnd::AtRest => {
+        ConnectionEnd::ClosedIdle => {
             tell(MeshEvent::SessionDown { peer: name.clone(), why: NOT_NEEDED.to_owned() });
             let retired = Retired { calls_max: None, why: NOT_NEEDED };
             retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);

@@ -143,14 +143,16 @@ async fn read(
             Some(Kind::Request(request)) if peer.is_none() => {
                 answers.push(node.parts.control.answer(node, &guest, request))
             }
-            Some(Kind::Revocations(told)) if peer.is_some() => node.hear_lists(link, told),
+            Some(Kind::Revocations(told)) if peer.is_some() => node.handle_lists(link, told),
             Some(Kind::Rest(agrees)) => link.rest.hear(agrees),
-            Some(Kind::Ended(ended)) if peer.is_some() => node.hear_end(link.session().peer().id(), &ended),
+            Some(Kind::Ended(ended)) if peer.is_some() => {
+                node.handle_end_report(link.session().peer().id(), &ended)
+            }
             Some(Kind::Observed(address)) => {
-                peer.inspect(|peer| node.hear_observed(peer, &address));
+                peer.inspect(|peer| node.handle_observed(peer, &address));
             }
             Some(Kind::Rendezvous(message)) => {
-                peer.inspect(|peer| node.hear_rendezvous(peer.id(), message));
+                peer.inspect(|peer| node.handle_rendezvous(peer.id(), message));
             }
             // Members send queries on dedicated channels. Unknown kinds come from newer versions.
             Some(Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_)) | None => {}

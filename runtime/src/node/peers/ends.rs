@@ -22,10 +22,10 @@ use crate::{
 const CHECKS_MAX: usize = 64;
 
 /// Within this window, a second report about the same node is treated as a duplicate.
-const ECHO: Duration = Duration::from_secs(1);
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
 /// Minimum interval between forwards of the same unconfirmed report. Without it, a report could circulate
 /// forever in a slow mesh.
-const RUMOUR: Duration = Duration::from_secs(30);
+const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The reports of lost nodes that this node has received.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl NodeInner {
     }
 
     /// Handles a peer's report that it lost its session with another node.
-    pub(crate) fn hear_end(self: &Arc<Self>, from: NodeId, ended: &messages::Ended) {
+    pub(crate) fn handle_end_report(self: &Arc<Self>, from: NodeId, ended: &messages::Ended) {
         let Some(id) = <[u8; 16]>::try_from(&*ended.node).ok().map(NodeId::from_bytes) else { return };
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(id).filter(|record| record.incarnation == ended.incarnation) else {
@@ -110,7 +110,11 @@ impl NodeInner {
 impl Default for EndReports {
     fn default() -> Self {
         let recent = |lasts| Recent { lasts, runs: Mutex::default() };
-        Self { checks: Arc::new(Semaphore::new(CHECKS_MAX)), heard: recent(ECHO), passed_on: recent(RUMOUR) }
+        Self {
+            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+            heard: recent(DUPLICATE_WINDOW),
+            passed_on: recent(UNCONFIRMED_INTERVAL),
+        }
     }
 }
 

@@ -37,7 +37,7 @@ impl NodeInner {
         let spec =
             ChildSpec { name, kind: ActorKind::Session, restart: None, spawn, gave_up: None, look: None };
         if let Err(why) = self.parts.supervisor.start(spec).await {
-            tracing::warn!(target: "qmesh::runtime", why, "a command line was not served");
+            tracing::warn!(target: "qmesh::runtime", why, "cannot serve a control client");
         }
     }
 }

@@ -15,7 +15,7 @@ const BUSY: usize = 4;
 /// node's dials.
 const GIVE_WAY_MAX: Duration = Duration::from_millis(500);
 /// Polling interval of a delayed dial.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Counts the incoming handshakes in flight.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Handshakes {
     pub(super) async fn give_way(&self) {
         let began = Instant::now();
         while self.0.load(Relaxed) >= BUSY && began.elapsed() < GIVE_WAY_MAX {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -16,9 +16,9 @@ use crate::{
 /// with relays, and opens others on demand.
 pub(super) const FULL_MESH_MAX: usize = 16;
 /// How long a session may be unused before this node offers to end it. The next call dials again.
-const REST_AFTER: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for idle sessions.
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between test dials to a peer while none of its addresses works.
 const TRIAL: Duration = Duration::from_mins(5);
 
@@ -58,7 +58,7 @@ pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
         tokio::select! {
             biased;
             () = link.rest.told() => {}
-            () = sleep(LOOK) => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
         if !can_return && !peer.is_kept() && trial_at <= Instant::now() {
             can_return = can_dial(node, peer, link).await;
@@ -79,7 +79,7 @@ pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
             control::send(&link.control, Kind::Rest(true));
             return;
         }
-        if used_at.elapsed() >= REST_AFTER {
+        if used_at.elapsed() >= IDLE_TIMEOUT {
             control::send(&link.control, Kind::Rest(false));
             used_at = Instant::now();
         }
@@ -105,5 +105,5 @@ fn is_needed(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
         || link.has_streams()
         || link.is_asked()
         || node.is_draining()
-        || node.routes().are_used_for(peer.id(), REST_AFTER)
+        || node.routes().are_used_for(peer.id(), IDLE_TIMEOUT)
 }

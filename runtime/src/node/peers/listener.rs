@@ -53,7 +53,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let current = node.known_peer(peer.id()).and_then(|peer| peer.current());
     let current = current.map(|link| link.incarnation());
     let greeted = hello::receive(node.local_hello(), Arc::clone(&session), current).await;
-    if greeted.is_err() && has_changed_its_mind(&*session) {
+    if greeted.is_err() && was_abandoned(&*session) {
         // The peer has connected on another path.
         return;
     }
@@ -73,7 +73,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
 }
 
 /// Whether the peer has ended the session without a reason.
-fn has_changed_its_mind(session: &dyn Session) -> bool {
+fn was_abandoned(session: &dyn Session) -> bool {
     let closed = session.closed().now_or_never();
     matches!(closed, Some(SessionClosed::Cut | SessionClosed::Peer { code: CloseCode::DROPPED, .. }))
 }

@@ -60,7 +60,7 @@ fn is_translated(observed: &Address, announced: &[Address]) -> bool {
 
 impl NodeInner {
     /// Records the address at which a peer sees this node.
-    pub(super) fn hear_observed(&self, peer: &Peer, text: &str) {
+    pub(super) fn handle_observed(&self, peer: &Peer, text: &str) {
         let Some(address) = text.parse().ok().filter(is_punchable) else { return };
         if is_translated(&address, &self.addresses()) && !self.observed_addresses().contains(&address) {
             let event =

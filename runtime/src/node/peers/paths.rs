@@ -11,9 +11,9 @@ use crate::{
 };
 
 /// Initial backoff for a blocked path. It doubles with each further failure.
-const REST_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff for a blocked path.
-const REST_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// A session that lasts longer than this shows that its path works.
 const PROVEN: Duration = Duration::from_mins(1);
 
@@ -82,7 +82,7 @@ impl Paths {
     /// Starts the backoff of a failed path.
     pub(crate) fn rest(&mut self, kind: PathKind, why: String, now: Instant, jitter: f64) {
         let attempts = self.0.get(&kind).map_or(0, |blocked| blocked.attempts) + 1;
-        let rest = REST_MIN.saturating_mul(1 << attempts.min(8)).min(REST_MAX).mul_f64(jitter);
+        let rest = BACKOFF_MIN.saturating_mul(1 << attempts.min(8)).min(BACKOFF_MAX).mul_f64(jitter);
         self.0.insert(kind, Blocked { why, attempts, rests_until: now + rest });
     }
 
@@ -94,7 +94,7 @@ impl Paths {
         addresses: &[Address],
         since: Instant,
     ) -> Option<Attempt> {
-        let due = |kind| self.0.get(&kind).map_or(since + REST_MIN, |blocked| blocked.rests_until);
+        let due = |kind| self.0.get(&kind).map_or(since + BACKOFF_MIN, |blocked| blocked.rests_until);
         let cheaper: Vec<_> = addresses.iter().filter(|address| PathKind::of(address) < current).collect();
         let at = cheaper.iter().map(|address| due(PathKind::of(address))).min()?;
         let is_due = |address: &&&Address| due(PathKind::of(address)) <= at;

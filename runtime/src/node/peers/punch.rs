@@ -1,7 +1,7 @@
 //! Hole punching: two nodes that cannot dial each other coordinate their dials through other members.
 //!
 //! ```text
-//! asker                                     peer
+//! initiator                                 peer
 //!   |--- Ask, with its observed addresses --->|  opens its own NAT, with a packet that expires behind it
 //!   |<-- Ready, with the peer's --------------|
 //!   |=== dials, which opens its own NAT =====>|
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Delay before a pending dial starts hole punching, and the time that a failed dial waits for the result.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PUNCH_DELAY: Duration = Duration::from_secs(1);
 /// Time for which only the initiator dials.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// Maximum members that forward a rendezvous message before it is dropped. In a full mesh, the limit is 2.
@@ -49,14 +49,14 @@ type Outcome = Dialled<GreetedSession, DialProblem>;
 /// connection like an incoming one.
 pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>) -> Outcome {
     let mut dialling = pin!(node.dial(addresses, Some(peer.id())));
-    let Ok(dialled) = timeout(PATIENCE, &mut dialling).await else {
+    let Ok(dialled) = timeout(PUNCH_DELAY, &mut dialling).await else {
         ask(node, peer);
         return dialling.await;
     };
     let is_refused =
         dialled.missed.iter().any(|missed| matches!(missed.error, Some(DialProblem::Refused(_))));
     if dialled.session.is_none() && !is_refused && ask(node, peer) {
-        sleep(PATIENCE).await;
+        sleep(PUNCH_DELAY).await;
     }
     dialled
 }
@@ -68,7 +68,7 @@ pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) ->
     }
     loop {
         ask(node, peer);
-        sleep(PATIENCE).await;
+        sleep(PUNCH_DELAY).await;
     }
 }
 
@@ -116,7 +116,7 @@ fn pass(link: &Link, message: &Rendezvous) {
 
 impl NodeInner {
     /// Handles a message that the peer `via` has sent or forwarded.
-    pub(super) fn hear_rendezvous(self: &Arc<Self>, via: NodeId, mut message: Rendezvous) {
+    pub(super) fn handle_rendezvous(self: &Arc<Self>, via: NodeId, mut message: Rendezvous) {
         let id = |bytes: &[u8]| bytes.try_into().ok().map(NodeId::from_bytes);
         let (Some(from), Some(to)) = (id(&message.from), id(&message.to)) else { return };
         if from == self.id() || !self.rendezvous.admit(message.number, Instant::now()) {

@@ -19,7 +19,7 @@ use crate::{
 /// Delay before the first redial, which gives the seeds a head start, and between successive redials.
 const STAGGER: Duration = Duration::from_millis(100);
 /// Maximum concurrent dials to missing peers. The rest wait.
-const UNDER_WAY_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 32;
 
 pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
     tokio::join!(biased; node.parts.peer_store.write_changes(), dial_rounds(&node), alone::report(&node));
@@ -39,7 +39,7 @@ async fn dial_rounds(node: &Arc<NodeInner>) {
                     next_dial = Instant::now() + node.config().gossip.interval * 2;
                 }
             }
-            () = sleep_until(next_dial), if waiting.len() > 0 && dials.len() < UNDER_WAY_MAX => {
+            () = sleep_until(next_dial), if waiting.len() > 0 && dials.len() < IN_FLIGHT_MAX => {
                 dials.extend(waiting.next().map(|peer| redial(node, peer)));
                 next_dial = Instant::now() + STAGGER;
             }

@@ -36,7 +36,7 @@ use crate::{
 const RELAYS_MAX: usize = 8;
 
 /// The error for a channel on which bytes arrive before the response.
-const TOO_EARLY: &str = "bytes have come before the relayed channel was ready";
+const TOO_EARLY: &str = "bytes arrived before the relayed channel was ready";
 
 fn is_relay(record: &NodeRecord) -> bool {
     record.state == NodeState::Ready && record.addresses.iter().any(|own| matches!(own, Address::Relay(_)))

@@ -1,4 +1,4 @@
-//! Frames, however their bytes come.
+//! Tests framing with arbitrarily split input.
 
 use bytes::BufMut;
 use futures_util::FutureExt as _;

@@ -1,8 +1,8 @@
 //! Turns frames into the items of a stream, on the task that receives them.
 //!
-//! The channel passes on a *run*: all items of one read, as bytes. So the receiver is woken once for many
-//! items, and an item passes no queue. Very large items are decoded on a thread of tokio's blocking
-//! pool, so that other calls need not wait for them. A large item of type `Bytes` is not copied at all.
+//! The channel passes on a *run*: the encoded items of one read. The receiver is therefore woken once for
+//! many items, and items are not queued individually. Very large items are decoded on tokio's blocking pool,
+//! so that they do not delay other calls. A large `Bytes` item is not copied at all.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -28,34 +28,34 @@ use crate::{
     },
 };
 
-/// How many runs may wait for the program to receive their items. Beyond it, the channel is not read.
+/// Maximum runs queued for the application. Beyond it, the channel is not read.
 const RUNS_MAX: usize = 64;
-/// How many bytes may wait in runs that are not small. As many small ones have no more. A larger run is
-/// passed on only after the runs before it were taken.
+/// Maximum bytes queued in large runs. [`RUNS_MAX`] small runs fit in the same amount. A run above this size
+/// is passed on only after all earlier runs were taken.
 const RECEIVED_BYTES_MAX: usize = 256 * 1024;
 const SMALL_BYTES: usize = RECEIVED_BYTES_MAX / RUNS_MAX;
 
-/// A stream that this node receives on a channel: where the frames of its items go.
+/// The sink for the frames of a stream that this node receives.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     runs: Sender<Bytes>,
-    /// The bytes of runs that are not small, since all of them were taken.
+    /// Bytes of large runs queued since the queue was last empty.
     waiting_bytes: usize,
     unreadable: Reason,
 }
 
-/// The program takes no further items.
+/// The application has stopped receiving items.
 #[derive(Debug)]
 pub(in crate::wire) struct ReceiverGone {
-    /// The failure of an item that could not be decoded, if that is why.
+    /// The decoding failure, if that was the cause.
     pub(in crate::wire) unreadable: Option<Failure>,
 }
 
-/// The items of the runs.
+/// Decodes items from runs.
 struct Decoded<T> {
     /// `None` after an item that cannot be decoded.
     runs: Option<Receiver<Bytes>>,
-    /// The rest of the run in hand.
+    /// The rest of the current run.
     run: Chunk,
     codec: Codec,
     unreadable: Reason,
@@ -77,13 +77,13 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
 // === impl Incoming ===
 
 impl Incoming {
-    /// Where the frames go, and where they come out in runs.
+    /// Creates the sink for frames, and the receiver that yields them in runs.
     pub(super) fn new(unreadable: Reason) -> (Self, Receiver<Bytes>) {
         let (sender, runs) = stream(RUNS_MAX);
         (Self { runs: sender, waiting_bytes: 0, unreadable }, runs)
     }
 
-    /// Passes complete frames of items to the program. Waits while too many bytes wait for it.
+    /// Passes complete item frames to the application. Waits while too many bytes are queued.
     pub(in crate::wire) async fn pass(&mut self, run: Bytes) -> Result<(), ReceiverGone> {
         if run.len() > SMALL_BYTES {
             self.waiting_bytes += run.len();
@@ -95,7 +95,7 @@ impl Incoming {
         self.runs.send(run).await.map_err(|why| self.gone(why))
     }
 
-    /// Resolves when the program takes no further items.
+    /// Resolves when the application stops receiving items.
     pub(in crate::wire) async fn closed(&self) -> ReceiverGone {
         self.runs.closed().await;
         self.gone(self.runs.gone())
@@ -127,8 +127,8 @@ pub(super) fn channel_ended() -> Failure {
     channel_end::connection_lost("the channel ended before the stream was complete")
 }
 
-/// Decodes an item. A `Deserialize` that panics ends the stream, and not the handler that receives it: a peer
-/// could otherwise restart a service by one item.
+/// Decodes an item, catching panics. A panic in `Deserialize` fails the stream, not the receiving handler.
+/// Otherwise a peer could restart a service with a single item.
 #[inline]
 fn decode_caught<T: DeserializeOwned>(codec: Codec, item: &[u8]) -> Result<T, BadArguments> {
     catch_unwind(AssertUnwindSafe(|| codec.decode(item)))
@@ -152,7 +152,7 @@ impl<T: DeserializeOwned + Send + 'static> Stream for Decoded<T> {
             if let Some(RawFrame { payload, .. }) = this.run.next() {
                 let decoded = this.decode(payload);
                 if this.run.kind().is_none() {
-                    // Frees the memory now: the program may work on this item for long.
+                    // Free the memory now, because the application may spend a long time on this item.
                     this.run = Chunk::default();
                 }
                 match decoded {
@@ -168,14 +168,15 @@ impl<T: DeserializeOwned + Send + 'static> Stream for Decoded<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> Decoded<T> {
-    /// Decodes the item at this place of the run in hand. `None` if that goes on in the blocking pool.
+    /// Decodes the item in this range of the current run. Returns `None` if it was offloaded to the blocking
+    /// pool.
     #[inline]
     fn decode(&mut self, place: std::ops::Range<usize>) -> Option<Result<T, BadArguments>> {
         let (codec, item) = (self.codec, &self.run.bytes[place]);
         if let Some(shared) = codec.share(&self.run.bytes, item) {
             return Some(Ok(shared));
         }
-        // A thread outside of tokio may receive a stream, too, and holds up no calls.
+        // A stream may also be received on a thread outside tokio, where decoding delays no calls.
         if item.len() <= OFFLOAD_BYTES || Handle::try_current().is_err() {
             return Some(decode_caught(codec, item));
         }
@@ -184,7 +185,7 @@ impl<T: DeserializeOwned + Send + 'static> Decoded<T> {
         None
     }
 
-    /// Ends the stream at an item that cannot be decoded, and tells the channel why.
+    /// Fails the stream at an undecodable item, and reports the cause to the channel.
     #[cold]
     fn give_up(&mut self, error: &BadArguments) -> Failure {
         let failure =

@@ -56,8 +56,8 @@ pub(crate) fn outgoing<T: Serialize + DeserializeOwned + Send + 'static>(
 struct OutgoingStream<T> {
     receiver: Receiver<T>,
     format: ItemFormat,
-    /// How many bytes the last item added to its write. That decides where the next item is encoded,
-    /// whose size is not known before.
+    /// The size of the last item. It decides whether the next item is offloaded, because that item's size is
+    /// not known in advance.
     item_bytes: usize,
     /// The size of the last write. The next one is probably similar.
     write_bytes: usize,
@@ -68,7 +68,7 @@ struct OutgoingStream<T> {
 #[derive(Clone, Copy, Debug)]
 struct ItemFormat {
     codec: Codec,
-    /// The most bytes of an item.
+    /// Maximum item size in bytes.
     limit: usize,
 }
 
@@ -94,7 +94,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
                 Err(failure) => return Poll::Ready(ItemFrames::last(out.into_bytes(), Some(&failure))),
             }
         }
-        // The encoding began after a large item, which was the last one of its write.
+        // Offloading started after a large item, which was the last of its write.
         assert!(out.bytes().is_empty(), "the items before the offloaded one would be lost");
         self.poll_offloaded(cx)
     }
@@ -105,8 +105,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
 }
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
-    /// Appends the frame of an item, or begins to encode it on the blocking pool. Returns the rest of the
-    /// frame if that is not copied.
+    /// Appends the frame of an item, or starts encoding it on the blocking pool. Returns the rest of the
+    /// frame if it is sent without a copy.
     #[inline]
     fn put(&mut self, item: T, out: &mut Encoder) -> Result<Option<Bytes>, Failure> {
         let (format, before) = (self.format, out.bytes().len());
@@ -141,9 +141,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
         })
     }
 
-    /// A write after which further items may follow.
+    /// Completes a write that does not end the stream.
     fn complete(&mut self, mut bytes: Vec<u8>, content: Bytes) -> ItemFrames {
-        // One large item says nothing about how many small ones follow.
+        // One large item does not predict how many small ones follow.
         self.write_bytes = bytes.len().saturating_sub(self.item_bytes);
         // The transport holds the whole allocation until the peer has the bytes.
         if bytes.capacity() / 4 > bytes.len() {
@@ -195,7 +195,7 @@ impl ItemFormat {
 // === impl ItemFrames ===
 
 impl ItemFrames {
-    /// These frames, and one that ends the stream: early, if there is a failure.
+    /// Returns these frames plus the stream's final frame, which is `CUT` if there is a failure.
     pub(super) fn last(mut bytes: Vec<u8>, cut: Option<&Failure>) -> Self {
         let (kind, payload) = match cut {
             Some(failure) => (kind::CUT, failure_code::to_wire(failure).encode_to_vec()),

@@ -11,7 +11,8 @@ use crate::wire::{
     messages::{Consumed, control::Kind},
 };
 
-/// A consumer that takes longer has stalled. Reading ahead for a quick one would only copy its bytes.
+/// A consumer that takes longer than this has stalled. Reading ahead for a fast consumer would only add a
+/// copy.
 const STALL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -29,12 +30,12 @@ impl<'a> StreamReader<'a> {
         Self { credit: frames.credit.clone(), frames, taken: first.rest().len() as u64, reported: 0 }
     }
 
-    /// As [`Frames::next`]. All earlier frames count as consumed, and so does the beginning of an incomplete
-    /// one, which may be larger than the window.
+    /// Like [`Frames::next`]. All earlier frames count as consumed, and so does the start of an incomplete
+    /// frame, which may be larger than the window.
     pub(crate) async fn next(&mut self) -> Result<Option<Chunk>, FrameError> {
         loop {
             match self.next_unless_crowded().await {
-                // With credit, a frame that waits costs the session's window nothing, so any number may wait.
+                // With credit, a waiting frame uses none of the session's window, so any number may wait.
                 Err(FrameError::Crowded) if self.credit.as_ref().is_some_and(|it| it.session.is_agreed()) => {
                     let memory = Box::pin(self.wait_for(self.frames.queue_for_memory())).await;
                     self.frames.grant(memory.ok_or(FrameError::Crowded)?);

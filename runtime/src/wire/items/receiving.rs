@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// How a stream ended that this node received.
+/// The way in which an incoming stream ended.
 pub(in crate::wire) enum IncomingEnd {
     /// The sender ended it: completely, or early with a reason. No frame may follow.
     Ended(Result<(), Failure>),
@@ -27,11 +27,11 @@ pub(in crate::wire) enum IncomingEnd {
     Lost(Failure, Result<(), FrameError>),
 }
 
-/// Receives a stream, beginning with the rest of `chunk`, until it ends or `cut` resolves with a
-/// reason to end it early. Tells the sender if the program has dropped its receiver.
+/// Receives a stream, starting with the rest of `chunk`, until it ends or `cut` resolves with a reason to
+/// abort it. Notifies the sender if the application drops its receiver.
 ///
 /// # Errors
-/// The peer broke the protocol. The receiver learns in any case how the stream ended.
+/// The peer violated the protocol. The receiver is always notified of how the stream ended.
 pub(crate) async fn receive(
     mut chunk: Chunk,
     frames: &mut Frames,
@@ -101,7 +101,7 @@ pub(in crate::wire) async fn take_items(chunk: &mut Chunk, items: &mut Incoming)
     Some(match kind {
         kind::END => IncomingEnd::Ended(Ok(())),
         kind::CUT => match WireFailure::decode(&chunk.bytes[payload]) {
-            // This call has begun, so its outcome is always unknown.
+            // The call has started, so its outcome is always unknown.
             Ok(cut) => IncomingEnd::Ended(Err(failure_code::from_wire(cut).with_outcome(Outcome::Unknown))),
             Err(_bad) => protocol_broken(FrameError::Malformed(kind)),
         },

@@ -1,4 +1,4 @@
-//! Writes the frames of a stream to its channel, and tells the peer if the stream is cut.
+//! Writes the frames of a stream to its channel, and notifies the peer if the stream is aborted.
 
 use std::{future::poll_fn, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
 /// period of a draining node.
 const CUT_MAX: Duration = Duration::from_millis(400);
 
-/// What holds a stream back, besides the transport.
+/// The credit and pacing that throttle a stream, in addition to the transport.
 #[derive(Debug)]
 pub(crate) struct Throttle<'a> {
     pace: Option<&'a StreamPace>,
@@ -98,13 +98,13 @@ async fn write(
     Ok(())
 }
 
-/// Why a stream cannot be sent to its end.
+/// The failure for a stream whose receiver stopped reading.
 pub(in crate::wire) fn stopped_reading() -> Failure {
     Failure::unknown(Reason::Cancelled, "the other side stopped reading the stream")
 }
 
-/// Ends a stream early: writes the `idle` of its last frames, and the reason, unless those frames end the
-/// stream. Resets the channel if the peer does not read them in time.
+/// Aborts a stream: writes the `rest` of its last frames, and then the reason unless those frames already end
+/// the stream. Resets the channel if the peer does not read them in time.
 async fn send_cut(writer: &mut ChannelWriter, mut rest: ItemFrames, why: &Failure) -> Result<(), WriteError> {
     let unthrottled = Throttle { pace: None, credit: None };
     let writing = async {
@@ -124,7 +124,7 @@ async fn send_cut(writer: &mut ChannelWriter, mut rest: ItemFrames, why: &Failur
 // === impl Throttle ===
 
 impl<'a> Throttle<'a> {
-    /// For the stream that this node sends on the channel of `frames`.
+    /// Creates the throttle for the stream that this node sends on the channel of `frames`.
     pub(crate) fn new(frames: &Frames, pace: Option<&'a StreamPace>) -> Self {
         Self { pace, credit: frames.credit.clone().map(SendCredit::new) }
     }

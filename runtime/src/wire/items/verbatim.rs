@@ -1,4 +1,4 @@
-//! Streams whose items are encoded already, and stay so: each item is the payload of one frame.
+//! Pass-through streams of encoded items. Each item is the payload of one frame.
 
 use std::task::{Context, Poll, ready};
 
@@ -16,7 +16,7 @@ use crate::{
 
 struct VerbatimStream {
     receiver: Receiver<Bytes>,
-    /// The most bytes of an item.
+    /// Maximum item size in bytes.
     limit: usize,
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn incoming(unreadable: Reason) -> (Incoming, Receiver<Bytes>) {
             if let Some(RawFrame { payload, .. }) = run.next() {
                 return Poll::Ready(Some(Ok(run.bytes.slice(payload))));
             }
-            // Frees the memory now: the next run may take long.
+            // Free the memory now, because the next run may not arrive for a long time.
             run = Chunk::default();
             let Some(next) = ready!(runs.poll_recv(cx))? else { return Poll::Ready(None) };
             run = Chunk::of(next);

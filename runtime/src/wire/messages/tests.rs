@@ -123,15 +123,15 @@ fn failure() -> impl Strategy<Value = WireFailure> {
     parts.prop_map(|(outcome, reason, detail)| WireFailure { outcome, reason, detail, code: reason % 20 })
 }
 
-/// A message is read as it was written; unknown fields are skipped; a cut one is an error or
-/// another message.
+/// Checks that a message round-trips, that unknown fields are skipped, and that a truncated message decodes
+/// to an error or a different message.
 fn survives<M: Message + Default + Clone + PartialEq + Debug>(message: &M) {
     let mut bytes = message.encode_to_vec();
     assert_eq!(M::decode(&bytes[..]).as_ref(), Ok(message));
     for cut in 0..bytes.len() {
         drop(M::decode(&bytes[..cut]));
     }
-    // Field 1000: a text.
+    // Field 1000: a string.
     bytes.extend([0xc2, 0x3e, 3, b'n', b'e', b'w']);
     assert_eq!(M::decode(&bytes[..]).as_ref(), Ok(message));
 }

@@ -1,34 +1,34 @@
-//! Decides how many bytes of streams may be under way while calls use the same session.
+//! Decides how many stream bytes may be in flight while calls use the same session.
 //!
-//! A ping behind the bytes of streams waits in the same queues as a call does. So the window grows while
-//! pings come back nearly as fast as the fastest one, and shrinks otherwise.
+//! A ping sent after stream bytes waits in the same queues as a call. The window grows while the pings'
+//! round-trip times stay close to the minimum, and shrinks otherwise.
 
 use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-/// Streams are paced while calls follow each other within this time. Rarer calls would cost the streams
-/// more than they gain.
+/// Streams are paced while calls are at most this far apart. For rarer calls, pacing would slow the streams
+/// more than it helps the calls.
 const CALL_GAP_MAX: Duration = Duration::from_millis(10);
 /// The smallest window, in bytes.
 pub(super) const WINDOW_BYTES_MIN: u64 = 16 * 1024;
-/// The largest window, in bytes. The window of a channel stops a stream long before.
+/// Maximum window in bytes. A channel's own window limits a stream well before this.
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
-/// After this many pings the window begins at its smallest size again, to measure the round trip without
-/// streams.
+/// After this many pings, the window resets to its minimum to measure the round-trip time without stream
+/// traffic.
 const CYCLE_PINGS: u32 = 256;
 /// The window keeps its smallest size for this many pings of a cycle.
 const PROBE_PINGS: u32 = 8;
-/// Streams are not paced on a longer path. There a full window adds about one round trip to a call, and
-/// each cycle would cost the streams many round trips.
+/// Streams are not paced on paths with a longer round-trip time. There, a full window adds only about one
+/// round trip to a call, and each cycle would delay the streams by many round trips.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(2);
-/// After a path was found long, pacing pauses for this many of its round trips.
+/// After a path exceeds [`ROUND_TRIP_MAX`], pacing is suspended for this many round trips.
 const PAUSE_ROUND_TRIPS: u32 = 500;
 
-/// The bytes that the streams of one session have written, and what the peer has confirmed.
+/// The bytes that a session's streams have written, and the bytes that the peer has confirmed.
 #[derive(Debug, Default)]
 pub(super) struct StreamWindow {
-    /// How often calls had been seen at the last look.
+    /// The call counter at the last check.
     call_rounds: u64,
     /// When calls were last seen.
     called_at: Option<Instant>,
@@ -40,7 +40,7 @@ pub(super) struct StreamWindow {
     written: u64,
     pinged: u64,
     confirmed: u64,
-    /// The pings without an answer: their positions, and when they left.
+    /// The unanswered pings, with their positions and send times.
     pings: VecDeque<(u64, Instant)>,
     cycle: Cycle,
 }
@@ -52,19 +52,19 @@ struct Cycle {
     fastest: Duration,
 }
 
-/// What a stream may do now.
+/// A stream's current write allowance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Room {
-    /// Write as it likes, without counting the bytes.
+    /// Write freely, without counting the bytes.
     Unpaced,
     /// Write this many bytes.
     Bytes(u64),
-    /// Wait for an answer to a ping, until this time at most.
+    /// Wait for a pong, but no longer than until this time.
     NoneUntil(Instant),
 }
 
 impl StreamWindow {
-    /// What a stream may do now. `call_rounds` grows whenever calls or their replies arrive.
+    /// Returns a stream's current allowance. `call_rounds` increases whenever calls or replies arrive.
     pub(super) fn room(&mut self, call_rounds: u64, now: Instant) -> Room {
         if std::mem::replace(&mut self.call_rounds, call_rounds) != call_rounds
             && self.called_at.replace(now).is_some_and(|before| now <= before + CALL_GAP_MAX)
@@ -86,7 +86,7 @@ impl StreamWindow {
         (self.written - self.pinged >= self.cycle.window / 2).then(|| self.ping(now))
     }
 
-    /// Returns the number of a ping if a stream waits for bytes that no ping follows.
+    /// Returns a ping number if a stream is waiting on bytes that no ping covers.
     pub(super) fn ping_if_none(&mut self, now: Instant) -> Option<u64> {
         self.pings.is_empty().then(|| self.ping(now))
     }
@@ -97,7 +97,7 @@ impl StreamWindow {
         self.pinged
     }
 
-    /// Takes the answer to a ping. Answers to other pings than the oldest one are ignored.
+    /// Handles a pong. Only the pong for the oldest ping counts.
     pub(super) fn answered(&mut self, number: u64, now: Instant) {
         let Some((position, sent_at)) = self.pings.pop_front_if(|(position, _)| *position == number) else {
             return;

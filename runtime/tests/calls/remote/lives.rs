@@ -146,7 +146,7 @@ async fn a_stored_reference_is_stale_for_nodes_that_never_knew_its_life() {
     let (counter, begun) = (stored.client(&mesh.node(1)), Instant::now());
     assert_eq!(counter.bump().await.unwrap_err().reason(), Reason::Stale);
     assert!(begun.elapsed() < Duration::from_secs(2), "it waits only until the node knows the mesh");
-    assert!(assert_stale(&counter).await.contains("does not know that life"));
+    assert!(assert_stale(&counter).await.contains("does not know that incarnation"));
     mesh.shutdown().await;
 }
 

@@ -59,7 +59,7 @@ impl NodeInner {
         let dialler = self.peer(from.session().peer().id());
         let opened = timeout(self.config().limits.opening_timeout, self.open_onward(dialler.id(), to)).await;
         let Onward { link, channel, permit } =
-            match opened.unwrap_or(Err("the peer takes no further channel")) {
+            match opened.unwrap_or(Err("the peer accepts no more channels")) {
                 Ok(onward) => onward,
                 Err(why) => {
                     accept::refuse(self, &mut writer, &Failure::not_executed(Reason::Unavailable, why)).await;
@@ -83,7 +83,7 @@ impl NodeInner {
         }
         let link = self.direct_link(to).filter(|_| from != to).ok_or(NO_SESSION)?;
         if !link.knows.relayed {
-            return Err("the peer's version of qmesh takes no relayed sessions");
+            return Err("the peer's version of qmesh does not support relaying");
         }
         let Some(permit) = self.relay_usage.admit(from, self.config().limits.relayed_sessions) else {
             self.relay_usage.refused.fetch_add(1, Relaxed);

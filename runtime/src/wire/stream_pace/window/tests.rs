@@ -1,10 +1,10 @@
-//! The window of streams, on paths of which the test says how long a ping takes.
+//! Tests the stream window on paths with simulated ping times.
 
 use super::*;
 
 const MICROSECOND: Duration = Duration::from_micros(1);
 
-/// A stream that writes all it may, beside calls that never pause.
+/// A stream that writes as much as allowed, alongside continuous calls.
 struct Path {
     window: StreamWindow,
     now: Instant,
@@ -23,7 +23,7 @@ impl Path {
         self.window.room(self.call_rounds, self.now)
     }
 
-    /// Fills the window, and answers its pings after `delay` of the bytes under way. Returns these bytes.
+    /// Fills the window, and answers its pings after `delay(bytes in flight)`. Returns the bytes in flight.
     fn round(&mut self, delay: impl Fn(u64) -> Duration) -> u64 {
         let (mut written, mut pings) = (0, Vec::new());
         while let Room::Bytes(bytes) = self.room() {
