@@ -46,13 +46,13 @@ def by_http(here: Post) -> None:
     for _ in range(20):
         here.call("shop", "Send", mailbox="billing/full", payload=TEXT)
     wrong: list[tuple[str, dict[str, Any], int, str]] = [
-        ("mailbox.Messages/Send", {"mailbox": "a b", "payload": TEXT}, 400, "no name of a mailbox"),
+        ("mailbox.Messages/Send", {"mailbox": "a b", "payload": TEXT}, 400, "not a mailbox name"),
         ("mailbox.Messages/Send", {"mailbox": "a", "payload": {"base64": "?"}}, 400, "not base64"),
         ("mailbox.Messages/Send", {"mailbox": "billing/full", "payload": TEXT}, 429, "full"),
         ("mailbox.Messages/Fetch", {"mailbox": "billing"}, 403, "client/shop may not read"),
         ("mailbox.Messages/Fetch", {"mailbox": "front"}, 403, "client/shop may not read"),
         ("mailbox.Messages/Fetch", {"mailbox": "shop", "max": 0}, 400, "`max` is 1 to 256"),
-        ("mailbox.Messages/Ack", {"lease": "7"}, 400, "no lease"),
+        ("mailbox.Messages/Ack", {"lease": "7"}, 400, "invalid lease"),
         ("mailbox.Messages/Ack", {"lease": dead["lease"]}, 409, "lease lost"),
         ("mailbox.Mailbox/Send", {}, 404, "call /mailbox.Messages/Send"),
         ("mailbox.Mailbox/Take", {}, 404, "it is for nodes"),

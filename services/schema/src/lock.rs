@@ -28,7 +28,7 @@ pub struct Lock {
 #[non_exhaustive]
 pub enum LockError {
     /// The input is not JSON, or does not match the format.
-    #[error("this is no lock file of contracts: {0}; restore the file from version control")]
+    #[error("this is not a lock file of contracts: {0}; restore the file from version control")]
     Malformed(String),
     /// The input contains merge conflict markers.
     #[error(

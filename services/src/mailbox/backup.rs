@@ -64,7 +64,7 @@ pub mod __cli {
 pub const SERVICE: &str = "mailbox.Backup";
 /// Default time that an export or import waits without progress. It then fails with an error that names the
 /// node.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Exports and imports the mailboxes of a mesh. The caller has to be an [owner](super::MailboxService::owners) of
 /// all mailboxes.
@@ -94,7 +94,7 @@ impl Backups {
 impl<T> Backups<T> {
     #[doc(hidden)]
     pub fn over(transport: T) -> Self {
-        Self { transport, retry_deadline: PATIENCE, on_progress: Box::new(|_| ()) }
+        Self { transport, retry_deadline: RETRY_DEADLINE, on_progress: Box::new(|_| ()) }
     }
 
     /// Sets how long to wait for an unavailable instance or a stalled handover (default 30 s).

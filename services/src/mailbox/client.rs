@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use self::{deliveries::Deliveries, delivery::Delivery};
 use self::{
     delivery::Leases,
-    outbox::{Outbox, Shared, Way},
+    outbox::{Dispatch, Outbox, Shared},
 };
 use crate::mailbox::{
     Acting, Assembler, Ending, Envelope, Lease, MailboxClient, MailboxError, Message, NodeReport, Receipt,
@@ -25,7 +25,7 @@ use crate::mailbox::{
 };
 
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// The delay before the client retries.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Maximum mailboxes whose owner the client caches.
@@ -96,11 +96,11 @@ impl Mailboxes {
         let outbox = self.known.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
         let way = match outbox {
             Some(outbox) => outbox.offer(message, &self.node),
-            None => Way::Alone(message, None),
+            None => Dispatch::Alone(message, None),
         };
         let (message, error) = match way {
-            Way::Alone(message, _own_call) => return Box::pin(self.send_alone(message)).await,
-            Way::Together(call) => match call.wait().await {
+            Dispatch::Alone(message, _own_call) => return Box::pin(self.send_alone(message)).await,
+            Dispatch::Together(call) => match call.wait().await {
                 Shared::Answered(result) => return result,
                 Shared::Returned(message, error) => (*message, error),
             },
@@ -275,7 +275,7 @@ impl Mailboxes {
     where
         F: Future<Output = Result<T, CallError<MailboxError>>>,
     {
-        let (mailbox, until) = (Name::parse(mailbox)?.mailbox, Instant::now() + PATIENCE);
+        let (mailbox, until) = (Name::parse(mailbox)?.mailbox, Instant::now() + RETRY_DEADLINE);
         let (mut unknown, mut attempts) = (None, 0);
         let last = loop {
             let client = match self.instance(mailbox, until).await {

@@ -14,9 +14,9 @@ use crate::mailbox::{
 };
 
 /// How often an idle instance checks for membership or handover work.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two such checks.
-pub(super) const LOOK_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const POLL_DELAY: Duration = Duration::from_millis(10);
 /// How often an instance lists its mailboxes in a shared store while the directory is unchanged.
 const LIST_EVERY: Duration = Duration::from_secs(10);
 /// Timeout for a membership exchange with another instance.
@@ -153,16 +153,16 @@ impl Instance {
                 if has_joined || self.with(|state| state.phase == InstancePhase::Starting) {
                     self.enter_phase(InstancePhase::Serving);
                 }
-                let _either_way = timeout(LOOK_EVERY, changed).await;
-                sleep(LOOK_PAUSE).await;
+                let _either_way = timeout(POLL_INTERVAL, changed).await;
+                sleep(POLL_DELAY).await;
             }
         };
         let moving = async {
             loop {
                 let changed = pin!(self.changed.notified());
                 self.move_strays().await;
-                let _either_way = timeout(LOOK_EVERY, changed).await;
-                sleep(LOOK_PAUSE).await;
+                let _either_way = timeout(POLL_INTERVAL, changed).await;
+                sleep(POLL_DELAY).await;
             }
         };
         tokio::select! {

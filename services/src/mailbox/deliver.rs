@@ -15,7 +15,7 @@ use crate::mailbox::{
     entry::envelope,
     instance::Instance,
     instance_state::Commit,
-    mailbox_state::{Asked, MailboxState, SETTINGS, Turn},
+    mailbox_state::{MailboxState, ReceiveParams, SETTINGS, Turn},
     names::Name,
 };
 
@@ -32,7 +32,7 @@ struct Receiving {
     instance: Arc<Instance>,
     mailbox: String,
     rights: Rights,
-    asked: Asked,
+    asked: ReceiveParams,
 }
 
 /// The next step for a receiver.
@@ -64,7 +64,7 @@ pub(super) async fn begin(
             "the receiver {receiver} is in use; take a random number"
         )));
     }
-    let asked = Asked { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
+    let asked = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
     let receiving = Receiving { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, asked };
     let (out, parts) = qmesh::stream(PARTS);
     let (draining, until) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));

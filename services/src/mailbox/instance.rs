@@ -31,7 +31,7 @@ use crate::{
 /// Time that a call waits for a mailbox that is being handed over. The client then retries.
 const ARRIVAL_MAX: Duration = Duration::from_secs(5);
 /// The delay before a request to another instance is retried.
-const ASK_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A store that survives restarts of the service.
 pub(super) type SharedStore = Arc<tokio::sync::Mutex<Box<dyn Store>>>;
@@ -234,7 +234,7 @@ impl Instance {
             }),
             Err(error) => {
                 tracing::debug!(target: "qmesh::mailbox", mailbox, holder, %error, "the mailbox was not handed over");
-                sleep(ASK_PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }

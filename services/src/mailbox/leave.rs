@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::mailbox::{
     Standing,
-    cluster::{LOOK_PAUSE, MEETING_MAX},
+    cluster::{MEETING_MAX, POLL_DELAY},
     instance::Instance,
     instance_state::InstanceState,
 };
@@ -51,7 +51,7 @@ impl Instance {
 
     /// Hands over mailboxes for as long as another member can accept them.
     async fn hand_all_over(&self) {
-        if !self.with(|state| state.members.has_heir()) {
+        if !self.with(|state| state.members.has_successor()) {
             return;
         }
         self.with(|state| {
@@ -69,12 +69,12 @@ impl Instance {
                 if state.members.own_standing() == Some(Standing::Leaving) && state.held().next().is_none() {
                     state.set_standing(Standing::Left);
                 }
-                !state.members.has_heir() || (has_left(state) && state.members.is_known_to_all())
+                !state.members.has_successor() || (has_left(state) && state.members.is_known_to_all())
             });
             if is_over {
                 break;
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_DELAY).await;
         }
     }
 }

@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-pub(super) use self::receiving::Asked;
+pub(super) use self::receiving::ReceiveParams;
 use self::{
     queue::{Phase, Queue, Usage},
     receiving::Receiving,
@@ -202,7 +202,7 @@ impl MailboxState {
     /// Deletes a message without a delivery.
     pub(super) fn purge(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
         self.finish(side, seq, turn);
-        self.bury_stuck(turn);
+        self.dead_letter_stuck(turn);
     }
 
     /// Requeues a dead letter if it has this id, resetting its attempts and time to live. Returns whether it
@@ -227,7 +227,7 @@ impl MailboxState {
         let entry = Entry { fate: MessageState::Live, attempts: 0, due: 0, ends, ..entry };
         self.write(seq, Change::Set { entry: seal(&entry), body: None }, turn);
         self.add_live(seq, entry, turn);
-        self.bury_stuck(turn);
+        self.dead_letter_stuck(turn);
         Ok(true)
     }
 
@@ -262,7 +262,7 @@ impl MailboxState {
     fn end_phase(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
         match self.queue(side).items[seq].phase {
             Phase::Leased(holder) => self.lose_lease(side, seq, holder, turn),
-            Phase::Aside | Phase::Waiting | Phase::Paused => self.line_up(side, seq, turn),
+            Phase::Aside | Phase::Waiting | Phase::Paused => self.schedule(side, seq, turn),
         }
     }
 
@@ -280,12 +280,12 @@ impl MailboxState {
         if is_stuck {
             self.stuck.insert(seq);
         } else {
-            self.line_up(Side::Live, seq, turn);
+            self.schedule(Side::Live, seq, turn);
         }
     }
 
     /// Moves an unleased message to the phase implied by its entry and the current time.
-    fn line_up(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+    fn schedule(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
         self.unlease(side, seq);
         let Entry { due, ends, attempts, .. } = self.queue(side).items[seq].entry;
         let ends = (side == Side::Live).then_some(ends);
@@ -310,11 +310,11 @@ impl MailboxState {
         self.live.enter(seq, Phase::Aside, None);
         self.change(Side::Live, seq, turn, |entry| entry.fate = MessageState::Stuck(Box::new(dead)));
         self.stuck.insert(seq);
-        self.bury_stuck(turn);
+        self.dead_letter_stuck(turn);
     }
 
     /// Moves stuck messages to the dead-letter queue until it is full.
-    fn bury_stuck(&mut self, turn: &mut Turn<'_>) {
+    fn dead_letter_stuck(&mut self, turn: &mut Turn<'_>) {
         let Limits { dead_messages, dead_bytes, .. } = *turn.limits;
         while let Some(seq) = self.stuck.first().copied()
             && self.dead.usage.fits(self.live.items[seq].entry.bytes, dead_messages, dead_bytes)

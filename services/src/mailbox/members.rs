@@ -38,6 +38,7 @@ pub struct Member {
 /// The membership status of an instance, which determines whether it owns mailboxes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[doc(alias = "MemberStatus")]
 pub enum Standing {
     /// It owns its share.
     Serving,
@@ -49,6 +50,7 @@ pub enum Standing {
 
 /// The membership state that two instances exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "MembershipExchange")]
 pub struct Meeting {
     members: BTreeMap<String, Member>,
     /// Whether the sender has no rows that could belong to the receiver.
@@ -239,7 +241,7 @@ impl Members {
     }
 
     /// The live member that serves a mailbox while its owner is away.
-    pub(super) fn keeper(&self, mailbox: &str) -> Option<&String> {
+    pub(super) fn stand_in(&self, mailbox: &str) -> Option<&String> {
         let name = short_name(mailbox);
         self.live.iter().find(|node| self.peers.get(*node).is_some_and(|peer| peer.kept.contains(&name)))
     }
@@ -421,7 +423,7 @@ impl Members {
     }
 
     /// Whether another member can take over this instance's mailboxes.
-    pub(super) fn has_heir(&self) -> bool {
+    pub(super) fn has_successor(&self) -> bool {
         self.serving().any(|name| name != self.own && self.is_live(name))
     }
 }

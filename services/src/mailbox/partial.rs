@@ -73,7 +73,7 @@ impl InstanceState {
     pub(super) fn place_among_members(&self, mailbox: &str) -> Place {
         match self.place_by_statements(mailbox) {
             Place::Away(_) | Place::Wait if self.has_whole(mailbox) => Place::Here,
-            away @ Place::Away(_) => self.members.keeper(mailbox).cloned().map_or(away, Place::Elsewhere),
+            away @ Place::Away(_) => self.members.stand_in(mailbox).cloned().map_or(away, Place::Elsewhere),
             place => place,
         }
     }

@@ -91,7 +91,7 @@ struct Running {
 }
 
 /// Stops the running instance when the service exits for any reason.
-struct Ends(Arc<Instance>);
+struct StopGuard(Arc<Instance>);
 
 impl MailboxService {
     /// Creates an instance with this store: [`Embedded`](super::Embedded) or [`Postgres`](super::Postgres).
@@ -190,7 +190,7 @@ impl MailboxService {
             .chain(&self.gateways)
             .try_for_each(|callers| check_callers(callers))?;
         if self.limits.deduplication < DEDUPLICATION_MIN {
-            Err("ids have to be remembered for at least 30 s, since clients repeat a send".to_owned())
+            Err("the deduplication window must be at least 30 s, since clients retry sends".to_owned())
         } else if self.limits.attempts == 0 {
             Err("a message needs at least one attempt".to_owned())
         } else {
@@ -214,7 +214,7 @@ impl Handler {
         );
         *observed.lock() = Arc::downgrade(&instance);
         is_observed.call_once(|| observe(&instance.node, observed));
-        let ends = Ends(Arc::clone(&instance));
+        let ends = StopGuard(Arc::clone(&instance));
         cx.spawn_vital(async move {
             tokio::select! {
                 biased;
@@ -462,7 +462,7 @@ impl Mailbox for Handler {
             if state.members.away().any(|away| *away == node) {
                 state.change_members(|members| members.set(&node, Standing::Left));
             } else if state.members.standing(&node) != Some(Standing::Left) {
-                return Err(MailboxError::Invalid(format!("{node} is no member that is away")));
+                return Err(MailboxError::Invalid(format!("{node} is not a member that is away")));
             }
             Ok(state.commit(MEMBERS, [], true))
         });
@@ -493,7 +493,7 @@ impl Mailbox for Handler {
     }
 }
 
-// === impl MailboxService, Ends ===
+// === impl MailboxService, StopGuard ===
 
 impl fmt::Debug for MailboxService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -501,7 +501,7 @@ impl fmt::Debug for MailboxService {
     }
 }
 
-impl Drop for Ends {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.0.with(InstanceState::close);
     }

@@ -54,7 +54,7 @@ impl Envelope {
             return Err(format!("{} has signed it, but {} has sent it", signer.name(), self.sender));
         }
         if !signer.verify_signature(&signed_bytes(self, &self.sender, self.unix_ms), &signature.bytes) {
-            return Err("it is not what its sender has signed".to_owned());
+            return Err("its contents do not match its signature".to_owned());
         }
         Ok(Some(signer))
     }

@@ -30,7 +30,7 @@ const WARNING_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Subscriptions {
     topics: Topics,
     /// The tasks that store messages.
-    running: Mutex<BTreeMap<Wish, Storing>>,
+    running: Mutex<BTreeMap<Binding, Storing>>,
 }
 
 struct Storing {
@@ -46,7 +46,7 @@ struct Writer {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Wish {
+struct Binding {
     mailbox: String,
     filter: String,
 }
@@ -72,74 +72,79 @@ impl Subscriptions {
         configure: impl Future<Output = Result<(), MailboxError>>,
     ) -> Result<(), MailboxError> {
         let mut running = self.running.lock().await;
-        let before = wishes(instance);
+        let before = bindings(instance);
         configure.await?;
-        let wishes = wishes(instance);
-        running.retain(|wish, storing| wishes.binary_search(wish).is_ok() && !storing.task.is_finished());
-        for wish in wishes {
-            if running.contains_key(&wish) {
+        let bindings = bindings(instance);
+        running.retain(|binding, storing| {
+            bindings.binary_search(binding).is_ok() && !storing.task.is_finished()
+        });
+        for binding in bindings {
+            if running.contains_key(&binding) {
                 continue;
             }
-            let request = Subscribe::to(&wish.filter).when_slow(WhenSlow::Wait).live_only();
+            let request = Subscribe::to(&binding.filter).when_slow(WhenSlow::Wait).live_only();
             let subscribed =
-                self.topics.subscribe_for(request, format!("mailbox {}", wish.mailbox), None).await;
+                self.topics.subscribe_for(request, format!("mailbox {}", binding.mailbox), None).await;
             let subscription = subscribed.map_err(|why| MailboxError::Invalid(why.to_string()))?;
-            let is_new = configured == Some(&wish.mailbox) && before.binary_search(&wish).is_err();
+            let is_new = configured == Some(&binding.mailbox) && before.binary_search(&binding).is_err();
             let has_gap = !is_new || !subscription.unconfirmed().is_empty();
-            let writer = writer_of(&wish.mailbox, &running);
+            let writer = writer_of(&binding.mailbox, &running);
             let storing =
-                store(Arc::clone(instance), wish.clone(), Arc::clone(&writer), subscription, has_gap);
-            running
-                .insert(wish, Storing { task: AbortOnDropHandle::new(instance.node.spawn(storing)), writer });
+                store(Arc::clone(instance), binding.clone(), Arc::clone(&writer), subscription, has_gap);
+            running.insert(
+                binding,
+                Storing { task: AbortOnDropHandle::new(instance.node.spawn(storing)), writer },
+            );
         }
         Ok(())
     }
 }
 
-fn writer_of(mailbox: &str, running: &BTreeMap<Wish, Storing>) -> Arc<Mutex<Writer>> {
-    match running.range(Wish { mailbox: mailbox.to_owned(), filter: String::new() }..).next() {
-        Some((wish, storing)) if wish.mailbox == mailbox => Arc::clone(&storing.writer),
+fn writer_of(mailbox: &str, running: &BTreeMap<Binding, Storing>) -> Arc<Mutex<Writer>> {
+    match running.range(Binding { mailbox: mailbox.to_owned(), filter: String::new() }..).next() {
+        Some((binding, storing)) if binding.mailbox == mailbox => Arc::clone(&storing.writer),
         _ => Arc::new(Mutex::new(Writer { mailbox: mailbox.into(), warned_at: None })),
     }
 }
 
 /// The subscriptions that the mailboxes of this instance ask for, sorted.
-fn wishes(instance: &Instance) -> Vec<Wish> {
-    let mut wishes = Vec::new();
+fn bindings(instance: &Instance) -> Vec<Binding> {
+    let mut bindings = Vec::new();
     instance.with(|state| {
         let subscribing = state.mailboxes.values().filter(|queues| !queues.settings.topics.is_empty());
         for queues in subscribing
             .filter(|queues| matches!(state.place(&queues.name), Ok(Place::Here | Place::Claim(_))))
         {
-            let wish = |filter: &String| Wish { mailbox: queues.name.to_string(), filter: filter.clone() };
-            wishes.extend(queues.settings.topics.iter().map(wish));
+            let binding =
+                |filter: &String| Binding { mailbox: queues.name.to_string(), filter: filter.clone() };
+            bindings.extend(queues.settings.topics.iter().map(binding));
         }
     });
-    wishes.sort_unstable();
-    wishes
+    bindings.sort_unstable();
+    bindings
 }
 
 /// Stores the messages of a subscription, until it ends or the mailbox has moved.
 async fn store(
     instance: Arc<Instance>,
-    wish: Wish,
+    binding: Binding,
     writer: Arc<Mutex<Writer>>,
     mut subscription: Subscription,
     has_gap: bool,
 ) {
-    let mut batch = Vec::from_iter(has_gap.then(|| gap(&instance, &wish, "unknown")));
+    let mut batch = Vec::from_iter(has_gap.then(|| gap(&instance, &binding, "unknown")));
     loop {
         while batch.len() < STORED_TOGETHER
             && let Some(Ok(item)) = subscription.next().now_or_never()
         {
-            batch.push(forwarded(&instance, &wish, item));
+            batch.push(forwarded(&instance, &binding, item));
         }
         if batch.is_empty() {
             let Ok(item) = subscription.next().await else { return };
-            batch.push(forwarded(&instance, &wish, item));
+            batch.push(forwarded(&instance, &binding, item));
         } else if let Err(error) = store_all(&instance, &writer, std::mem::take(&mut batch)).await {
             // The next subscription begins with a notice of the gap.
-            return tracing::debug!(target: "qmesh::mailbox", mailbox = wish.mailbox, %error, "a subscription ends");
+            return tracing::debug!(target: "qmesh::mailbox", mailbox = binding.mailbox, %error, "a subscription ends");
         }
     }
 }
@@ -179,25 +184,25 @@ impl Writer {
     }
 }
 
-fn forwarded(instance: &Instance, wish: &Wish, item: Item) -> Forwarded {
+fn forwarded(instance: &Instance, binding: &Binding, item: Item) -> Forwarded {
     let published = match item {
         Item::Message(published) => published,
-        Item::Missed(count) => return gap(instance, wish, &count.to_string()),
-        Item::Interrupted(_) => return gap(instance, wish, "unknown"),
+        Item::Missed(count) => return gap(instance, binding, &count.to_string()),
+        Item::Interrupted(_) => return gap(instance, binding, "unknown"),
     };
-    let message = Message::to(&wish.mailbox, Bytes::copy_from_slice(published.payload()));
+    let message = Message::to(&binding.mailbox, Bytes::copy_from_slice(published.payload()));
     let headers = published.headers().filter(|(name, _)| *name != MISSED);
     let message = headers
         .fold(message, |message, (name, value)| message.header(name, value))
         .header(TOPIC, published.topic());
     if message.check().is_err() {
         // Its headers are too large.
-        return Forwarded { published: Some(published), ..gap(instance, wish, "1") };
+        return Forwarded { published: Some(published), ..gap(instance, binding, "1") };
     }
     Forwarded { publisher: published.publisher().to_owned(), message, published: Some(published) }
 }
 
-fn gap(instance: &Instance, wish: &Wish, count: &str) -> Forwarded {
-    let message = Message::to(&wish.mailbox, "").header(TOPIC, &wish.filter).header(MISSED, count);
+fn gap(instance: &Instance, binding: &Binding, count: &str) -> Forwarded {
+    let message = Message::to(&binding.mailbox, "").header(TOPIC, &binding.filter).header(MISSED, count);
     Forwarded { publisher: instance.node.name().to_owned(), message, published: None }
 }

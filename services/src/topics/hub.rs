@@ -25,7 +25,7 @@ use crate::{
         Interest, Parts, Publication, Published, SERVICE, Sink, Subscribe, SubscriberRow, Subscription,
         TopicError, WhenSlow,
         groups::Departed,
-        link::{Link, Telling},
+        link::{ChangeStream, Link},
         subscriber::Subscriber,
         table::{Offer, SUBSCRIPTIONS_MAX, Table},
     },
@@ -345,14 +345,14 @@ impl Hub {
 
     /// Starts sending all subscriptions to a node. Those that the node `knows` have already received its last
     /// values.
-    pub(super) fn open(&self, link: &Link, telling: Telling, knows: impl Fn(u64) -> bool) {
+    pub(super) fn open(&self, link: &Link, change_stream: ChangeStream, knows: impl Fn(u64) -> bool) {
         let add = |(id, subscriber): (&u64, &Arc<Subscriber>)| {
             let request = subscriber.request.clone();
             // A last value that comes late could be older than what the subscriber has read.
             let is_late = knows(*id) || subscriber.is_established.load(Relaxed);
             Interest::Add { id: *id, request: if is_late { request.live_only() } else { request } }
         };
-        link.open(telling, self.subscribers.lock().all.iter().map(add));
+        link.open(change_stream, self.subscribers.lock().all.iter().map(add));
     }
 
     pub(super) fn enter(&self, phase: Phase) {

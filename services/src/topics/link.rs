@@ -71,13 +71,13 @@ pub enum Interest {
 /// The state shared between the hub and the task that follows a node.
 #[derive(Default)]
 pub(super) struct Link {
-    telling: Mutex<Option<Telling>>,
+    change_stream: Mutex<Option<ChangeStream>>,
     /// The node has confirmed all subscriptions up to this id, on the present stream.
     confirmed: AtomicU64,
 }
 
 /// The stream of changes to a node.
-pub(super) struct Telling {
+pub(super) struct ChangeStream {
     node: Arc<str>,
     sender: Sender<Vec<Interest>>,
     /// Whether the node has announced revision 2 or later. The other fields apply only to older nodes.
@@ -93,7 +93,7 @@ struct Reader {
     link: Arc<Link>,
     node: Arc<str>,
     /// The current change stream, held until the node's hello, by which time its revision is known.
-    opening: Option<Telling>,
+    opening: Option<ChangeStream>,
     epoch: Option<u64>,
     has_published: bool,
     /// The subscriptions that the node has confirmed in this epoch.
@@ -115,32 +115,36 @@ struct Tap {
 
 impl Link {
     pub(super) fn tell(&self, interest: Interest) {
-        let mut present = self.telling.lock();
-        let Some(telling) = present.as_mut() else { return };
-        if telling.admits(&interest) && telling.sender.try_send(vec![interest]).is_err() {
+        let mut present = self.change_stream.lock();
+        let Some(change_stream) = present.as_mut() else { return };
+        if change_stream.admits(&interest) && change_stream.sender.try_send(vec![interest]).is_err() {
             // Aborts the stream.
             *present = None;
         }
     }
 
     /// Starts the change stream to a node with these initial subscriptions.
-    pub(super) fn open(&self, telling: Telling, present: impl Iterator<Item = Interest>) {
-        *self.telling.lock() = Some(telling);
+    pub(super) fn open(&self, change_stream: ChangeStream, present: impl Iterator<Item = Interest>) {
+        *self.change_stream.lock() = Some(change_stream);
         present.chain([Interest::Complete]).for_each(|interest| self.tell(interest));
     }
 
     pub(super) fn has_confirmed(&self, id: u64) -> bool {
         self.confirmed.load(Relaxed) >= id
-            && self.telling.lock().as_ref().is_none_or(|telling| !telling.withheld.contains(&id))
+            && self
+                .change_stream
+                .lock()
+                .as_ref()
+                .is_none_or(|change_stream| !change_stream.withheld.contains(&id))
     }
 
     /// Notifies the node that this node has no subscriptions left.
     pub(super) fn finish(&self) {
-        self.telling.lock().take().into_iter().for_each(|telling| telling.sender.finish());
+        self.change_stream.lock().take().into_iter().for_each(|change_stream| change_stream.sender.finish());
     }
 }
 
-impl Telling {
+impl ChangeStream {
     /// Whether the node supports a change. A revision 1 node would close the stream on some subscriptions.
     fn admits(&mut self, interest: &Interest) -> bool {
         match interest {
@@ -190,7 +194,7 @@ pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: A
             reader.end_stream(is_complete);
             pause = if begun.elapsed() > PAUSES[1] { PAUSES[0] } else { pause };
         }
-        (*reader.link.telling.lock(), reader.opening) = (None, None);
+        (*reader.link.change_stream.lock(), reader.opening) = (None, None);
         sleep(pause).await;
         pause = (pause * 2).min(PAUSES[1]);
     }
@@ -214,7 +218,7 @@ impl Reader {
         assert!(sender.try_send(vec![revision]).is_ok(), "a new stream has room");
         let withheld = BTreeSet::new();
         self.opening =
-            Some(Telling { node, sender, is_current: false, told: 0, withheld, has_warned: false });
+            Some(ChangeStream { node, sender, is_current: false, told: 0, withheld, has_warned: false });
         receiver
     }
 
@@ -251,8 +255,8 @@ impl Reader {
                     self.taps.clear();
                 }
                 self.has_published = has_published;
-                if let Some(telling) = self.opening.take() {
-                    self.hub.open(&self.link, telling, |id| self.taps.contains_key(&id));
+                if let Some(change_stream) = self.opening.take() {
+                    self.hub.open(&self.link, change_stream, |id| self.taps.contains_key(&id));
                 }
             }
             Frame::Count { id: REVISION_ID, offered } => {
@@ -390,8 +394,14 @@ mod tests {
     #[test]
     fn an_old_node_is_not_told_what_would_end_its_stream() {
         let (sender, withheld) = (qmesh::stream(1).0, BTreeSet::new());
-        let mut old =
-            Telling { node: "bob".into(), sender, is_current: false, told: 0, withheld, has_warned: false };
+        let mut old = ChangeStream {
+            node: "bob".into(),
+            sender,
+            is_current: false,
+            told: 0,
+            withheld,
+            has_warned: false,
+        };
         let add = |id, filter: &str| Interest::Add { id, request: Subscribe::to(filter) };
         assert!(!old.admits(&add(1, &"a".repeat(257))) && !old.admits(&add(2, &["a"; 33].join("."))));
         assert_eq!((3..11_000).filter(|id| old.admits(&add(*id, "a"))).count(), 10_000);

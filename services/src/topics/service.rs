@@ -289,7 +289,7 @@ impl Followed {
             }
             let next = std::task::ready!(hub.publishing.lock().table.poll_bytes(*stream, is_last, cx));
             hub.changed.notify_waiters();
-            let cut = || Err(Failure::new(Outcome::Unknown, Reason::Cancelled, "the stream was given up"));
+            let cut = || Err(Failure::new(Outcome::Unknown, Reason::Cancelled, "the stream was aborted"));
             Poll::Ready(next.map(Ok).or_else(|| (!is_last).then(cut)))
         }))
     }

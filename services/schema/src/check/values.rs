@@ -22,7 +22,7 @@ pub(super) enum Flow {
 
 /// Whether a value has its own Protobuf field, or is in a position that allows only a single value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Room {
+enum Position {
     Field,
     Single,
 }
@@ -63,7 +63,7 @@ impl<'a> Comparison<'a> {
         if is_message(old, self.old.types()) != is_message(new, self.new.types()) {
             self.changed(spot, Impact::both(Clients::GRPC));
         }
-        self.types(spot, old, new, Room::Field);
+        self.types(spot, old, new, Position::Field);
     }
 
     /// Compares the named types encountered so far.
@@ -124,7 +124,7 @@ impl<'a> Comparison<'a> {
 
     fn fields(&mut self, place: &str, old: &Field, new: &Field, flow: Flow) {
         self.identities(place, (&old.name, old.number), (&new.name, new.number), flow);
-        self.types(Spot { place, flow, old: &old.ty, new: &new.ty }, &old.ty, &new.ty, Room::Field);
+        self.types(Spot { place, flow, old: &old.ty, new: &new.ty }, &old.ty, &new.ty, Position::Field);
         let (was_needed, is_needed) = (is_needed(old, flow), is_needed(new, flow));
         // Adding or removing `Option` is reported as a type change.
         if was_needed != is_needed && old.ty.takes_null() == new.ty.takes_null() {
@@ -157,7 +157,7 @@ impl<'a> Comparison<'a> {
             match (&before.payload, &after.payload) {
                 (None, None) => {}
                 (Some(old), Some(new)) => {
-                    self.types(Spot { place: &place, flow, old, new }, old, new, Room::Single)
+                    self.types(Spot { place: &place, flow, old, new }, old, new, Position::Single)
                 }
                 (old, new) if have_tag => {
                     let none = Record::default();
@@ -194,13 +194,14 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn types(&mut self, spot: Spot<'_>, old: &Type, new: &Type, room: Room) {
+    fn types(&mut self, spot: Spot<'_>, old: &Type, new: &Type, position: Position) {
         let flow = spot.flow;
         match (old, new) {
-            (Type::Optional(old), Type::Optional(new)) => self.types(spot, old, new, Room::Single),
+            (Type::Optional(old), Type::Optional(new)) => self.types(spot, old, new, Position::Single),
             (Type::Optional(inner), plain) | (plain, Type::Optional(inner)) => {
                 let was_optional = matches!(old, Type::Optional(_));
-                let is_wrapped = room == Room::Single || matches!(plain, Type::List(..) | Type::Map(..));
+                let is_wrapped =
+                    position == Position::Single || matches!(plain, Type::List(..) | Type::Map(..));
                 // A client of proto3 leaves out a zero, which the service then reads as `None`.
                 let loses_zero = flow == Flow::ToService && !matches!(plain, Type::Named(_) | Type::Tuple(_));
                 let impact = flow.judge(was_optional, !was_optional, |writes_null, _| {
@@ -208,18 +209,18 @@ impl<'a> Comparison<'a> {
                 });
                 self.changed(spot, impact);
                 let (old, new) = if was_optional { (&**inner, plain) } else { (plain, &**inner) };
-                self.types(spot, old, new, Room::Single);
+                self.types(spot, old, new, Position::Single);
             }
             (Type::List(old, before), Type::List(new, after)) => {
                 self.lengths(spot, *before, *after);
-                self.types(spot, old, new, Room::Single);
+                self.types(spot, old, new, Position::Single);
             }
             (Type::Tuple(old), Type::Tuple(new)) if old.len() == new.len() => {
-                old.iter().zip(new).for_each(|(old, new)| self.types(spot, old, new, Room::Field));
+                old.iter().zip(new).for_each(|(old, new)| self.types(spot, old, new, Position::Field));
             }
             (Type::Map(before, old), Type::Map(after, new)) => {
-                self.types(spot, &before.ty(), &after.ty(), Room::Single);
-                self.types(spot, old, new, Room::Single);
+                self.types(spot, &before.ty(), &after.ty(), Position::Single);
+                self.types(spot, old, new, Position::Single);
             }
             (Type::Named(_), Type::Named(_)) => {
                 let pair = (old.clone(), new.clone(), flow);

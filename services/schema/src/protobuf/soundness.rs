@@ -38,7 +38,7 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
             !matches!(key.kind(), Kind::Message(_) | Kind::Enum(_) | Kind::Bytes | Kind::Float | Kind::Double)
         });
         if !(has_key && is_single(1) && is_single(2)) {
-            return Err(invalid(&format_args!("{:?} is no entry of a map", entry.full_name())));
+            return Err(invalid(&format_args!("{:?} is not a valid map entry", entry.full_name())));
         }
     }
     Ok(pool)
@@ -97,5 +97,5 @@ fn check_enum(enumeration: &EnumDescriptorProto) -> Result<(), String> {
 fn check_name(name: &str) -> Result<(), String> {
     let is_identifier = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if is_identifier { Ok(()) } else { Err(format!("the name {name:?}, which is no identifier")) }
+    if is_identifier { Ok(()) } else { Err(format!("the name {name:?}, which is not an identifier")) }
 }

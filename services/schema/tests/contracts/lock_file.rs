@@ -130,7 +130,7 @@ fn numbers_can_be_chosen_in_the_file_if_protobuf_allows_them() {
 #[test]
 fn a_file_that_cannot_be_read_says_why() {
     for (text, why) in [
-        ("", "no lock file"),
+        ("", "not a lock file"),
         (r#"{"version":2,"other":[]}"#, "has version 2"),
         (r#"{"version":1,"numbers":{},"contracts":{},"notes":1}"#, "unknown field `notes`"),
         ("{\n<<<<<<< HEAD\n", "line 2 has the marker of a merge conflict"),

@@ -13,7 +13,7 @@ pub enum BackupError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The input does not start with a backup header.
-    #[error("this is no backup of mailboxes")]
+    #[error("this is not a mailbox backup")]
     NoBackup,
     /// The backup was written by a newer version of qmesh.
     #[error("the backup has format {found}, and this version reads up to {latest}; use a later version")]

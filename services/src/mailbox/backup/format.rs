@@ -199,7 +199,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     async fn end(&mut self) -> Result<(), BackupError> {
         if !matches!(self.parse()?, Frame::Trailer(contents) if contents == self.contents()) {
-            return Err(self.damaged("the trailer counts other records than the backup has"));
+            return Err(self.damaged("the trailer's counts do not match the records"));
         }
         self.read_line().await?;
         if self.line.is_empty() { Ok(()) } else { Err(self.damaged("it follows the trailer")) }
@@ -235,7 +235,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     fn parse<T: DeserializeOwned>(&self) -> Result<T, BackupError> {
         // The text of the error could quote a payload.
         let unknown =
-            |why: serde_json::Error| format!("it is no record of this format (column {})", why.column());
+            |why: serde_json::Error| format!("it is not a record of this format (column {})", why.column());
         serde_json::from_slice(&self.line).map_err(|why| self.damaged(unknown(why)))
     }
 

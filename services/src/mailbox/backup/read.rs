@@ -17,7 +17,7 @@ use crate::mailbox::{
 };
 
 /// The remaining capacity of a page.
-struct Room {
+struct PageBudget {
     records: usize,
     bytes: u64,
 }
@@ -36,7 +36,7 @@ impl Instance {
     pub(super) async fn read_page(self: &Arc<Self>, wanted: Wanted) -> Result<Page, MailboxError> {
         let Wanted { mailboxes, mut cursor } = wanted;
         let (mut room, began) =
-            (Room { records: PAGE_RECORDS_MAX, bytes: PAGE_BYTES_MAX as u64 }, Instant::now());
+            (PageBudget { records: PAGE_RECORDS_MAX, bytes: PAGE_BYTES_MAX as u64 }, Instant::now());
         let mut parts = Vec::new();
         for mailbox in mailboxes.iter().take(PAGE_RECORDS_MAX) {
             let mailbox = Name::parse(mailbox)?.mailbox;
@@ -87,7 +87,7 @@ impl Instance {
 }
 
 /// Selects the next messages of a mailbox and requests them from the store.
-fn choose(state: &mut InstanceState, mailbox: &str, cursor: Option<Cursor>, room: &mut Room) -> Chosen {
+fn choose(state: &mut InstanceState, mailbox: &str, cursor: Option<Cursor>, room: &mut PageBudget) -> Chosen {
     let (queues, settings) = (state.mailboxes.get(mailbox), state.settings(mailbox));
     // The in-memory settings were verified when they were loaded.
     let settings = (cursor.is_none() && *settings != Settings::default()).then(|| {
@@ -111,7 +111,7 @@ fn choose(state: &mut InstanceState, mailbox: &str, cursor: Option<Cursor>, room
     Chosen { settings, commit: state.commit(mailbox, seqs.iter().copied(), false), seqs, cursor }
 }
 
-impl Room {
+impl PageBudget {
     const fn is_used(&self) -> bool {
         self.records == 0 || self.bytes == 0
     }

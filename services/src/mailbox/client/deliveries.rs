@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::mailbox::{
     Delivery, MailboxError, Mailboxes, Receive,
     client::{
-        PATIENCE,
+        RETRY_DEADLINE,
         delivery::{LeaseStream, Leases},
     },
 };
@@ -50,7 +50,7 @@ struct Reader(Arc<Mutex<Ahead>>);
 impl Deliveries {
     pub(super) async fn begin(mailboxes: Mailboxes, request: Receive) -> Result<Self, MailboxError> {
         let (node, leases) = (mailboxes.node.clone(), Leases::begin(mailboxes, &request)?);
-        let (until, mut pause) = (Instant::now() + PATIENCE, PAUSES[0]);
+        let (until, mut pause) = (Instant::now() + RETRY_DEADLINE, PAUSES[0]);
         let stream = loop {
             match leases.open(&request, None).await {
                 // An instance that is starting or warming up is missing from the directory, just like a

@@ -55,7 +55,7 @@ struct Shared {
     state: Mutex<State>,
     changed: Notify,
     /// Held while reporting to the mailbox, so that a concurrent caller waits until everything is reported.
-    telling: tokio::sync::Mutex<()>,
+    reporting: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -171,8 +171,8 @@ impl Leases {
     pub(super) fn begin(mailboxes: Mailboxes, request: &Receive) -> Result<Self, MailboxError> {
         request.check()?;
         let (node, mailbox) = (mailboxes.node.clone(), request.mailbox.clone());
-        let (state, changed, telling) = Default::default();
-        let shared = Arc::new(Shared { mailboxes, mailbox, state, changed, telling });
+        let (state, changed, reporting) = Default::default();
+        let shared = Arc::new(Shared { mailboxes, mailbox, state, changed, reporting });
         let handle = Arc::new(Handle(Arc::clone(&shared)));
         drop(node.spawn(shared.keep(Arc::downgrade(&handle), request.renewal_period())));
         Ok(Self(handle))
@@ -226,7 +226,7 @@ impl Shared {
     }
 
     async fn tell(&self) {
-        let _telling = self.telling.lock().await;
+        let _reporting = self.reporting.lock().await;
         let (dropped, left, kept) = {
             let mut state = self.state.lock();
             let (dropped, left) = (std::mem::take(&mut state.dropped), std::mem::take(&mut state.left));

@@ -51,7 +51,7 @@ struct Waiting {
 }
 
 /// How a message is sent.
-pub(super) enum Way {
+pub(super) enum Dispatch {
     /// In its own call. Further sends are batched until the guard is dropped.
     Alone(Message, Option<OwnCall>),
     Together(SharedCall),
@@ -79,17 +79,17 @@ impl Outbox {
     }
 
     /// Queues a message for a batched call, or returns it to be sent alone.
-    pub(super) fn offer(self: Arc<Self>, message: Message, own: &NodeRef) -> Way {
+    pub(super) fn offer(self: Arc<Self>, message: Message, own: &NodeRef) -> Dispatch {
         if message.bytes() > CALL_BYTES || Context::is_in_handler() {
-            return Way::Alone(message, None);
+            return Dispatch::Alone(message, None);
         }
         let (runtime, mut state) = (Handle::current().id(), self.state.lock());
         if state.task.is_some_and(|other| other != runtime || state.calls >= SHARED_CALLS_MAX) {
-            return Way::Alone(message, None);
+            return Dispatch::Alone(message, None);
         }
         if state.task.is_none() && !std::mem::replace(&mut state.has_own_call, true) {
             drop(state);
-            return Way::Alone(message, Some(OwnCall(self)));
+            return Dispatch::Alone(message, Some(OwnCall(self)));
         }
         let (done, shared) = oneshot::channel();
         state.waiting.push_back(Waiting { message, done });
@@ -100,7 +100,7 @@ impl Outbox {
         } else if is_first {
             self.arrived.notify_one();
         }
-        Way::Together(SharedCall(shared))
+        Dispatch::Together(SharedCall(shared))
     }
 
     /// Sends messages in one call, and completes each send.

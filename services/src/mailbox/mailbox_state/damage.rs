@@ -65,6 +65,6 @@ impl MailboxState {
     pub(super) fn add_dead(&mut self, seq: Seq, entry: Entry, turn: &mut Turn<'_>) {
         self.damaged += u64::from(entry.damaged);
         self.dead.insert(seq, Entry { due: 0, alone: false, ..entry });
-        self.line_up(Side::Dead, seq, turn);
+        self.schedule(Side::Dead, seq, turn);
     }
 }

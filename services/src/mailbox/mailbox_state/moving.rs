@@ -28,7 +28,7 @@ impl MailboxState {
 
     /// Dead-letters the messages that were stuck when the mailbox was loaded, if the limits now allow it.
     pub(in crate::mailbox) fn end_restore(&mut self, turn: &mut Turn<'_>) {
-        self.bury_stuck(turn);
+        self.dead_letter_stuck(turn);
     }
 
     fn place(&mut self, seq: Seq, mut entry: Entry, turn: &mut Turn<'_>) {

@@ -31,7 +31,7 @@ pub(super) struct Receiving {
 
 /// The parameters of a receiver's request.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::mailbox) struct Asked {
+pub(in crate::mailbox) struct ReceiveParams {
     pub(in crate::mailbox) receiver: u64,
     pub(in crate::mailbox) side: Side,
     pub(in crate::mailbox) prefetch: u32,
@@ -93,11 +93,11 @@ impl MailboxState {
     /// Leases up to `most` messages and counts an attempt for each. Returns `None` if the receiver is closed.
     pub(in crate::mailbox) fn lease(
         &mut self,
-        asked: Asked,
+        asked: ReceiveParams,
         most: usize,
         turn: &mut Turn<'_>,
     ) -> Option<Vec<Lease>> {
-        let Asked { receiver, side, prefetch, lease_ms } = asked;
+        let ReceiveParams { receiver, side, prefetch, lease_ms } = asked;
         self.run_timers(turn);
         let (mut leases, mut round_bytes) = (Vec::new(), 0);
         loop {
@@ -126,7 +126,7 @@ impl MailboxState {
         }
     }
 
-    /// Ends or renews a lease. Returns whether it was still valid; otherwise nothing changes.
+    /// Settles or renews a lease. Returns whether it was still valid; otherwise nothing changes.
     pub(in crate::mailbox) fn settle(&mut self, settlement: &Settlement, turn: &mut Turn<'_>) -> bool {
         let Lease { seq, token } = settlement.lease;
         let Some(side) = self.side_of(seq) else { return false };
@@ -137,7 +137,7 @@ impl MailboxState {
         match (&settlement.ending, side) {
             (Ending::Ack, _) => {
                 self.finish(side, seq, turn);
-                self.bury_stuck(turn);
+                self.dead_letter_stuck(turn);
                 self.acked.total += 1;
                 turn.counts.acked += 1;
             }
@@ -160,7 +160,7 @@ impl MailboxState {
             // An attempt without a due date counts as lost when the mailbox is loaded.
             entry.due = u64::from(entry.attempts > 0);
         });
-        self.line_up(side, seq, turn);
+        self.schedule(side, seq, turn);
     }
 
     /// Handles an expired lease. Any of the receiver's messages may have crashed it, so each is redelivered
@@ -190,7 +190,7 @@ impl MailboxState {
         self.change(side, seq, turn, |entry| {
             (entry.due, entry.alone) = (due, why.is_none() && side == Side::Live)
         });
-        self.line_up(side, seq, turn);
+        self.schedule(side, seq, turn);
     }
 
     /// Returns the credit to the receiver that holds the message, if any. The caller moves the message to its

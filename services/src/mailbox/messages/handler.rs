@@ -52,7 +52,7 @@ impl Handler {
     async fn settle(&self, cx: &Context, lease: &str, ending: Ending) -> Result<(), MessagesError> {
         let client = self.client(cx, "settle")?;
         let wrong =
-            || MailboxError::Invalid("this is no lease: pass the `lease` of a fetched message".to_owned());
+            || MailboxError::Invalid("invalid lease: pass the `lease` of a fetched message".to_owned());
         let (mailbox, lease) = lease_text::read(lease).ok_or_else(wrong)?;
         Ok(Box::pin(client.settle(&mailbox, lease, ending)).await?)
     }

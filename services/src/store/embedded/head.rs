@@ -86,7 +86,7 @@ impl Beginning {
         Ok(match (Head::from_bytes(&bytes), bytes.strip_prefix(MAGIC).and_then(|rest| u32_at(rest, 0))) {
             (Some(head), Some(FORMAT)) => Self::Present(head),
             (Some(_), _) | (None, Some(FORMAT)) => Self::Damaged("the head has a wrong checksum"),
-            (None, None | Some(0)) => Self::Damaged("the head is lost, or this is no file of mailboxes"),
+            (None, None | Some(0)) => Self::Damaged("the head is lost, or this is not a mailbox file"),
             (None, Some(format)) => {
                 check_format(format, FORMAT).map_err(io::Error::other)?;
                 Self::Earlier(format)

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Timeout for closing a connection gracefully. After it, the connection is dropped.
-const GOODBYE_MAX: Duration = Duration::from_secs(1);
+const CLOSE_MAX: Duration = Duration::from_secs(1);
 
 /// A connection, which closes when dropped.
 pub(super) struct Connection {
@@ -86,7 +86,7 @@ impl Connection {
 
     pub(super) async fn close(mut self) {
         drop(self.client);
-        if timeout(GOODBYE_MAX, self.driver.join_next()).await.is_err() {
+        if timeout(CLOSE_MAX, self.driver.join_next()).await.is_err() {
             tracing::debug!("PostgreSQL was not told that the connection ends");
         }
     }

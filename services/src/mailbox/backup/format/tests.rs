@@ -78,7 +78,7 @@ fn a_later_format_is_refused_whatever_follows_its_number() {
 #[test]
 fn a_record_is_checked_as_a_send_is() {
     let wrong = [
-        ("mailbox", json!("a b"), "no name of a mailbox"),
+        ("mailbox", json!("a b"), "not a mailbox name"),
         ("mailbox", json!("a.dead"), "does not end with .dead"),
         ("id", json!(""), "the id of a message"),
         ("key", json!("k".repeat(257)), "the key of a message"),
@@ -90,7 +90,7 @@ fn a_record_is_checked_as_a_send_is() {
         ("payload", json!({ "base64": "?" }), "not base64"),
         ("payload", json!({ "text": "x".repeat(PAYLOAD_BYTES_MAX + 1) }), "payload are too many"),
         ("payload", json!({ "text": "x".repeat(6 << 20) }), "too long"),
-        ("novelty", json!(1), "no record of this format"),
+        ("novelty", json!(1), "not a record of this format"),
     ];
     for (field, value, why) in wrong {
         let mut record = message("a", 1);
@@ -103,5 +103,5 @@ fn a_record_is_checked_as_a_send_is() {
     assert!(refusal(&[settings("ada")]).contains("names no callers"));
     assert!(refusal(&[message("a", 1), settings("node/ada")]).contains("out of order"));
     assert!(refusal(&[message("a", 1), message("b", 1), message("a", 2)]).contains("out of order"));
-    assert!(refusal(&[message("a", 1)]).contains("the trailer counts other records"));
+    assert!(refusal(&[message("a", 1)]).contains("the trailer's counts do not match"));
 }
