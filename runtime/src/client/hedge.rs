@@ -122,7 +122,8 @@ impl CallAttempts {
         other.map(ReplySource::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))
     }
 
-    /// Calls the other instances. `arguments` keeps the codec of the first attempt unless one of them answers.
+    /// Calls the other instances. `arguments` keeps the codec of the first attempt unless one of them
+    /// answers.
     fn call_elsewhere<'a>(
         &'a mut self,
         arguments: &'a mut EncodedArguments,

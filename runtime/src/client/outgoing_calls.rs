@@ -84,7 +84,8 @@ impl SendRoom {
 #[derive(Debug)]
 pub(crate) struct ChannelCaller {
     outbox: Outbox<PendingCalls>,
-    /// Wakes the loop that checks the deadlines: a new call has the earliest deadline, or the channel is retired.
+    /// Wakes the loop that checks the deadlines: a new call has the earliest deadline, or the channel is
+    /// retired.
     deadline_wakeup: Notify,
     /// Notified when one-way sends were acknowledged, when a retired channel has answered its last
     /// call, and when the channel has ended.
@@ -236,8 +237,8 @@ impl ChannelCaller {
         open::check_size(&self.opened, head, length).map(drop)
     }
 
-    /// Sends a call: it is in the outbox when this returns. Its result wakes `caller`, unless another task has
-    /// polled the call by then.
+    /// Sends a call: it is in the outbox when this returns. Its result wakes `caller`, unless another task
+    /// has polled the call by then.
     pub(crate) fn start(
         self: &Arc<Self>,
         call: Outbound<'_>,

@@ -56,7 +56,8 @@ impl CallAttempts {
         // A key handover is not the service's fault, and the next attempt adds no load.
         let costs_retry =
             outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
-        // During a rollout, instances differ in rules and methods for more calls than the route's budget covers.
+        // During a rollout, instances differ in rules and methods for more calls than the route's budget
+        // covers.
         let adds_load = !matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod);
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {

@@ -62,8 +62,8 @@ pub trait CustomCodec {
     /// The format cannot represent the value.
     fn encode<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), CodecError>;
 
-    /// Decodes one value: passes a deserializer of `bytes` to `seed`. The bytes come from another node, so the
-    /// deserializer should limit how deeply values are nested.
+    /// Decodes one value: passes a deserializer of `bytes` to `seed`. The bytes come from another node, so
+    /// the deserializer should limit how deeply values are nested.
     ///
     /// # Errors
     /// The bytes are not valid in the format, or `seed` has failed.

@@ -1,4 +1,5 @@
-//! Flow control for streams, so that stalled ones cannot fill the window that all channels of a session share.
+//! Flow control for streams, so that stalled ones cannot fill the window that all channels of a session
+//! share.
 //!
 //! The receiver reports its consumed bytes on the control channel. The sender may run ahead of that count by:
 //!

@@ -67,7 +67,8 @@ impl<T> Drop for Unwritten<'_, T> {
 }
 
 impl<T: Default> Outbox<T> {
-    /// An outbox in which [`wait_for_room`](Self::wait_for_room) waits while more than `high_water` bytes are queued.
+    /// An outbox in which [`wait_for_room`](Self::wait_for_room) waits while more than `high_water` bytes are
+    /// queued.
     pub(crate) fn new(high_water: usize) -> Self {
         Self {
             state: Mutex::default(),

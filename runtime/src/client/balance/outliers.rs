@@ -242,7 +242,8 @@ impl Probation {
         }
     }
 
-    /// The log-likelihood ratio of "the probes fail more often than the control group" to "they fail alike" (G-test).
+    /// The log-likelihood ratio of "the probes fail more often than the control group" to "they fail alike"
+    /// (G-test).
     fn evidence(&self) -> f64 {
         let (probes, control) = (self.probes, self.control);
         if probes.failed * control.succeeded <= control.failed * probes.succeeded {
