@@ -57,11 +57,11 @@ const NUMBERS_MAX: usize = 100;
 #[must_use = "a builder does nothing until it is started"]
 pub struct NodeBuilder {
     name: String,
-    /// Whether the name gets a number if another process of this host uses it.
+    /// Whether to append a number to the name if another process on this host uses it.
     is_numbered: bool,
     identity: Option<Identity>,
     listen: Vec<Address>,
-    /// Whether the node listens on a Unix socket and on TCP, too, if other addresses are named.
+    /// Whether to also listen on a Unix socket and on TCP when explicit addresses are given.
     is_on_all_paths: bool,
     advertise: Vec<Address>,
     seeds: Vec<SeedSource>,
@@ -74,7 +74,7 @@ pub struct NodeBuilder {
     zone: Option<String>,
     config: Config,
     policies: Vec<Policy>,
-    /// The policies that are [`Rules`]. They can be checked for mistakes, and replaced.
+    /// The policies that are [`Rules`], kept separately so that they can be validated and replaced.
     rules: RuleSets,
     servers: Vec<Box<dyn AnyServer>>,
     random: Arc<Random>,
@@ -82,7 +82,7 @@ pub struct NodeBuilder {
     telemetry: Telemetry,
 }
 
-/// Why a node did not start. No part of it is left running.
+/// An error starting a node. No part of the node is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -98,8 +98,8 @@ pub enum StartError {
     /// The node cannot listen on an address.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The node listens on a wildcard address and has no address to advertise: none was named, and the
-    /// host has no usable network interface, or several.
+    /// The node listens on a wildcard address and has no address to advertise: none was configured, and the
+    /// host does not have exactly one usable network interface.
     #[error(
         "{0} is a wildcard that nobody can dial: add .advertise(…) with an address that others can reach"
     )]
@@ -107,7 +107,7 @@ pub enum StartError {
     /// The data directory is not usable.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The system cannot start a thread for one of the [`shards`](Config::shards).
+    /// A thread for one of the [`shards`](Config::shards) could not be started.
     #[error("a shard cannot start: {0}")]
     Shards(#[source] std::io::Error),
     /// Gossip cannot start.
@@ -121,18 +121,18 @@ pub enum StartError {
     Service {
         /// The name of its contract.
         name: &'static str,
-        /// What is wrong.
+        /// The cause of the error.
         reason: String,
     },
     /// The services do not fit into the node's record in the directory.
     #[error(transparent)]
     Announce(#[from] AnnounceError),
-    /// A part of the node cannot start.
+    /// An internal component of the node cannot start.
     #[error("{0}")]
     Part(String),
 }
 
-/// A name that no other process of this host uses.
+/// A node name that no other process on this host uses.
 struct Claimed {
     credentials: Credentials,
     data_dir: Option<DataDir>,
@@ -164,78 +164,77 @@ impl NodeBuilder {
         }
     }
 
-    /// Lets the node take another name if a process with the same data directory uses its name:
-    /// `echo-2` for `echo`. A node that is restarted gets the same name, and so keeps its id.
+    /// Appends a number to the name (`echo-2` for `echo`) if another process with the same data directory
+    /// uses it. A restarted node gets the same name, and so keeps its id.
     #[cfg(feature = "run")]
     pub(crate) const fn numbered(mut self) -> Self {
         self.is_numbered = true;
         self
     }
 
-    /// The identity of the node, and the authorities that it trusts. Required.
+    /// Sets the node's identity, including the certificate authorities that it trusts. Required.
     pub fn identity(mut self, identity: Identity) -> Self {
         self.identity = Some(identity);
         self
     }
 
-    /// Listens on an address of any scheme: QUIC, TCP, a Unix socket, WebSocket. A node may listen on
-    /// several addresses, and announces them all. Each peer takes the cheapest path that works.
+    /// Listens on an address of any scheme: QUIC, TCP, a Unix socket or WebSocket. A node may listen on
+    /// several addresses, and announces them all. Each peer uses the most efficient path that works.
     ///
-    /// By default a node is only reachable from this host: by QUIC and TCP on a port that the system
-    /// chooses, and by a Unix socket in its data directory. [`Address::Stdio`] adds the process that
-    /// started this one: see [`Node::start_child`].
+    /// By default a node is reachable only from this host: over QUIC and TCP on an ephemeral port, and over a
+    /// Unix socket in its data directory. [`Address::Stdio`] also makes it reachable from the parent process:
+    /// see [`Node::start_child`].
     pub fn listen(mut self, address: Address) -> Self {
         self.listen.push(address);
         self
     }
 
-    /// The address at which other nodes reach this one (default: where it listens). A wildcard
-    /// stands for the host's only usable network interface. With several interfaces, this is required.
+    /// Sets the address that other nodes dial (default: the listen address). A wildcard stands for the host's
+    /// only usable network interface. Required if the host has several interfaces.
     pub fn advertise(mut self, address: Address) -> Self {
         self.advertise.push(address);
         self
     }
 
-    /// The address of a node of the mesh. One live seed is enough. The node asks its seeds again
-    /// and again, so that a mesh that was split becomes one again.
+    /// Adds a seed: the address of an existing node in the mesh. One live seed is enough. The node contacts
+    /// its seeds periodically, so that a partitioned mesh heals.
     pub fn seed(self, address: Address) -> Self {
         self.seeds(SeedSource::Addresses(vec![address]))
     }
 
-    /// A source of seed addresses. Nodes that share a data directory find each other without one.
+    /// Adds a source of seed addresses. Nodes that share a data directory find each other without seeds.
     pub fn seeds(mut self, source: SeedSource) -> Self {
         self.seeds.push(source);
         self
     }
 
-    /// Uses a network in memory instead of QUIC, for tests.
+    /// Uses an in-memory network instead of QUIC, for tests.
     pub fn memory(mut self, network: &MemoryNetwork) -> Self {
         self.memory = Some(network.clone());
         self
     }
 
-    /// The data directory, in which the node stores what it needs after a restart (default: the
-    /// directory of the identity, if it has one).
+    /// Sets the data directory, which holds the state that survives a restart (default: the identity's
+    /// directory, if any).
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
     }
 
-    /// A placement label, such as a rack or a region.
+    /// Sets a placement label, such as a rack or a region.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = Some(zone.into());
         self
     }
 
-    /// All other settings (default [`Config::lan`]).
+    /// Sets all other settings (default [`Config::lan`]).
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// Sets a policy for all services of the node: who may call what (default: every member of the
-    /// mesh may call everything). The policy of a service must allow the call, too: see
-    /// [`Server::authorize`].
+    /// Sets an authorization policy for all services of the node (default: every member of the mesh may call
+    /// every method). The service's own policy must also allow the call: see [`Server::authorize`].
     pub fn authorize(
         mut self,
         policy: impl Fn(&Caller, &str, &str) -> Decision + Send + Sync + 'static,
@@ -244,24 +243,24 @@ impl NodeBuilder {
         self
     }
 
-    /// As [`authorize`](Self::authorize), with [`Rules`]. Everything that they do not allow is
-    /// denied. At its start the node warns about a rule that seems to mean one of its services, but
-    /// matches none of its methods. [`Node::authorize_by`] replaces the rules while the node runs.
+    /// Like [`authorize`](Self::authorize), but with [`Rules`]. Calls that no rule allows are denied. At
+    /// startup, the node warns about any rule that appears to target one of its services but matches none of
+    /// its methods. [`Node::authorize_by`] replaces the rules at run time.
     pub fn authorize_by(mut self, rules: Rules) -> Self {
         self.rules.entry(RulesOf::Program).or_default().push(rules);
         self
     }
 
-    /// As [`authorize_by`](Self::authorize_by), for the rules that the settings name. They are
-    /// replaced by themselves.
+    /// Like [`authorize_by`](Self::authorize_by), for the rules from the settings, which are replaced
+    /// independently.
     #[cfg(feature = "run")]
     pub(crate) fn authorize_by_settings(mut self, rules: Rules) -> Self {
         self.rules.insert(RulesOf::Settings, vec![rules]);
         self
     }
 
-    /// Changes some of the settings: `.configure(|config| config.call_timeout = …)`. Those that a
-    /// preset or the settings of a program have set stay.
+    /// Changes individual settings: `.configure(|config| config.call_timeout = …)`. All other values from a
+    /// preset or from the program's settings are kept.
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(&mut self.config);
         self
@@ -287,7 +286,7 @@ impl NodeBuilder {
         }
     }
 
-    /// Starts the node. When this returns, the node runs and looks for other nodes.
+    /// Starts the node. When this returns, the node is running and has started discovering peers.
     ///
     /// # Errors
     /// [`StartError`]. No part of the node is left running.
@@ -295,8 +294,8 @@ impl NodeBuilder {
         self.start_boxed().await
     }
 
-    /// An `async fn` is compiled in the crate that polls it. With this box, the node is compiled once,
-    /// here, and not with each program.
+    /// An `async fn` is compiled in the crate that polls it. Boxing the future compiles the startup code
+    /// once, in this crate, instead of in every program.
     fn start_boxed(self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(self.assemble())
     }
@@ -361,7 +360,7 @@ impl NodeBuilder {
         outlet.connect(&inner);
         runtime_guard::watch(&inner);
         inner.read_stored_lists();
-        // If anything fails from here on, dropping this handle ends the node.
+        // If a later step fails, dropping this handle stops the node.
         let node = Node::new(Arc::clone(&inner));
         self.start_parts(&inner, listeners, events, seeds).await?;
         start(&inner, "renewal", ActorKind::Renewal, move |node| {
@@ -378,21 +377,21 @@ impl NodeBuilder {
         PeerStore::open(credentials.id(), file.or_else(|| self.peer_storage.take()), self.clock.now_ms())
     }
 
-    /// Stores the known peers here, unless the node has a data directory.
+    /// Sets the storage for known peers, which is used if the node has no data directory.
     #[cfg(feature = "testing")]
     pub(crate) fn store_peers(mut self, storage: Storage) -> Self {
         self.peer_storage = Some(storage);
         self
     }
 
-    /// What the node says of itself while it starts.
+    /// Builds the announcement that the node publishes during startup.
     fn first_announcement(&mut self, mut addresses: Vec<Address>) -> Announcement {
         addresses.extend(self.config.relay.then(|| Address::Relay(self.name.clone())));
         let zone = self.zone.take();
         Announcement { state: NodeState::Starting, addresses, zone, services: Vec::new() }
     }
 
-    /// Opens the folder of the node, which locks its name.
+    /// Opens the node's own directory, which locks its name.
     fn claim_name(&mut self, identity: &Identity, root: Option<&Path>) -> Result<Claimed, StartError> {
         let first = self.name.clone();
         let mut number = 1;
@@ -419,8 +418,8 @@ impl NodeBuilder {
         GopherMap::start(config, credentials, incarnation, announcement, Arc::<GossipPort>::clone(outlet))
     }
 
-    /// A node of a simulation: its random numbers come from a seed, its date from a clock of its
-    /// own, and its gossip protocol is that of the whole mesh.
+    /// Configures a simulated node with a random seed, its own wall clock, and the gossip protocol of the
+    /// simulated mesh.
     #[cfg(feature = "testing")]
     pub(crate) fn simulated(mut self, seed: u64, clock: WallClock, gossip: crate::GossipProtocol) -> Self {
         (self.random, self.clock) = (Arc::new(Random::seeded(seed)), clock);
@@ -449,7 +448,7 @@ impl NodeBuilder {
         start(node, "revocations", ActorKind::Renewal, |node| Box::pin(revocations::run(node))).await?;
         for (number, listening) in listeners.into_iter().enumerate() {
             let name = match listening.local_address() {
-                // Its path may be long.
+                // The socket path may be too long for an actor name.
                 Address::Unix(_) => format!("listener/unix-{number}"),
                 address => format!("listener/{address}"),
             };
@@ -475,7 +474,7 @@ impl NodeBuilder {
     }
 }
 
-/// Writes the addresses for other processes of the host, and follows their changes.
+/// Publishes the node's addresses to other processes on the host, and keeps them up to date.
 async fn publish_addresses(node: &Arc<NodeInner>, first: FirstAddresses) -> Result<(), StartError> {
     node.publish(&first.announced)?;
     if !first.may_change() {
@@ -485,7 +484,7 @@ async fn publish_addresses(node: &Arc<NodeInner>, first: FirstAddresses) -> Resu
         .await
 }
 
-/// The authority in a data directory, if it is that of the node's mesh.
+/// Loads the CA from a data directory, if it belongs to the node's mesh.
 fn issuer(root: &Path, credentials: &Credentials) -> Option<Issuer> {
     match Issuer::open(&root.join("authority")) {
         Ok(issuer) => Some(issuer).filter(|issuer| credentials.trusts(issuer.authority())),
@@ -497,7 +496,7 @@ fn issuer(root: &Path, credentials: &Credentials) -> Option<Issuer> {
     }
 }
 
-/// Starts a loop that the node cannot do without.
+/// Starts a background loop that is essential to the node.
 async fn start(
     node: &Arc<NodeInner>,
     name: &str,

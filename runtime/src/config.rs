@@ -1,4 +1,4 @@
-//! Every setting and every bound of a node, with unit and default.
+//! The settings and limits of a node, with their units and defaults.
 
 use std::time::Duration;
 
@@ -7,78 +7,74 @@ use qmesh_transport::WebConfig;
 use qmesh_transport::{QuicConfig, StreamConfig};
 use tokio::time::Instant;
 
-/// How deeply calls may be nested, unless configured otherwise. Part of the protocol: this value is
-/// not written on the wire.
+/// Default maximum depth of nested calls. Part of the protocol: this value is omitted on the wire.
 pub(crate) const HOPS: u32 = 32;
-/// Retries of a whole tree of calls, unless configured otherwise. Part of the protocol, as [`HOPS`]
-/// is.
+/// Default retry budget for a whole call tree. Part of the protocol, like [`HOPS`].
 pub(crate) const RETRIES: u32 = 16;
 
 /// The settings of a node. Start from a preset and change fields.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The settings of QUIC.
+    /// QUIC settings.
     pub quic: QuicConfig,
-    /// The settings of `ws` and `wss`: an HTTP proxy, and the certificates of the web.
+    /// Settings for `ws` and `wss`: the HTTP proxy and web PKI certificates.
     #[cfg(feature = "websocket")]
     pub web: WebConfig,
-    /// The settings of gossip.
+    /// Gossip settings.
     pub gossip: qmesh_discovery::Config,
     /// The limits of channels and queues.
     pub limits: Limits,
-    /// The number of *shards*: threads that run the node's sessions, each with a runtime of its
-    /// own. Default 0, at most 64. With 0, sessions use the runtime in which the node was started.
+    /// The number of *shards*: threads that run the node's sessions, each with its own tokio runtime. Default
+    /// 0, at most 64. With 0, sessions use the runtime in which the node was started.
     ///
-    /// The packets, channels and loops of a session stay on one shard. So does a service that asks
-    /// for it ([`Server::on_shard`](crate::Server::on_shard)) and a task that is started there
-    /// ([`Node::spawn`](crate::Node::spawn)). Messages between them wake no other thread, which
-    /// makes small calls faster. If callers and services run elsewhere, calls are slower than
-    /// without shards, because each call and each answer wakes another thread.
+    /// A session's packets, channels and tasks stay on one shard. Services
+    /// ([`Server::on_shard`](crate::Server::on_shard)) and tasks ([`Node::spawn`](crate::Node::spawn)) can be
+    /// placed on a shard too. Messages within a shard need no cross-thread wakeup, which makes small calls
+    /// faster. If callers and services run elsewhere, calls are slower than without shards, because every
+    /// request and every reply wakes another thread.
     pub shards: usize,
-    /// How long a call may take, from the first to the last attempt, unless the call sets its own
-    /// timeout. Default 10 s.
+    /// The timeout for a call, including all retries, unless the call sets its own. Default 10 s.
     pub call_timeout: Duration,
-    /// How long a draining node waits for its calls, their streams and its own one-way sends.
-    /// Default 25 s, below the 30 s that Kubernetes grants. Streams that are still open then are
-    /// cut; their receivers learn that the node drains.
+    /// Maximum time that a draining node waits for its calls, their streams and its own one-way sends.
+    /// Default 25 s, below the 30 s grace period of Kubernetes. Streams that are still open after that are
+    /// aborted with an error that reports the drain.
     pub drain_timeout: Duration,
-    /// How often the node asks its seeds again, so that a mesh that was split becomes one again.
-    /// Default 2 s (`local`), 5 s (`lan`), 15 s (`wan`).
+    /// The interval at which the node contacts its seeds, so that a partitioned mesh heals. Default 2 s
+    /// (`local`), 5 s (`lan`), 15 s (`wan`).
     pub seed_interval: Duration,
-    /// The pause before the node dials a lost peer again. It doubles from the first value to the
-    /// second. Default 50 ms to 2 s.
+    /// The backoff before redialling a lost peer. It doubles from the first value up to the second. Default
+    /// 50 ms to 2 s.
     pub redial: (Duration, Duration),
-    /// How deeply calls may be nested when handlers call further services. Default 32. A deeper
-    /// call is *not sent*.
+    /// Maximum depth of nested calls, where handlers call other services. Default 32. A deeper call is *not
+    /// sent*.
     pub call_hops: u32,
-    /// How many retries a call and all calls made on its behalf may use together. Default 16.
+    /// The retry budget shared by a call and all its nested calls. Default 16.
     pub call_retries: u32,
-    /// The number of retries allowed per call, over all calls. Default 0.2.
+    /// Maximum ratio of retries to calls, across all calls. Default 0.2.
     pub retry_share: f32,
-    /// Retries per second that are allowed in addition to that share. Default 10.
+    /// Retries per second that are allowed in addition to that ratio. Default 10.
     pub retries_per_second: u32,
-    /// Whether the arguments of this node's calls may be shown to command lines (`qmesh tap
-    /// --payload`). Default no.
+    /// Whether control clients may see the arguments of this node's calls (`qmesh tap --payload`). Default
+    /// `false`.
     pub tap_payloads: bool,
-    /// Whether a host without a certificate may ask this node for one, with a token of `qmesh ca
-    /// invite`. Default yes. It gets one answer and no session. Without this, the node's port admits
-    /// certificates alone.
+    /// Whether a joining host may request a certificate from this node with a token from `qmesh ca invite`.
+    /// Default `true`. The host gets one response and no session. If `false`, the node's port accepts only
+    /// peers with certificates.
     pub invitations: bool,
-    /// Whether the node carries the sessions of members that have no direct path to each other. Default no.
-    /// It cannot read them. Cost: their traffic, in and out.
+    /// Whether the node relays sessions between members that have no direct path. Default `false`. The relay
+    /// cannot read these sessions, but it receives and resends all their traffic.
     pub relay: bool,
-    /// How many traces per second the node keeps of those that begin here, for
-    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 50. 0
-    /// keeps nothing.
+    /// Maximum rate, per second, at which the node retains traces that start here, for
+    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 50. 0 disables
+    /// retention entirely.
     ///
-    /// The node also keeps its own spans of traces that other nodes keep or that OpenTelemetry
-    /// samples, and one span for each failed call. Spans are kept in memory: at most 4096 spans of
-    /// recent traces, and as many of traces that were slow, failed or made by a command line. A
-    /// span has at most 2 KiB.
+    /// The node also retains its own spans of traces that other nodes retain or that OpenTelemetry samples,
+    /// and one span for each failed call. Spans are held in memory: up to 4096 for recent traces, and another
+    /// 4096 for traces that were slow, failed or started by a control client. Each span is limited to 2 KiB.
     pub kept_traces_per_second: u32,
-    /// Traces with a call that took at least this long are kept like failed ones: until 4096 newer
-    /// spans of such traces have come. Default 100 ms.
+    /// The latency at which a call counts as slow. Traces with a slow call are retained like failed traces,
+    /// until 4096 newer spans of such traces have arrived. Default 100 ms.
     pub slow_call: Duration,
 }
 
@@ -86,39 +82,38 @@ pub struct Config {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The largest arguments or answer of a call, in bytes. Default 4 MiB. Larger ones are refused
+    /// Maximum size of a call's arguments or reply, in bytes. Default 4 MiB. Larger messages are rejected
     /// before they are sent.
     pub message_bytes_max: usize,
-    /// How many calls of one caller may be unanswered on one channel. Default 4096.
+    /// Maximum calls in flight from one caller on one channel. Default 4096.
     pub calls_per_channel: usize,
-    /// How many one-way sends of one caller may be unacknowledged on one channel. Default 8192.
+    /// Maximum unacknowledged one-way sends from one caller on one channel. Default 8192.
     pub one_way_window: u64,
-    /// The largest metadata of a call in bytes, keys and values together. Default 8 KiB. Larger
-    /// metadata is refused before it is sent.
+    /// Maximum size of a call's metadata in bytes, counting keys and values. Default 8 KiB. Larger metadata
+    /// is rejected before it is sent.
     pub metadata_bytes_max: usize,
-    /// How many bytes of large frames (more than 4 KiB) one peer may occupy while they arrive, or
-    /// while their calls wait for a place in a queue. The limit holds for all channels that the
-    /// peer has opened together, and separately for the peer's answers. Default 64 MiB, and at
-    /// least one frame. 32 further frames wait; beyond that the channel ends.
+    /// Maximum bytes buffered per peer for large frames (over 4 KiB) that are still arriving or whose calls
+    /// are waiting for a queue slot. The limit applies once to all channels that the peer opened, and
+    /// separately to the peer's replies. Default 64 MiB, and at least one frame. Up to 32 further frames
+    /// wait; beyond that the channel is closed.
     pub large_frames_bytes_max: usize,
-    /// How many bytes of answers one peer may leave unread, on all channels of its session. Default
-    /// 64 MiB, and at least two answers of the largest size. If there is no room for another answer
-    /// of the largest size, the node accepts no further call of that peer, and its queued calls are
-    /// *not executed*. An answer that finds no room is dropped, and its call is *unknown*.
+    /// Maximum bytes of replies that one peer may leave unread, across all channels of its session. Default
+    /// 64 MiB, and at least two maximum-size replies. When another maximum-size reply would not fit, the node
+    /// stops accepting calls from that peer, and its queued calls are *not executed*. A reply that does not
+    /// fit is dropped, and the outcome of its call is *unknown*.
     pub unread_answers_bytes_max: usize,
-    /// Whether streams give way to frequent calls on the same session. Default yes: while calls come at
-    /// least every 10 ms on a path of less than 2 ms, the streams that this node sends keep few bytes under
-    /// way. Calls then take about half as long again as without streams, instead of ten times as long, and
-    /// the streams move less.
+    /// Whether to pace streams in favour of frequent calls on the same session. Default `true`. While calls
+    /// arrive at least every 10 ms on a path of less than 2 ms, the node limits the bytes in flight of its
+    /// outgoing streams. Call latency is then about 1.5 times the latency without streams instead of 10
+    /// times, at the cost of stream throughput.
     pub pace_streams: bool,
-    /// How many handshakes may be under way at a time. Default 64. Further ones wait.
+    /// Maximum concurrent handshakes. Default 64. Further handshakes wait.
     pub handshakes: usize,
-    /// How many sessions a [relay](Config::relay) carries. Default 1024. Further ones are refused.
+    /// Maximum sessions that a [relay](Config::relay) carries. Default 1024. Further sessions are rejected.
     pub relayed_sessions: usize,
-    /// How many channels of one peer may wait for their first frame at a time. Default 64. Further
-    /// ones wait.
+    /// Maximum channels per peer that are waiting for their first frame. Default 64. Further channels wait.
     pub openings: usize,
-    /// How long a peer may take to send the first frame of a session or channel. Default 5 s.
+    /// Timeout for a peer to send the first frame of a session or channel. Default 5 s.
     pub opening_timeout: Duration,
 }
 
@@ -127,7 +122,7 @@ const SHARDS_MAX: usize = 64;
 /// Maximum timeout of a call, including timeouts received from peers. Longer ones are clamped.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The deadline of a call that begins now.
+/// Returns the deadline for a call that starts now.
 #[inline]
 pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     now + timeout.min(TIMEOUT_MAX)
@@ -142,7 +137,7 @@ pub struct ConfigError {
 }
 
 impl Config {
-    /// Checks the settings. [`NodeBuilder::start`](crate::NodeBuilder::start) calls it.
+    /// Validates the settings. [`NodeBuilder::start`](crate::NodeBuilder::start) calls this.
     ///
     /// # Errors
     /// The first setting that is out of range, with its range.
@@ -169,20 +164,19 @@ impl Config {
         wrong.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))
     }
 
-    /// For nodes on one host, and for tests. A killed peer is detected after little more than a
-    /// second.
+    /// The preset for nodes on one host, and for tests. A killed peer is detected in just over a second.
     #[must_use]
     pub fn local() -> Self {
         Self::with(QuicConfig::local(), qmesh_discovery::Config::local(), Duration::from_secs(2))
     }
 
-    /// For nodes in one data centre. The default.
+    /// The preset for nodes in one data centre. This is the default.
     #[must_use]
     pub fn lan() -> Self {
         Self::with(QuicConfig::lan(), qmesh_discovery::Config::lan(), Duration::from_secs(5))
     }
 
-    /// For nodes far apart.
+    /// The preset for geographically distant nodes.
     #[must_use]
     pub fn wan() -> Self {
         Self::with(QuicConfig::wan(), qmesh_discovery::Config::wan(), Duration::from_secs(15))
@@ -256,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_a_kill_cuts_has_time_to_be_repeated() {
+    fn a_call_to_a_killed_node_has_time_for_a_retry() {
         for preset in [Config::local(), Config::lan()] {
             let QuicConfig { idle_timeout, keep_alive, .. } = preset.quic;
             assert!(idle_timeout + 2 * keep_alive < preset.call_timeout, "{:?}", preset.quic);

@@ -1,10 +1,10 @@
-//! The console: pages in a browser that show the whole mesh, served by one of its nodes.
+//! The web console: a browser UI for the whole mesh, served by one of its nodes.
 //!
-//! In reading order: `guard` decides who may ask, `server` takes requests, `answers`, `rates` and
-//! `traces` answer them, and `pages` are the files that a browser gets. The pages ask the same questions as
-//! a command line, and the node asks other nodes where it must. The pages only draw: all numbers
-//! and texts come from the node, so that browsers and terminals show the same. The console runs on
-//! a thread of its own, so that a look at the mesh holds up no call.
+//! In reading order: `guard` authorizes requests, `server` routes them, `answers`, `rates` and `traces` build
+//! the responses, and `pages` holds the static files. The pages send the same queries as a control client,
+//! and the node forwards them to other nodes as needed. The pages only render: all numbers and strings come
+//! from the node, so browsers and terminals show the same values. The console runs on its own thread, so that
+//! it never delays calls.
 
 mod answers;
 mod findings;
@@ -33,7 +33,7 @@ use crate::{
 /// shorter one.
 const TOKEN_BYTES_MIN: usize = 16;
 
-/// A console to be: pages in a browser that show the mesh, and call its services.
+/// A builder for the web console, a browser UI that shows the mesh and calls its services.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -44,13 +44,13 @@ const TOKEN_BYTES_MIN: usize = 16;
 /// # }
 /// ```
 ///
-/// On a loopback address, all users of the host may use the console. Pages of other sites cannot.
-/// On any other address a [`token`](Self::token) is needed, and it travels in plain text: put a
-/// proxy that speaks TLS in front, or reach it through a tunnel. A proxy has to pass on the header
-/// `Host` as the browser sends it, and a console behind one needs a token on any address.
+/// On a loopback address, every user of the host can use the console, but pages from other sites cannot. Any
+/// other address requires a [`token`](Self::token). The token is sent in plain text, so use a TLS proxy or a
+/// tunnel. A proxy must forward the browser's `Host` header unchanged, and a console behind a proxy needs a
+/// token on any address.
 ///
-/// Calls from the console are made as the guest `client/console` of its node:
-/// [`Rules`](crate::Rules) that do not allow that name refuse these calls.
+/// The console makes calls as the control client `client/console` of its node. [`Rules`](crate::Rules) must
+/// allow that name, or the calls are refused.
 #[derive(Clone, Debug)]
 #[must_use = "a console does nothing until it is served"]
 pub struct Console {
@@ -58,65 +58,65 @@ pub struct Console {
     token: Option<Token>,
 }
 
-/// A console that can be opened. It ends when this is dropped, or its node ends.
-#[must_use = "the console ends when this is dropped"]
+/// A running console. It stops when this handle is dropped or its node stops.
+#[must_use = "the console stops when this is dropped"]
 pub struct OpenConsole {
     address: SocketAddr,
-    /// Ends what answers.
+    /// Stops the server on drop.
     _ends: DropGuard,
-    /// What answers runs there. Dropped last.
+    /// The server's thread. Dropped last.
     _thread: Shards,
 }
 
-/// Why there is no console.
+/// An error starting the console.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsoleError {
-    /// Others than this host could ask, and nothing would say who may.
-    #[error("a console on {0} can be reached from other hosts: it wants a token")]
+    /// The address is reachable from other hosts, and no token is set.
+    #[error("a console on {0} can be reached from other hosts: it requires a token")]
     NoToken(SocketAddr),
-    /// The token could be guessed.
-    #[error("a token of {0} bytes is too short: it takes at least {TOKEN_BYTES_MIN}, without white space")]
+    /// The token is short enough to be guessed.
+    #[error("a token of {0} bytes is too short: use at least {TOKEN_BYTES_MIN}, without white space")]
     WeakToken(usize),
-    /// The address cannot be listened on.
+    /// The address could not be bound.
     #[error("cannot listen on {address} for a console: {source}")]
     Bind {
         /// The address.
         address: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The system has no thread for it.
-    #[error("no thread for a console: {0}")]
+    /// The console's thread could not be started.
+    #[error("cannot start the console's thread: {0}")]
     Thread(io::Error),
 }
 
-/// What a browser must know. It is in no log.
+/// The secret that a browser must present. It is never logged.
 #[derive(Clone)]
 struct Token(Arc<str>);
 
 impl Console {
-    /// A console on that address; with port 0, on one that the system chooses.
+    /// Creates a console for the given address. Port 0 selects an ephemeral port.
     pub const fn at(address: SocketAddr) -> Self {
         Self { address, token: None }
     }
 
-    /// Sets the token that every question needs: at least 16 letters, digits or signs. The page has
-    /// a field for the token, or takes it from the end of its URL, `#token=…`, which browsers do
-    /// not send. The token travels only in the header `Authorization`.
+    /// Sets the token that every API request must carry: at least 16 letters, digits or symbols. The user
+    /// enters it on the page, or appends it to the URL as the fragment `#token=…`, which browsers do not
+    /// send. The token is sent only in the `Authorization` header.
     pub fn token(mut self, token: &str) -> Self {
         self.token = Some(Token(token.into()));
         self
     }
 
-    /// Serves it from now on: the mesh as that node sees it.
+    /// Starts serving the console, which shows the mesh as `node` sees it.
     ///
     /// # Errors
-    /// The address is not loopback and there is no token, the token is too short, or the system has
-    /// no socket or thread to give.
+    /// The address is not loopback and there is no token, the token is too short, or the socket or thread
+    /// could not be created.
     ///
     /// # Panics
-    /// Outside of the tokio runtime of the node.
+    /// If called outside the node's tokio runtime.
     pub fn serve(self, node: &Node) -> Result<OpenConsole, ConsoleError> {
         let Self { address, token } = self;
         if let Some(Token(token)) = &token
@@ -133,7 +133,7 @@ impl Console {
         let address = listener.local_addr().map_err(bound)?;
         let thread = Shards::start("qmesh-console", 1).map_err(ConsoleError::Thread)?;
         let there = thread.next();
-        // A socket belongs to the thread that is told of it.
+        // Register the socket with the runtime of the console's thread.
         let listener = there.enter(|| tokio::net::TcpListener::from_std(listener)).map_err(bound)?;
         let guard = Guard { address, token };
         let end = CancellationToken::new();
@@ -151,13 +151,13 @@ impl Console {
 }
 
 impl OpenConsole {
-    /// Where it listens.
+    /// Returns the address that the console listens on.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What to open in a browser. No token is in it.
+    /// Returns the URL to open in a browser. It does not contain the token.
     #[must_use]
     pub fn url(&self) -> String {
         url_of(self.address)

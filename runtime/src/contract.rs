@@ -1,4 +1,4 @@
-//! What contracts name. It is all that this crate has without the feature `node`.
+//! The types that contracts use. This is the only module available without the `node` feature.
 
 mod code;
 #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node makes failures of calls"))]

@@ -1,4 +1,4 @@
-//! Questions about a mesh: command lines and consoles ask a node, and nodes ask each other.
+//! Control queries about a mesh, sent by control clients and consoles to a node, and by nodes to each other.
 
 pub(crate) mod about;
 pub(crate) mod certificates;

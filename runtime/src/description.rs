@@ -1,8 +1,8 @@
 //! A contract as data: its methods, their types as JSON Schema, and its doc comments.
 //!
-//! A type is described if it derives [`Describe`](crate::Describe). A contract compiles without that
-//! derive, too: the type then has no [schema](TypeDescription::schema).
-//! [`Node::describe`](crate::Node::describe) asks a running service for its description.
+//! A type is described if it derives [`Describe`](crate::Describe). A contract also compiles without that
+//! derive, but the type then has no [schema](TypeDescription::schema).
+//! [`Node::describe`](crate::Node::describe) fetches the description of a running service.
 
 pub(crate) mod field;
 mod merge;
@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 pub use remotes::REMOTE_FORMAT;
 
-/// A contract, for programs that were not compiled with it.
+/// A machine-readable description of a contract, for programs that were not compiled against it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Description {
     /// The name of the service, such as `shop.Cart`.
@@ -24,15 +24,15 @@ pub struct Description {
     pub docs: String,
     /// The methods, in the order of the trait.
     pub methods: Vec<MethodDescription>,
-    /// The named types, as JSON Schema 2020-12. A schema refers to one as `#/$defs/NAME`. A
-    /// definition admits what serde reads and what it writes. `Page<Item>` is `PageOfItem`, and
-    /// `old::Id` beside `new::Id` is `OldId`.
+    /// The named types, as JSON Schema 2020-12. Schemas refer to them as `#/$defs/NAME`. A definition accepts
+    /// both serde's input and its output. `Page<Item>` is named `PageOfItem`, and `old::Id` is named `OldId`
+    /// if `new::Id` also exists.
     pub definitions: Map<String, Value>,
-    /// Set if the contract began as a `.proto` file. The service then takes the codec `protobuf`.
+    /// Set if the contract was generated from a `.proto` file. The service then accepts the `protobuf` codec.
     pub protobuf: Option<ProtobufOrigin>,
 }
 
-/// The definition by which a service says that it has entities. No type of Rust has such a name.
+/// The name of the definition that marks a service with entities. No Rust type can have this name.
 const ENTITY_KEY: &str = "qmesh.EntityKey";
 
 impl Description {
@@ -48,7 +48,7 @@ impl Description {
     }
 }
 
-/// The `.proto` files that a contract was made from.
+/// The `.proto` files that a contract was generated from.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProtobufOrigin {
     /// The full name of the service in the files.
@@ -64,24 +64,24 @@ pub struct MethodDescription {
     pub name: String,
     /// The doc comment of the method.
     pub docs: String,
-    /// The text that a caller and a service compare.
+    /// The signature, which the caller and the service compare for compatibility.
     pub signature: String,
-    /// The parameters in their order, without the context and the stream.
+    /// The parameters in declaration order, excluding the context and the stream.
     pub parameters: Vec<ParameterDescription>,
-    /// The item of the stream that the method takes.
+    /// The item type of the stream that the method takes.
     pub upload: Option<TypeDescription>,
-    /// The `Ok` value, or the item if `download` is set. The schema is that of `null` for `()` and
-    /// for a one-way method.
+    /// The `Ok` type, or the stream's item type if `download` is set. For `()` and for one-way methods, the
+    /// schema is `null`.
     pub answer: TypeDescription,
     /// The service's own error, if the method returns a `Result`.
     pub error: Option<TypeDescription>,
-    /// The method returns a stream.
+    /// Whether the method returns a stream.
     pub download: bool,
-    /// The caller gets no answer.
+    /// Whether the method is one-way, with no reply.
     pub one_way: bool,
-    /// A call may be repeated when its outcome is unknown.
+    /// Whether a call may be retried when its outcome is unknown.
     pub idempotent: bool,
-    /// The method takes `&mut self`: it runs alone and may change the service.
+    /// Whether the method takes `&mut self`, so that it runs exclusively and may change the service's state.
     pub exclusive: bool,
 }
 
@@ -97,8 +97,8 @@ pub struct ParameterDescription {
 /// A type that a method takes or returns.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TypeDescription {
-    /// The type as the contract spells it.
+    /// The type as written in the contract.
     pub rust: String,
-    /// The JSON Schema. A type without the derive has none, and works from Rust only.
+    /// The JSON Schema. A type that does not derive `Describe` has none, and is usable only from Rust.
     pub schema: Option<Value>,
 }

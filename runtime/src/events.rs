@@ -1,4 +1,4 @@
-//! The events of a mesh as a node sees them. Each event has a type, and one line in the log.
+//! Mesh events as seen by one node. Each event is a typed value, and is also logged as one line.
 
 mod event_log;
 mod follow;
@@ -12,36 +12,34 @@ pub use follow::Events;
 
 use crate::time::duration::HumanDuration;
 
-/// The target of the log lines.
+/// The `tracing` target of event logs.
 pub(crate) const TARGET: &str = "qmesh::event";
-/// The maximum length of a text in an event, in bytes. Some texts come from peers. Longer texts are
+/// Maximum length of a string in an event, in bytes, since some strings come from peers. Longer strings are
 /// truncated.
 const WHY_BYTES_MAX: usize = 512;
 /// The maximum number of addresses of a node in an event. The rest are omitted.
 const ADDRESSES_MAX: usize = 8;
 
-/// An event, with the time and the node that saw it.
+/// An event record: the event, its timestamp, and the node that observed it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Happened {
-    /// The number of the event. It grows with each event of this node, also over its restarts.
+    /// The sequence number. It increases with each event of this node, even across restarts.
     pub seq: u64,
-    /// The time in milliseconds since 1970, by the clock of the node that saw the event.
+    /// The Unix time in milliseconds, by the observing node's clock.
     pub unix_ms: u64,
-    /// The name of the node that saw the event.
+    /// The name of the observing node.
     pub node: String,
-    /// How many events of this kind were left out before this one, because there were too many at a
-    /// time.
+    /// The number of events of this kind that rate limiting dropped before this event.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u64,
-    /// What happened.
+    /// The event.
     #[serde(flatten)]
     pub event: MeshEvent,
 }
 
 impl Happened {
-    /// As JSON for people and programs: its fields, with its sentence as `text`, and its
-    /// `severity`.
+    /// Returns a serializable form with the event's fields, its message as `text`, and its `severity`.
     pub fn described(&self) -> impl Serialize + '_ {
         #[derive(Serialize)]
         struct Described<'a> {
@@ -66,30 +64,30 @@ const fn is_zero(count: &u64) -> bool {
 pub enum Severity {
     /// Normal operation.
     Info,
-    /// Somebody should look at it.
+    /// Needs attention.
     Warning,
-    /// Something is broken. A severity of a later version is read as this one.
+    /// Something is broken. Severities added in later versions decode as this variant.
     #[serde(other)]
     Error,
 }
 
-/// A value of an event in the form that `tracing` takes.
+/// Converts an event field to a value that `tracing` accepts.
 trait Logged {
     fn logged(&self) -> impl tracing::Value + '_;
 }
 
-/// Defines the events. Each has its level in the log, its name there and in JSON, its fields, and
-/// its sentence for people.
+/// Defines the events. Each has a log level, a name for the log and JSON, fields, and a human-readable
+/// message.
 macro_rules! mesh_events {
     ($(
         $(#[$about:meta])+
         $level:ident $name:literal
         $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $word:expr)?;
     )+) => {
-        /// Something that happened in a mesh, as one node sees it. Its text form is a sentence for
-        /// people.
+        /// An event in a mesh, as observed by one node. `Display` formats it as a human-readable sentence.
         ///
-        /// Peers are named as in their certificates. `why` is only for people.
+        /// Peers are identified by the names in their certificates. `why` fields are human-readable, and not
+        /// meant to be parsed.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(tag = "event")]
         #[non_exhaustive]
@@ -99,7 +97,7 @@ macro_rules! mesh_events {
                 #[serde(rename = $name)]
                 $variant { $($(#[$about_field])+ $field: $type,)* },
             )+
-            /// An event of a newer version of qmesh that this version does not know.
+            /// An event added in a later version of qmesh.
             #[serde(other, rename = "unknown")]
             Unknown,
         }
@@ -152,26 +150,26 @@ mesh_events! {
     INFO "started" Started {
         /// The version of qmesh.
         version: String,
-        /// The incarnation of the node, which grows with each start.
+        /// The node's incarnation, which increases with each start.
         incarnation: u64,
         /// The addresses at which other nodes reach it.
         addresses: Vec<String>,
     } => "the node has started, with version {version}";
 
-    /// The node shuts down gracefully. It drains first.
-    INFO "stopping" Stopping {} => "the node stops";
+    /// The node is shutting down gracefully, starting with a drain.
+    INFO "stopping" Stopping {} => "the node is stopping";
 
-    /// The node shuts down gracefully, and waits for running calls and streams.
+    /// The node is shutting down gracefully, and is waiting for calls and streams in flight.
     INFO "waiting" Waiting {
-        /// What it waits for.
+        /// The work that the node is waiting for.
         what: String,
-        /// The maximum time that it waits, in seconds.
+        /// The maximum wait, in seconds.
         up_to_s: u64,
     } => "the node waits for {what}, up to {up_to_s} s";
 
-    /// The tokio runtime in which the node was started has ended, so the node has ended, too.
+    /// The node stopped because its tokio runtime was shut down.
     WARN "runtime_ended" RuntimeEnded {
-        /// What to do about it.
+        /// Advice on how to avoid this.
         why: String,
     } => "the node has ended: {why}";
 
@@ -189,11 +187,11 @@ mesh_events! {
     INFO "restarted" Restarted {
         /// The node.
         peer: String,
-        /// The incarnation of the node, which grows with each start.
+        /// The node's incarnation, which increases with each start.
         incarnation: u64,
     } => "{peer} has restarted";
 
-    /// A node drains: it takes no new calls.
+    /// A node is draining, and accepts no new calls.
     INFO "draining" Draining {
         /// The node.
         peer: String,
@@ -205,14 +203,14 @@ mesh_events! {
         peer: String,
     } => "{peer} left";
 
-    /// A node fell silent. It was killed, or cannot be heard.
+    /// A node was declared dead. It was killed, or is unreachable.
     WARN "died" Died {
         /// The node.
         peer: String,
-    } => "{peer} died: it does not answer any more";
+    } => "{peer} died: it stopped responding";
 
-    /// The session with a node was lost, while the directory still lists the node as alive. If
-    /// gossip does not hear from it either, the node is dead.
+    /// The session with a node was lost while the directory still lists it as alive. If its gossip stops too,
+    /// it is declared dead.
     WARN "suspected" Suspected {
         /// The node.
         peer: String,
@@ -224,34 +222,33 @@ mesh_events! {
         peer: String,
         /// The path, such as `quic`, `tcp` or `relay`.
         path: String,
-        /// Whether this node dialled the other one.
+        /// Whether this node dialled the peer.
         dialled: bool,
     } => "session with {peer} up, over {path}";
 
-    /// A session was replaced by another one with the same peer.
+    /// A session was replaced by a new session with the same peer.
     INFO "session_replaced" SessionReplaced {
         /// The other node.
         peer: String,
-        /// Why.
+        /// The reason.
         why: String,
     } => "session with {peer} replaced: {why}";
 
-    /// A session has ended.
+    /// A session was closed.
     INFO "session_down" SessionDown {
         /// The other node.
         peer: String,
-        /// Why.
+        /// The reason.
         why: String,
     } => "session with {peer} down: {why}";
 
-    /// A replaced session was closed although it was still in use, because its peer had too many of
-    /// them.
+    /// A replaced session was closed while still in use, because its peer had too many replaced sessions.
     WARN "session_cut" SessionCut {
         /// The other node.
         peer: String,
-    } => "the oldest replaced session with {peer} was cut, as there were too many";
+    } => "the oldest replaced session with {peer} was closed, as there were too many";
 
-    /// A live node cannot be dialled. Reported once per reason, until there is a session.
+    /// A live node cannot be dialled. Reported once per reason until a session is established.
     WARN "unreachable" Unreachable {
         /// The node.
         peer: String,
@@ -261,7 +258,7 @@ mesh_events! {
         why: String,
     } => "{peer} cannot be reached: {why}";
 
-    /// No node of the mesh answers at the address of a seed. Reported once per reason.
+    /// No node of the mesh responds at a seed address. Reported once per reason.
     WARN "seed_silent" SeedSilent {
         /// The address that was dialled.
         address: String,
@@ -269,31 +266,31 @@ mesh_events! {
         why: String,
     } => "no session with the seed {}", at(address, why);
 
-    /// A seed answers again.
+    /// A seed is responding again.
     INFO "seed_answers" SeedAnswers {
         /// The address that was dialled.
         address: String,
     } => "the seed {address} answers again";
 
-    /// The node has no peer outside of its data directory, although its host has joined a mesh, or it knew
-    /// such peers and they have not left.
+    /// The node has no peers other than the nodes that share its data directory, although it should: its host
+    /// has joined a mesh, or it had such peers and they did not leave.
     WARN "alone" Alone {
-        /// For how long, in seconds.
+        /// How long the node has been alone, in seconds.
         for_s: u64,
-        /// The peers that fell silent, at most eight.
+        /// The unresponsive peers, at most eight.
         missing: Vec<String>,
     } => "the node is alone: neither its seeds nor the peers that it knew answer";
 
     /// The node was alone, and has a peer again.
     INFO "rejoined" Rejoined {} => "the node has found its mesh again";
 
-    /// The host has another IP address, and the node announces it.
+    /// The host's IP address changed, and the node announces the new address.
     INFO "address_changed" AddressChanged {
         /// The addresses at which other nodes reach it now, at most eight.
         addresses: Vec<String>,
     } => "the node has new addresses: {}", addresses.join(", ");
 
-    /// A peer sees this node at an address that the node does not announce, as behind a NAT.
+    /// A peer sees this node at an address that the node does not announce, for example behind a NAT.
     INFO "address_observed" AddressObserved {
         /// The peer.
         peer: String,
@@ -301,40 +298,40 @@ mesh_events! {
         address: String,
     } => "{peer} sees this node at {address}";
 
-    /// This node begins to carry a session of two others.
+    /// This node started relaying a session between two other nodes.
     INFO "relay_started" RelayStarted {
-        /// The node that has dialled.
+        /// The node that dialled.
         from: String,
         /// The node that was dialled.
         to: String,
     } => "the node relays between {from} and {to}";
 
-    /// A session that this node has carried has ended.
+    /// A session that this node relayed was closed.
     INFO "relay_ended" RelayEnded {
-        /// The node that has dialled.
+        /// The node that dialled.
         from: String,
         /// The node that was dialled.
         to: String,
     } => "a relayed session between {from} and {to} has ended";
 
-    /// This node has refused to carry a session, since it carries as many as it may.
+    /// This node refused to relay a session, because it has reached its limit.
     WARN "relay_full" RelayFull {
-        /// The node that has dialled.
+        /// The node that dialled.
         from: String,
         /// The node that was dialled.
         to: String,
-    } => "the relay has no room for a session between {from} and {to}";
+    } => "the relay has no capacity for a session between {from} and {to}";
 
-    /// A peer that dialled this node was refused, or gave up.
+    /// An incoming connection was rejected, or the peer abandoned it.
     WARN "peer_refused" PeerRefused {
-        /// The address that it came from. It is not verified.
+        /// The unverified source address.
         address: String,
-        /// Why.
+        /// The reason.
         why: String,
     } => "no session with a peer: {}", at(address, why);
 
-    /// The node closed a channel that a peer had opened, because of what the peer sent, or did not
-    /// send.
+    /// The node closed a channel that a peer had opened, because the peer sent invalid data or did not send
+    /// expected data.
     WARN "channel_broken" ChannelBroken {
         /// The peer.
         peer: String,
@@ -342,20 +339,19 @@ mesh_events! {
         why: String,
     } => "a channel of {peer} was closed: {why}";
 
-    /// A service of this node warms up, and takes no calls yet.
+    /// A local service is warming up, and accepts no calls yet.
     INFO "service_warming" ServiceWarming {
         /// The service.
         service: String,
     } => "{service} warms up";
 
-    /// A service of this node takes calls.
+    /// A local service is ready to accept calls.
     INFO "service_ready" ServiceReady {
         /// The service.
         service: String,
     } => "{service} takes calls";
 
-    /// A job of a service of this node failed: one that runs at intervals, or the last one. The
-    /// service keeps its state.
+    /// A periodic job or the `stopping` hook of a local service failed. The service keeps its state.
     WARN "job_failed" JobFailed {
         /// The service.
         service: String,
@@ -365,7 +361,7 @@ mesh_events! {
         why: String,
     } => "{service}: the job {job} failed: {why}";
 
-    /// An entity of a service of this node failed and lost its state. Its next call makes a new one.
+    /// An entity of a local service failed and lost its state. Its next call starts a new activation.
     WARN "entity_failed" EntityFailed {
         /// The service.
         service: String,
@@ -375,7 +371,8 @@ mesh_events! {
         why: String,
     } => "{service}: the entity `{key}` failed: {why}";
 
-    /// Another instance has run entities of this node while it presumed this node dead. They load their state again.
+    /// Another instance activated this node's entities while it considered this node dead. The entities
+    /// reload their state.
     WARN "entities_superseded" EntitiesSuperseded {
         /// The service.
         service: String,
@@ -383,19 +380,19 @@ mesh_events! {
         peer: String,
         /// How many entities reload.
         entities: u64,
-    } => "{service}: {entities} entities have lived on {peer} meanwhile, and load their state again";
+    } => "{service}: {entities} entities were also active on {peer}, and reload their state";
 
-    /// A service of this node failed and was restarted with a new state.
+    /// A local service failed and was restarted with new state.
     WARN "service_restarted" ServiceRestarted {
         /// The service.
         service: String,
-        /// How often it was restarted, including this time.
+        /// The number of restarts, including this one.
         restarts: u64,
         /// Why it failed.
         why: String,
     } => "{service} was restarted: {why}";
 
-    /// A service of this node failed more often than its restart policy allows, and was stopped.
+    /// A local service failed more often than its restart policy allows, and was stopped.
     ERROR "service_stopped" ServiceStopped {
         /// The service.
         service: String,
@@ -403,17 +400,17 @@ mesh_events! {
         why: String,
     } => "{service} failed too often and was given up: {why}";
 
-    /// A part of the node itself failed and was restarted.
+    /// An internal actor of the node failed and was restarted.
     WARN "actor_restarted" ActorRestarted {
         /// Its path in the supervision tree.
         actor: String,
-        /// How often it was restarted, including this time.
+        /// The number of restarts, including this one.
         restarts: u64,
         /// Why it failed.
         why: String,
     } => "{actor} was restarted: {why}";
 
-    /// A part of the node itself failed too often, and was stopped.
+    /// An internal actor of the node failed too often, and was stopped.
     ERROR "actor_stopped" ActorStopped {
         /// Its path in the supervision tree.
         actor: String,
@@ -421,7 +418,7 @@ mesh_events! {
         why: String,
     } => "{actor} failed too often and was given up: {why}";
 
-    /// A policy of a service of this node refused a call.
+    /// An authorization policy refused a call to a local service.
     WARN "call_refused" CallRefused {
         /// The service.
         service: String,
@@ -429,26 +426,26 @@ mesh_events! {
         method: String,
         /// The caller: `node/NAME` or `client/NAME`.
         caller: String,
-        /// The command line for which the caller called, according to the caller.
+        /// The control client on whose behalf the call was made, as claimed by the caller.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         guest: Option<String>,
     } => "{caller} may not call {service}/{method}";
 
-    /// A service of this node refused a call, because its queue is full or the call would have
-    /// waited too long.
+    /// A local service shed a call, because its queue is full or the call would have waited too long.
     WARN "service_overloaded" ServiceOverloaded {
         /// The service.
         service: String,
-        /// How many calls wait or run.
+        /// The number of queued and running calls.
         depth: u64,
-        /// How many calls may wait or run.
+        /// The maximum number of queued and running calls.
         capacity: u64,
-        /// How long a call waits, in milliseconds.
+        /// The queueing delay, in milliseconds.
         wait_ms: u64,
-    } => "{service} refuses calls: {depth} of {capacity} places are taken, and a call waits for {}",
+    } => "{service} refuses calls: {depth} of {capacity} slots are taken, and a call waits for {}",
         HumanDuration(Duration::from_millis(*wait_ms));
 
-    /// An instance fails this node's calls while other instances answer them. It gets only probes now.
+    /// An instance was ejected because it fails this node's calls while other instances succeed. It now
+    /// receives only probes.
     WARN "instance_ejected" InstanceEjected {
         /// The service.
         service: String,
@@ -458,7 +455,7 @@ mesh_events! {
         why: String,
     } => "{service} on {peer} is ejected: {why}";
 
-    /// An ejected instance has answered its probes, and gets calls again.
+    /// An ejected instance passed its probes, and receives calls again.
     INFO "instance_restored" InstanceRestored {
         /// The service.
         service: String,
@@ -466,7 +463,7 @@ mesh_events! {
         peer: String,
     } => "{service} on {peer} answers again, and is no longer ejected";
 
-    /// Something that a member announced by gossip was rejected.
+    /// A member's gossip announcement was rejected.
     WARN "record_rejected" RecordRejected {
         /// The name of the member, or its id if the name is not known.
         from: String,
@@ -474,38 +471,38 @@ mesh_events! {
         reason: String,
     } => "an announcement of {from} was rejected: {reason}";
 
-    /// Gossip ended and was restarted.
+    /// Gossip stopped and was restarted.
     WARN "gossip_restarted" GossipRestarted {
-        /// Why it ended.
+        /// Why it stopped.
         why: String,
     } => "gossip was restarted: {why}";
 
-    /// An authority of the mesh has revoked certificates. The node refuses them from now on.
+    /// A CA of the mesh revoked certificates. The node rejects them from now on.
     WARN "revoked" Revoked {
         /// The owners: `node/NAME` or `client/NAME`, at most eight.
         owners: Vec<String>,
     } => "the certificates of {} were revoked", owners.join(", ");
 
-    /// The certificate of the node itself was revoked.
+    /// This node's own certificate was revoked.
     ERROR "certificate_revoked" CertificateRevoked {} =>
         "the certificate of this node was revoked, and its peers refuse it: issue a new one";
 
-    /// The node has a newer certificate.
+    /// The node's certificate was renewed.
     INFO "certificate_renewed" CertificateRenewed {
-        /// When the new certificate expires, in seconds since 1970.
+        /// The expiry of the new certificate, as Unix time in seconds.
         expires: u64,
     } => "the certificate was renewed";
 
-    /// The node's certificate expires soon, and nobody has renewed it.
+    /// The node's certificate expires soon and has not been renewed.
     WARN "certificate_expires" CertificateExpires {
-        /// When it expires, in seconds since 1970.
+        /// The expiry, as Unix time in seconds.
         expires: u64,
-        /// The days that are left.
+        /// The number of days left.
         days: u64,
-    } => "the certificate ends in {days} days: issue a new one";
+    } => "the certificate expires in {days} days: issue a new one";
 
-    /// This node has issued a certificate: to a new host that was invited, or to a node whose
-    /// certificate has passed half of its life.
+    /// This node issued a certificate, either to a joining host or to a node whose certificate is past half
+    /// its lifetime.
     INFO "certificate_issued" CertificateIssued {
         /// The owner: `node/NAME` or `client/NAME`.
         owner: String,
@@ -513,17 +510,17 @@ mesh_events! {
         renewed: bool,
     } => "a certificate was issued to {owner}";
 
-    /// A new host has asked for a certificate, and got none.
+    /// A joining host's request for a certificate was refused.
     WARN "newcomer_refused" NewcomerRefused {
-        /// The address that it came from. It is not verified.
+        /// The unverified source address.
         address: String,
-        /// Why.
+        /// The reason.
         why: String,
     } => "a new host at {address} got no certificate: {why}";
 
     /// The certificate could not be renewed.
     WARN "certificate_not_renewed" CertificateNotRenewed {
-        /// Why.
+        /// The reason.
         why: String,
     } => "the certificate could not be renewed: {why}";
 }
@@ -583,19 +580,19 @@ impl MeshEvent {
     }
 }
 
-/// Cuts a reason to the length that an event may have.
+/// Truncates a reason to the maximum length for an event.
 pub(crate) fn why(reason: impl fmt::Display) -> String {
     let mut reason = reason.to_string();
     reason.truncate(reason.floor_char_boundary(WHY_BYTES_MAX));
     reason
 }
 
-/// The reason with the address that it is about, which many reasons name themselves.
+/// Combines a reason with its address, unless the reason already contains it.
 fn at(address: &str, why: &str) -> String {
     if why.contains(address) { why.to_owned() } else { format!("{address}: {why}") }
 }
 
-/// Cuts a list of addresses to the length that an event may have.
+/// Truncates a list of addresses to the maximum length for an event.
 pub(crate) fn addresses(addresses: &[qmesh_transport::Address]) -> Vec<String> {
     addresses.iter().take(ADDRESSES_MAX).map(ToString::to_string).collect()
 }

@@ -31,26 +31,26 @@ use crate::{
     time::duration::millis,
 };
 
-/// A running node. Cheap to clone; all clones are the same node.
+/// A handle to a running node. It is cheap to clone, and all clones refer to the same node.
 ///
-/// When the last clone is dropped, the node ends at once, as if its process had been killed.
-/// [`shutdown`](Self::shutdown) ends it gracefully.
+/// Dropping the last clone stops the node immediately, as if its process had been killed. Use
+/// [`shutdown`](Self::shutdown) to stop it gracefully.
 ///
-/// A node lives in the tokio runtime in which it was started, and ends with that runtime. Clients
-/// also work in other runtimes, as long as the node lives. After that, each call fails at once as
-/// *not sent*, with the reason. So a node in a `static` cannot serve several tests, because each
-/// `#[tokio::test]` has a runtime of its own. Start a node in each test, or one runtime for all
-/// tests.
+/// A node runs on the tokio runtime in which it was started, and stops with that runtime. Its clients work
+/// from any runtime while the node is running. After that, every call fails immediately as *not sent*, with
+/// an explanation. A node in a `static` therefore cannot serve several tests, because each `#[tokio::test]`
+/// has its own runtime. Start a node in each test, or share one runtime between all tests.
 #[derive(Clone)]
 pub struct Node {
     running: Arc<ShutdownOnDrop>,
 }
 
-/// Ends the node when the last handle is dropped.
+/// Stops the node when the last handle is dropped.
 struct ShutdownOnDrop(Arc<NodeInner>);
 
 impl Node {
-    /// Begins to build a node. Its name must be unique in the mesh, and is part of its certificate.
+    /// Creates a builder for a node. The name must be unique in the mesh, and is part of the node's
+    /// certificate.
     pub fn builder(name: impl Into<String>) -> NodeBuilder {
         NodeBuilder::new(name.into())
     }
@@ -75,44 +75,45 @@ impl Node {
         self.inner().name()
     }
 
-    /// The addresses at which other nodes reach it.
+    /// Returns the addresses at which other nodes reach this node.
     #[must_use]
     pub fn addresses(&self) -> Vec<Address> {
         self.inner().addresses()
     }
 
-    /// A client for a service, wherever it runs: `node.client::<ChatClient>()`. Cheap, and cannot
-    /// fail.
+    /// Creates a client for a service, wherever it runs: `node.client::<ChatClient>()`. This is cheap and
+    /// cannot fail.
     #[must_use]
     pub fn client<T: ServiceClient>(&self) -> T {
         T::from_client(Client::new(Arc::clone(self.inner())))
     }
 
-    /// A client for the service of this name, if [`Server::named`](crate::Server::named) gave it
-    /// one: `node.client_named::<StockClient>("stock.eu")`.
+    /// Creates a client for a service that was renamed with [`Server::named`](crate::Server::named):
+    /// `node.client_named::<StockClient>("stock.eu")`.
     #[must_use]
     pub fn client_named<T: ServiceClient>(&self, name: &str) -> T {
         T::from_client(Client::named(Arc::clone(self.inner()), name))
     }
 
-    /// The instances of the service of this name, ranked by health and distance, each with a client of its own. For a
-    /// proxy that adds its own criterion, such as open connections, or that has to know which instance it calls.
+    /// Returns the instances of the named service, ranked by health and distance, each with its own client.
+    /// This is for proxies that apply their own criterion, such as open connections, or that need to know
+    /// which instance they call.
     #[must_use]
     pub fn candidates<T: ServiceClient>(&self, name: &str) -> Vec<Candidate<T>> {
         Client::named(Arc::clone(self.inner()), name).candidates()
     }
 
-    /// A client for the service of this name that needs no contract: methods are called by their
-    /// names, and arguments, answers and items of streams are JSON.
+    /// Creates a client for the named service that needs no contract. Methods are called by name, and
+    /// arguments, replies and stream items are JSON.
     #[must_use]
     pub fn dynamic(&self, service: &str) -> DynamicClient {
         DynamicClient::new(Arc::clone(self.inner()), service)
     }
 
-    /// Calls a method by its name, as in the trait or in CamelCase. The arguments are a JSON object
-    /// by parameter name. For tools that do not know the contract. The method must not have
-    /// streams: [`dynamic`](Self::dynamic) has them, and more options. The service says whether the
-    /// call may be retried if its outcome is unknown.
+    /// Calls a method by name with JSON arguments, for tools that do not have the contract. The name is as in
+    /// the trait, or in CamelCase, and the arguments are an object keyed by parameter name. For streaming
+    /// methods and more options, use [`dynamic`](Self::dynamic). The service reports whether the call may be
+    /// retried after an unknown outcome.
     ///
     /// # Errors
     /// The service's own error as JSON, or the failure of the call.
@@ -133,10 +134,10 @@ impl Node {
         client::read_answer(self.call_text(service, method, &arguments, timeout).await)
     }
 
-    /// As [`call_json`](Self::call_json), with JSON as text, so that numbers keep all digits.
+    /// Like [`call_json`](Self::call_json), but with JSON strings, so that numbers lose no precision.
     ///
     /// # Errors
-    /// As [`call_json`](Self::call_json).
+    /// See [`call_json`](Self::call_json).
     ///
     /// # Cancel safety
     /// Dropping the future cancels the call.
@@ -151,15 +152,15 @@ impl Node {
         client::call_json(self.inner(), None, call, Trace::Undecided).await
     }
 
-    /// As [`NodeRef::describe`](crate::NodeRef::describe).
+    /// Fetches the description of a service. See [`NodeRef::describe`](crate::NodeRef::describe).
     ///
     /// # Errors
-    /// No node serves the service, or none gave its description.
+    /// No node serves the service, or none returned its description.
     pub async fn describe(&self, service: &str) -> Result<Description, Failure> {
         describe::describe(self.inner(), service, self.inner().config().call_timeout).await
     }
 
-    /// As [`NodeRef::changes`](crate::NodeRef::changes).
+    /// Watches a service for state changes. See [`NodeRef::changes`](crate::NodeRef::changes).
     ///
     /// # Errors
     /// This node has stopped.
@@ -167,12 +168,12 @@ impl Node {
         changes::watch(self.inner(), service).await
     }
 
-    /// Asks all policies again, which may have changed their minds since the channels were opened:
-    /// policies over shared state, for example. What they now forbid is refused from then on, and
-    /// running calls with streams that they now forbid end. Everything else goes on undisturbed.
-    /// What they now allow works at once.
+    /// Re-evaluates all authorization policies for open channels. Call this when a policy's decisions may
+    /// have changed, for example because it reads shared state. Newly forbidden calls are refused from then
+    /// on, and newly forbidden streaming calls in flight are aborted. Newly allowed calls work immediately.
+    /// All other calls are unaffected.
     ///
-    /// Plain calls that run already come to their end.
+    /// Calls without streams that are already running complete normally.
     ///
     /// ```
     /// use std::sync::{Arc, atomic::{AtomicBool, Ordering::Relaxed}};
@@ -193,48 +194,45 @@ impl Node {
         self.inner().reauthorize();
     }
 
-    /// Replaces the rules that the builder was given by
-    /// [`authorize_by`](NodeBuilder::authorize_by), and [asks all policies
-    /// again](Self::reauthorize). Other policies, and the rules of single services, stay.
+    /// Replaces the rules set with [`authorize_by`](NodeBuilder::authorize_by), and [re-evaluates all
+    /// policies](Self::reauthorize). Other policies and per-service rules are unchanged.
     pub fn authorize_by(&self, rules: Rules) {
         self.inner().replace_rules(RulesOf::Program, &[rules]);
     }
 
-    /// Gives the node a new list of revoked certificates, as
-    /// [`Authority::revoke`](crate::Authority::revoke) makes it. The node spreads the list: within
-    /// seconds all nodes refuse these certificates, and end the sessions and streams of their owners.
-    /// A list that is not newer than the known one changes nothing.
+    /// Installs a certificate revocation list, as created by [`Authority::revoke`](crate::Authority::revoke).
+    /// The node distributes the list, and within seconds all nodes reject these certificates and close their
+    /// owners' sessions and streams. A list that is not newer than the current one is ignored.
     ///
     /// # Errors
-    /// None of the authorities that the node trusts has signed the list.
+    /// The list is not signed by a CA that the node trusts.
     pub fn revoke(&self, list: &RevocationList) -> Result<(), RevocationError> {
         self.inner().take_list(list.text())
     }
 
-    /// The calls that the node keeps and that match the filter, made by it or served by it, the
-    /// latest first. See [`kept_traces_per_second`](crate::Config::kept_traces_per_second).
+    /// Returns the retained calls that this node made or served and that match the filter, newest first. See
+    /// [`kept_traces_per_second`](crate::Config::kept_traces_per_second).
     #[must_use]
     pub fn traces(&self, filter: &TraceFilter) -> Vec<TraceInfo> {
         self.inner().telemetry().recorder().map(|recorder| recorder.traces(filter)).unwrap_or_default()
     }
 
-    /// The spans that the node keeps of a trace. The trace may be given by the first of its 32
-    /// hexadecimal digits, which selects all traces that begin so.
+    /// Returns this node's retained spans of a trace. The id may be a prefix of the 32 hexadecimal digits,
+    /// which selects all matching traces.
     #[must_use]
     pub fn trace(&self, id: &str) -> Vec<SpanInfo> {
         self.inner().telemetry().recorder().map(|recorder| recorder.spans(id)).unwrap_or_default()
     }
 
-    /// Spawns a task on one of the node's [`shards`](crate::Config::shards), in turn, beside the
-    /// sessions there. Without shards, the task runs in the current runtime. This suits a task that
-    /// makes many calls and never blocks.
+    /// Spawns a task on one of the node's [`shards`](crate::Config::shards), chosen round-robin, where it
+    /// shares a thread with that shard's sessions. Without shards, the task runs in the current runtime. Use
+    /// this for a task that makes many calls and never blocks.
     ///
-    /// The task ends with the node: unfinished work is dropped, and its handle reports a
-    /// cancellation. A task that holds a clone of the node keeps the node alive, so that only
-    /// [`shutdown`](Self::shutdown) ends both.
+    /// The task is dropped when the node stops, and its handle then reports a cancellation. A task that holds
+    /// a clone of the node keeps the node alive, so only [`shutdown`](Self::shutdown) stops them.
     ///
     /// # Panics
-    /// Outside a tokio runtime, if the node has no shards.
+    /// If called outside a tokio runtime on a node without shards.
     pub fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -242,40 +240,39 @@ impl Node {
         self.inner().spawn(work)
     }
 
-    /// The directory: the live nodes of the mesh and their services, as snapshots, lookups and
-    /// watches.
+    /// Returns the directory of live nodes and their services, which offers snapshots, lookups and watches.
     #[must_use]
     pub fn directory(&self) -> &Directory {
         self.inner().directory()
     }
 
-    /// The nodes of the mesh as this node sees them, including itself, by name.
+    /// Lists the nodes of the mesh as this node sees them, including itself, sorted by name.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeInfo> {
         self.inner().node_infos()
     }
 
-    /// The services of the mesh as this node sees them, by name.
+    /// Lists the services of the mesh as this node sees them, sorted by name.
     #[must_use]
     pub fn services(&self) -> Vec<ServiceInfo> {
         self.inner().service_infos()
     }
 
-    /// The node's supervision tree, by path.
+    /// Returns the node's supervision tree, sorted by path.
     #[must_use]
     pub fn tree(&self) -> Vec<ActorInfo> {
         self.inner().tree().list()
     }
 
-    /// The traffic of the node: who calls whom, how fast, and what waits. The node measures from
-    /// the first question on, and for ten seconds after each question.
+    /// Returns the node's traffic: call counts, latencies and queues. The node starts measuring at the first
+    /// query, and stops ten seconds after the last.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         traffic::traffic(self.inner())
     }
 
-    /// The calls that the node makes, as they end. If there is none yet, it waits for one. The node
-    /// keeps calls for ten seconds after each question.
+    /// Returns the node's recently completed outgoing calls, waiting if there is none yet. The node records
+    /// calls for ten seconds after each query.
     ///
     /// ```
     /// # async fn next(node: &qmesh::Node, last: &qmesh::Tap) -> Result<qmesh::Tap, qmesh::Failure> {
@@ -285,8 +282,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The node does not show arguments ([`Config::tap_payloads`](crate::Config::tap_payloads)), or
-    /// too many services are being watched.
+    /// The request includes arguments but [`Config::tap_payloads`](crate::Config::tap_payloads) is off, or
+    /// too many services are being tapped.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -297,10 +294,10 @@ impl Node {
         traffic::tap(self.inner(), &asked).await
     }
 
-    /// As [`tap_with`](Self::tap_with), with the fields of a [`TapRequest`] as arguments.
+    /// Like [`tap_with`](Self::tap_with), but takes the fields of a [`TapRequest`] as arguments.
     ///
     /// # Errors
-    /// As [`tap_with`](Self::tap_with).
+    /// See [`tap_with`](Self::tap_with).
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -310,36 +307,36 @@ impl Node {
         service: &str,
         (after, max): (u64, u32),
         payload: bool,
-        patience: Duration,
+        wait: Duration,
     ) -> Result<Tap, Failure> {
         let service = service.to_owned();
-        self.tap_with(TapRequest { service, after, max, payload, wait: patience }).await
+        self.tap_with(TapRequest { service, after, max, payload, wait }).await
     }
 
-    /// The events of the mesh as this node sees them: first those that it keeps, then each new one.
+    /// Returns a stream of the mesh events that this node observes: first the retained events, then each new
+    /// event.
     #[must_use]
     pub fn events(&self) -> Events {
         self.inner().events().events()
     }
 
-    /// The counters of the node since its start.
+    /// Returns the node's counters, accumulated since it started.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.inner().counters().read()
     }
 
-    /// Shuts the node down gracefully. The node announces it in the directory and to its services
-    /// ([`Context::draining`](crate::Context::draining)), accepts no further channels, waits for
-    /// running calls and their streams for up to [`drain_timeout`](crate::Config::drain_timeout),
-    /// leaves the mesh, and closes every session. A second call of this method waits for the first.
+    /// Shuts the node down gracefully. The node announces the drain in the directory and to its services
+    /// ([`Context::draining`](crate::Context::draining)), and stops accepting channels. It waits up to
+    /// [`drain_timeout`](crate::Config::drain_timeout) for calls and streams in flight, then leaves the mesh
+    /// and closes every session. A concurrent second call waits for the first.
     ///
-    /// Streams that are still served after that time are cut. The node also waits for its own
-    /// program: for calls with streams to other nodes, while items move on them, and for one-way
-    /// sends, until the services have acknowledged them. After a second, the log says what the node
-    /// waits for.
+    /// Streams that are still being served after the timeout are aborted. The node also waits for its own
+    /// outgoing work: streaming calls to other nodes while they make progress, and one-way sends until they
+    /// are acknowledged. After one second, the node logs what it is waiting for.
     ///
-    /// Once a program has waited for a signal with tokio, the signal no longer ends the process. So
-    /// a second Ctrl-C has no effect unless the program waits for it, too:
+    /// Once a program has listened for a signal with tokio, that signal no longer terminates the process. A
+    /// second Ctrl-C therefore has no effect unless the program listens for it too:
     ///
     /// ```no_run
     /// # use qmesh::Node;
@@ -356,13 +353,12 @@ impl Node {
     /// ```
     ///
     /// # Cancel safety
-    /// After a cancellation the node stays between running and ended. Call the method again to
-    /// continue.
+    /// If cancelled, the node is left partly shut down. Call the method again to finish.
     pub async fn shutdown(&self) {
         self.inner().shutdown().await;
     }
 
-    /// What services [could not finish](crate::NodeRef::note_unfinished) during the shutdown.
+    /// Returns the work that services [could not finish](crate::NodeRef::note_unfinished) during shutdown.
     #[must_use]
     pub fn unfinished(&self) -> Vec<String> {
         self.inner().unfinished()

@@ -1,7 +1,7 @@
-//! Serves HTTP on a socket, with a limited number of connections and one request per connection.
+//! A small HTTP server with a connection limit and one request per connection.
 //!
-//! A peer has a limited time to send the head of its request and to read the answer. So a slow peer
-//! cannot occupy a connection for long, and waiting peers get one.
+//! Timeouts limit how long a client may take to send the request head and to read the response, so a slow
+//! client cannot hold a connection slot for long.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -24,23 +24,21 @@ use tokio::{
 const HEAD_MAX: Duration = Duration::from_secs(5);
 /// Timeout for the client to read the response. After it, the connection is closed.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// The pause after a connection could not be accepted, for example because the process has no free
-/// file descriptor.
+/// Backoff after a failed `accept`, for example because the process is out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The value of `Allow` where [`is_read`] is required.
 pub(crate) const READS: &str = "GET, HEAD";
 
-/// Whether a request reads a page. HEAD is answered as GET; hyper sends only the head of that
-/// answer.
+/// Whether the method is GET or HEAD. HEAD is handled like GET, and hyper omits the response body.
 pub(crate) fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Answers requests on the socket until it is cancelled. Connections beyond the limit wait.
+/// Serves requests on the socket until cancelled. Connections beyond the limit wait.
 ///
 /// # Cancel safety
-/// Cancelling it drops the answers that are under way.
+/// Cancelling drops the responses in flight.
 pub(crate) async fn serve<F>(
     listener: &TcpListener,
     connections_max: usize,
@@ -66,14 +64,14 @@ async fn accept(listener: &TcpListener) -> TcpStream {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
             Err(error) => {
-                tracing::warn!(target: "qmesh::runtime", %error, "no connection for HTTP");
+                tracing::warn!(target: "qmesh::runtime", %error, "cannot accept an HTTP connection");
                 sleep(PAUSE).await;
             }
         }
     }
 }
 
-/// Answers one request. The peer has a limited time to read the answer.
+/// Serves one request, with a timeout for the client to read the response.
 async fn answer<F>(stream: TcpStream, respond: &impl Fn(Request<Incoming>) -> F, answer_max: Duration)
 where
     F: Future<Output = Response<Full<Bytes>>>,
@@ -97,9 +95,9 @@ where
     tokio::select! {
         biased;
         ended = connection => if let Err(error) = ended {
-            tracing::debug!(target: "qmesh::runtime", %error, "a connection for HTTP broke");
+            tracing::debug!(target: "qmesh::runtime", %error, "an HTTP connection failed");
         },
-        () = unread => tracing::debug!(target: "qmesh::runtime", "a peer does not read its answer by HTTP"),
+        () = unread => tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response"),
     }
 }
 
@@ -114,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// More than the buffers of two sockets hold.
+    /// More than the buffers of both sockets can hold.
     const BYTES: usize = 64 << 20;
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     const LONG: Duration = Duration::from_secs(20);

@@ -1,5 +1,5 @@
-//! Reports: what a node says of itself and of the mesh, as plain data that travels as JSON, and
-//! what is computed from such reports. The command line and the console show the same reports.
+//! Reports: a node's view of itself and of the mesh as plain JSON-serializable data, and the values computed
+//! from that data. The CLI and the console show the same reports.
 
 mod about;
 mod actors;

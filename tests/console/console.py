@@ -529,7 +529,7 @@ def tells_nothing_before_it_knows(browser: Browser, url: str) -> None:
 def numbers_agree(browser: Browser, url: str) -> None:
     """The figures of all calls lie between those of the rows that make them up."""
     read = """() => [
-      [...document.querySelectorAll(".figure")].find((figure) => figure.textContent.includes("99%"))?.querySelector(".value").textContent ?? "–",
+      [...document.querySelectorAll(".figure")].find((figure) => figure.textContent.includes("p99"))?.querySelector(".value").textContent ?? "–",
       [...document.querySelectorAll("table[aria-label^='Call'] tbody td:last-child")].map((cell) => cell.textContent),
     ]"""
     units = {"µs": 1, "ms": 1000, "s": 1_000_000}
@@ -544,7 +544,7 @@ def numbers_agree(browser: Browser, url: str) -> None:
         wait(f"times on {route}", lambda: "–" not in tab.page.evaluate(read)[0])
         shown, rows = tab.page.evaluate(read)
         rows = [micros(row) for row in rows if row != "–"]
-        check(min(rows) <= micros(shown) <= max(rows), f"{route}: 99% of all within {shown}, of the rows within {rows} µs")
+        check(min(rows) <= micros(shown) <= max(rows), f"{route}: p99 of all calls {shown}, of the rows {rows} µs")
     tab.close()
 
 
@@ -736,7 +736,7 @@ def survives_deaths(browser: Browser, mesh: Mesh, url: str, at: int) -> None:
     tab.says("qmesh doctor --forget far", 40)
     tab.looks_right("findings")
     tab.open("events")
-    tab.says("far died: it does not answer any more")
+    tab.says("far died: it stopped responding")
     tab.open("mesh")
     tab.away = True
     mesh.kill("asked")
@@ -770,7 +770,7 @@ def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
     tab.is_legible("a locked console")
     tab.page.get_by_label("Token").fill("wrong-token-wrong-token")
     tab.page.get_by_role("button", name="Open").click()
-    tab.says("the token is not right")
+    tab.says("the token is incorrect")
     # As it is copied: with a space, a line break, and a mark that nobody sees.
     tab.page.get_by_label("Token").fill(f" \ufeff{TOKEN}\u200b ")
     tab.page.get_by_role("button", name="Open").click()

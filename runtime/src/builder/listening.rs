@@ -1,4 +1,4 @@
-//! Where a node listens, and the addresses that it announces.
+//! Binds a node's listeners and selects the addresses to announce.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl NodeBuilder {
-    /// Listens on a Unix socket and on TCP, too, whichever addresses are named (default: only if none
-    /// is). What cannot be had is left out.
+    /// Also listens on a Unix socket and on TCP when explicit addresses are given (default: only when none
+    /// are). An extra listener that cannot be bound is skipped.
     #[cfg(feature = "run")]
     pub(crate) const fn on_all_paths(mut self) -> Self {
         self.is_on_all_paths = true;
@@ -38,7 +38,7 @@ impl NodeBuilder {
             bound.listeners.push(endpoint.listener());
             bound.dialers.push(endpoint.dialer());
         }
-        // Nobody but the parent reaches a node by its standard input and output.
+        // Standard input and output connect only to the parent, so the default listeners are still needed.
         let is_default = network.is_none() && self.listen.iter().all(|address| *address == Address::Stdio);
         if is_default {
             self.listen.push(Address::Quic { host: "127.0.0.1".to_owned(), port: 0 });
@@ -68,7 +68,7 @@ impl NodeBuilder {
         Ok(bound)
     }
 
-    /// The addresses to announce, given those on which the node listens.
+    /// Returns the addresses to announce for the bound sockets.
     pub(super) fn addresses(&mut self, bound: &Sockets) -> Result<FirstAddresses, StartError> {
         let listening = bound.listeners.iter().map(|listener| listener.local_address());
         let mut listening: Vec<_> = listening.filter(|address| *address != Address::Stdio).collect();
@@ -88,20 +88,20 @@ fn list_interfaces() -> Interfaces {
     Interfaces::list().unwrap_or_else(|error| {
         tracing::info!(
             target: "qmesh::runtime", %error,
-            "the network interfaces cannot be listed, so the node announces only what it is told to advertise"
+            "the network interfaces cannot be listed, so the node announces only what is advertised explicitly"
         );
         Interfaces::default()
     })
 }
 
-/// The addresses of the host's only interface in place of a wildcard, if there is such an interface.
+/// Replaces a wildcard with the addresses of the host's network interface, if it has exactly one.
 fn without_wildcard(own: Address, interfaces: &Interfaces) -> Vec<Address> {
     let found = if own.is_unspecified() { interfaces.for_wildcard(&own) } else { Vec::new() };
     if found.is_empty() { vec![own] } else { found }
 }
 
-/// Listens on TCP with the port number of each UDP socket, unless the program has named a TCP address.
-/// With `any_port` another number will do.
+/// Listens on TCP at the port of each UDP socket, unless a TCP address is configured. With `any_port`, falls
+/// back to another port.
 fn bind_tcp(bound: &mut Sockets, bind: &impl Fn(&Address) -> Result<Socket, BindError>, any_port: bool) {
     let named: Vec<_> = bound.listeners.iter().map(|listener| listener.local_address()).collect();
     if named.iter().any(|address| matches!(address, Address::Tcp { .. })) {
@@ -121,7 +121,7 @@ fn bind_tcp(bound: &mut Sockets, bind: &impl Fn(&Address) -> Result<Socket, Bind
     }
 }
 
-/// Listens on a Unix socket in the folder of the node, unless the program has named one.
+/// Listens on a Unix socket in the node's directory, unless a Unix address is configured.
 fn bind_unix(
     bound: &mut Sockets,
     bind: &impl Fn(&Address) -> Result<Socket, BindError>,
@@ -140,11 +140,11 @@ fn bind_unix(
     }
 }
 
-/// The addresses that others can dial, in the order in which the node listens.
+/// Returns the addresses that peers can dial, in the order of the listeners.
 ///
-/// An advertised address stands for the sockets of its scheme. For sockets of another scheme, only its
-/// host counts: what they are bound to may be a wildcard, or an address inside of a container. If a port
-/// is advertised in place of another one, this holds for the sockets of all schemes with that port.
+/// An advertised address replaces the addresses of all sockets with its scheme. Sockets with other schemes
+/// use only its host, because they may be bound to a wildcard or to a container-internal address. If the
+/// advertised port differs from the bound port, that mapping applies to sockets of every scheme on that port.
 fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Address>, StartError> {
     let wildcard = |addresses: &[Address]| addresses.iter().find(|address| address.is_unspecified()).cloned();
     let unusable = wildcard(&advertised).or_else(|| wildcard(listening).filter(|_| advertised.is_empty()));
@@ -152,7 +152,7 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
         return Err(StartError::NothingToAdvertise(address));
     }
     let stands_for = |named: &Address, own: &Address| {
-        // A web server in front of the node ends the TLS of `wss`.
+        // A reverse proxy in front of the node terminates TLS for `wss`.
         named.scheme() == own.scheme() || (named.scheme(), own.scheme()) == ("wss", "ws")
     };
     let others = listening.iter().filter(|own| !advertised.iter().any(|named| stands_for(named, own)));
@@ -166,7 +166,7 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
     Ok(announced)
 }
 
-/// The address `own`, at the hosts that are advertised for other schemes.
+/// Returns `own` with its host replaced by each host that is advertised for another scheme.
 fn as_advertised(own: &Address, listening: &[Address], advertised: &[Address]) -> Vec<Address> {
     let Some((_, own_port)) = own.host_and_port() else { return vec![own.clone()] };
     let hosts = advertised.iter().filter_map(|named| {
@@ -198,7 +198,7 @@ mod tests {
                 &["quic://a.example:1"],
                 &["quic://a.example:1", "tcp://a.example:1", "ws://a.example/mesh", "unix:///a"],
             ),
-            // A container whose port 1 is port 5001 outside.
+            // A container that publishes port 1 as port 5001.
             (
                 &["quic://172.17.0.2:1", "tcp://172.17.0.2:1"],
                 &["quic://a.example:5001"],

@@ -1,4 +1,4 @@
-//! Nodes of the local network find each other by multicast DNS.
+//! Peer discovery on the local network with multicast DNS.
 
 use qmesh_discovery::{Mdns, SeedSource};
 use qmesh_transport::{Address, Credentials};
@@ -9,10 +9,9 @@ use crate::{
 };
 
 impl NodeBuilder {
-    /// Finds nodes of the same mesh in the local network by multicast DNS, and announces this one
-    /// (default off). The network learns the node's address, and a hash of the mesh's name and
-    /// authority. Other hosts can only reach the node if it [listens](Self::listen) on an address
-    /// of that network.
+    /// Discovers nodes of the same mesh on the local network with multicast DNS, and announces this node
+    /// (default off). The announcement reveals the node's address and a hash of the mesh's name and CA. Other
+    /// hosts can reach the node only if it [listens](Self::listen) on an address in that network.
     ///
     /// Needs the feature `mdns`.
     pub const fn mdns(mut self, on: bool) -> Self {
@@ -20,8 +19,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Announces the node in the local network, if that is wanted, and returns the source that finds
-    /// the others.
+    /// If mDNS is enabled, announces the node and returns the seed source that discovers its peers.
     pub(super) fn local_network(
         &self,
         credentials: &Credentials,
@@ -32,8 +30,8 @@ impl NodeBuilder {
             return Ok(None);
         }
         let mdns = Mdns::start(credentials)?;
-        // Only IP addresses can be announced. If a node advertises only names, the addresses on which
-        // it listens are announced.
+        // Only IP addresses can be announced. If the node advertises only host names, announce its listen
+        // addresses instead.
         if addresses.iter().any(|address| address.socket().is_some()) {
             mdns.announce(addresses)?;
         } else {

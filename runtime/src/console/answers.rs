@@ -1,4 +1,4 @@
-//! What the node answers to pages, and to programs that ask as pages do.
+//! The responses of the console's JSON API, for its pages and for other programs.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,16 +23,16 @@ use crate::{
 /// Maximum timeout of a call from the console, which occupies a request slot. Longer timeouts are clamped.
 const CALL_MAX: Duration = Duration::from_secs(600);
 
-/// The traffic of all nodes that answer, by name, and the deadlocks in it.
+/// The traffic of all responding nodes, by name, and the deadlocks found in it.
 #[derive(Serialize)]
 struct MeshTraffic {
     nodes: BTreeMap<String, Traffic>,
-    /// The other nodes, and why they are missing.
+    /// The nodes that did not respond, with the reasons.
     silent: BTreeMap<String, String>,
     deadlocks: Vec<Deadlock>,
 }
 
-/// An answer with the texts that terminals show beside it.
+/// A response together with the human-readable strings that the CLI shows for it.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Shown<'a> {
@@ -47,13 +47,13 @@ enum Shown<'a> {
     AsItIs(&'a Answer),
 }
 
-/// An answer as JSON, and the id of the trace if it answers a call.
+/// A JSON response, with the trace id if it is the reply to a call.
 pub(super) struct JsonAnswer {
     pub(super) json: serde_json::Result<Bytes>,
     pub(super) trace: Option<String>,
 }
 
-/// The answer to a question of the control API.
+/// Responds to a control query.
 pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     let guest = Caller::console(node.id());
     let Query::Call { service, method, arguments, timeout_ms, poll, .. } = query else {
@@ -66,12 +66,12 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     if poll.is_some() {
         return JsonAnswer::of(&server::call(node, &guest, call, Trace::Undecided).await);
     }
-    // The page shows the trace of the call below its answer.
+    // The page shows the call's trace below the reply.
     let MarkedTrace { trace, id } = Trace::Undecided.into_kept(node.random());
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &guest, call, trace).await) }
 }
 
-/// The traffic of the whole mesh as its nodes measure it, for programs. Pages show [`rates`].
+/// Returns the raw traffic measurements of all nodes, for programs. Pages show [`rates`] instead.
 pub(super) async fn traffic(node: &Arc<NodeInner>) -> JsonAnswer {
     JsonAnswer::of(&MeshTraffic::of(questions::everywhere(node, &Query::Traffic).await))
 }
@@ -85,12 +85,12 @@ pub(super) async fn tree(node: &Arc<NodeInner>, name: String) -> JsonAnswer {
     }
 }
 
-/// The calls that nodes keep, as far as the page wants them.
+/// Lists the retained calls that match the page's filter.
 pub(super) async fn trace_list(node: &Arc<NodeInner>, wanted: traces::Wanted) -> JsonAnswer {
     JsonAnswer::with_texts(&traces::list(node, wanted).await)
 }
 
-/// The traces whose id begins so, as far as nodes keep them.
+/// Returns the retained traces whose id starts with `id`.
 pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer {
     let mut traces: BTreeMap<String, Vec<SpanInfo>> = BTreeMap::new();
     for answer in questions::everywhere(node, &Query::Trace { trace: id }).await.into_values() {
@@ -171,7 +171,7 @@ mod tests {
     };
 
     #[test]
-    fn events_are_told_as_sentences_and_other_answers_as_they_are() {
+    fn events_get_sentences_and_other_responses_are_unchanged() {
         let event = MeshEvent::Died { peer: "b".to_owned() };
         let happened = Happened { seq: 1, unix_ms: 2, node: "a".to_owned(), left_out: 0, event };
         let answers = BTreeMap::from([
@@ -181,15 +181,15 @@ mod tests {
         let answer = Answer::Everywhere(answers);
         let shown = serde_json::to_value(Shown::of(&answer).unwrap()).unwrap();
         let event = json!({
-            "seq": 1, "unix_ms": 2, "node": "a", "event": "died", "peer": "b", "text": "b died: it does not answer any more",
-            "says": "b died: it does not answer any more", "severity": "warning",
+            "seq": 1, "unix_ms": 2, "node": "a", "event": "died", "peer": "b", "text": "b died: it stopped responding",
+            "says": "b died: it stopped responding", "severity": "warning",
         });
         let expected = json!({"everywhere": {"a": {"events": {"events": [event], "missed": 3}}, "b": {"unknown": "left out"}}});
         assert_eq!(shown, expected);
     }
 
     #[test]
-    fn a_node_that_tells_nothing_of_its_traffic_is_there_with_why() {
+    fn a_node_that_reports_no_traffic_is_listed_with_the_reason() {
         let late = Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
         let answers = BTreeMap::from([
             ("a".to_owned(), Answer::Traffic(Traffic::default())),

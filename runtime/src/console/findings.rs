@@ -1,4 +1,4 @@
-//! The findings of the mesh, which all pages of a console share.
+//! A cache of the mesh's findings, shared by all pages of a console.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,15 +7,15 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::{call::Caller, control::diagnosis, node::NodeInner};
 
-/// Findings that are not older answer the next page, too.
+/// How long cached findings are reused.
 const FRESH: Duration = Duration::from_secs(2);
 
-/// The last findings as JSON, and since when.
+/// The cached findings as JSON, with their timestamp.
 #[derive(Debug, Default)]
 pub(super) struct Findings(Mutex<Option<(Instant, Bytes)>>);
 
 impl Findings {
-    /// The findings as JSON.
+    /// Returns the current findings as JSON.
     pub(super) async fn now(&self, node: &Arc<NodeInner>) -> serde_json::Result<Bytes> {
         let mut last = self.0.lock().await;
         if let Some((_, json)) = last.as_ref().filter(|(since, _)| since.elapsed() < FRESH) {

@@ -1,9 +1,10 @@
-//! Who may ask: a pure judgement of the head of a request.
+//! Authorizes console requests from their headers alone. Pure.
 //!
-//! On a host's loopback address there is no token, but other sites' pages, which the same browser shows, can send requests
-//! there. Three things keep them out. The request names this host (`Host`), so a foreign name that was made to mean
-//! 127.0.0.1 does not pass. It comes from one of our pages (`Origin`, `Sec-Fetch-Site`), where the browser says so. And a question is
-//! `application/json`, which a browser sends across sites only after asking, and we never say yes.
+//! A console on a loopback address needs no token, but pages from other sites in the same browser can send
+//! requests to it. Three checks block them. `Host` must name this host, which defeats DNS rebinding. `Origin`
+//! and `Sec-Fetch-Site`, if present, must indicate the console's own pages. API requests must be
+//! `application/json`, which a browser sends cross-site only after a CORS preflight, and the console never
+//! grants one.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,39 +16,39 @@ use subtle::ConstantTimeEq as _;
 
 use crate::console::Token;
 
-/// What a request is judged by.
+/// The settings that requests are checked against.
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
-    /// Where the console listens.
+    /// The console's listen address.
     pub(super) address: SocketAddr,
-    /// Without one, whoever is on this host may ask.
+    /// Without a token, any user on this host has access.
     pub(super) token: Option<Token>,
 }
 
-/// A request that is not answered, and what its sender is told.
+/// A rejected request: the status code and message to respond with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Refused(pub(super) StatusCode, pub(super) &'static str);
 
-/// Without a token, names are what tells this host's pages from others.
-const NOT_AT_HOME: &str = "this is no name of the console's host; a console that is reached by another name, as behind a \
+/// Without a token, only the host name distinguishes the console's pages from other sites.
+const UNKNOWN_HOST: &str = "this is not a name of the console's host; a console that is reached by another name, as behind a \
                            proxy, needs a token: --console-token-file FILE";
-/// Most often, this is no attack but a proxy that names itself in `Host`.
-const FOREIGN: &str = "the console's own pages alone may ask; a proxy in front of it has to pass on the header Host as the \
+/// The usual cause is not an attack but a proxy that puts its own name in `Host`.
+const FOREIGN: &str = "only the console's own pages may send requests; a proxy in front of it has to pass on the header Host as the \
                        browser sends it, in nginx: proxy_set_header Host $http_host;";
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// The names of this host that need no look-up.
+/// Names of this host that need no DNS lookup.
 const LOOPBACK: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
 impl Guard {
-    /// Judges a request for a page. Pages hold no secret: a token is wanted for questions alone.
+    /// Checks a request for a static file. These hold no secrets, so only API requests need the token.
     pub(super) fn page(&self, headers: &HeaderMap) -> Result<(), Refused> {
         let host = text(headers, &HOST).unwrap_or_default();
-        // With a token it may have any name: another site's page does not know the token.
-        let is_own = self.token.is_some() || self.is_at_home(host);
-        if is_own { Ok(()) } else { Err(Refused(StatusCode::FORBIDDEN, NOT_AT_HOME)) }
+        // With a token, any host name is safe, because another site's page does not know the token.
+        let is_own = self.token.is_some() || self.is_own_host(host);
+        if is_own { Ok(()) } else { Err(Refused(StatusCode::FORBIDDEN, UNKNOWN_HOST)) }
     }
 
-    /// Judges a question.
+    /// Checks an API request.
     pub(super) fn question(&self, headers: &HeaderMap) -> Result<(), Refused> {
         self.page(headers)?;
         let foreign = Refused(StatusCode::FORBIDDEN, FOREIGN);
@@ -63,7 +64,10 @@ impl Guard {
             return Err(foreign);
         }
         if !text(headers, &CONTENT_TYPE).is_some_and(is_json) {
-            return Err(Refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "a question is application/json"));
+            return Err(Refused(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "the content type must be application/json",
+            ));
         }
         self.knows_token(headers)
     }
@@ -73,16 +77,16 @@ impl Guard {
         let given = text(headers, &AUTHORIZATION).and_then(|given| given.split_once(' '));
         let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
         let given = given.map(|(_, token)| token.trim_start_matches(' '));
-        let given = given.ok_or(Refused(StatusCode::UNAUTHORIZED, "a token is wanted"))?;
+        let given = given.ok_or(Refused(StatusCode::UNAUTHORIZED, "a token is required"))?;
         if bool::from(given.as_bytes().ct_eq(token.as_bytes())) {
             Ok(())
         } else {
-            Err(Refused(StatusCode::UNAUTHORIZED, "the token is not right"))
+            Err(Refused(StatusCode::UNAUTHORIZED, "the token is incorrect"))
         }
     }
 
-    /// Whether `host` is a name of this host, or the very address that is listened on.
-    fn is_at_home(&self, host: &str) -> bool {
+    /// Whether `host` is a loopback name or the listen address itself.
+    fn is_own_host(&self, host: &str) -> bool {
         let listens = match self.address.ip() {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
@@ -90,7 +94,7 @@ impl Guard {
         LOOPBACK.into_iter().chain([&*listens]).any(|name| self.is_at(host, name))
     }
 
-    /// Whether `host` is that name with this console's port; a browser leaves 80 out.
+    /// Whether `host` is `name` with the console's port. Browsers omit port 80.
     fn is_at(&self, host: &str, name: &str) -> bool {
         let Some(rest) = host.get(..name.len()).filter(|start| start.eq_ignore_ascii_case(name)) else {
             return false;
@@ -194,9 +198,9 @@ mod tests {
         assert_eq!(judged(&[]), 415, "without a type");
     }
 
-    /// nginx sends the name in `proxy_pass` as `Host`, unless it is told otherwise.
+    /// By default, nginx sends the name in `proxy_pass` as `Host`.
     #[test]
-    fn whoever_is_refused_behind_a_proxy_is_told_what_the_proxy_has_to_send() {
+    fn a_rejection_behind_a_proxy_explains_the_host_header() {
         let asked = |host| {
             let origin = ("origin", "https://mesh.example");
             head(&[
@@ -214,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_wanted_whole() {
+    fn the_whole_token_must_match() {
         let judged = |authorization: Option<&str>| {
             let mut fields = vec![("host", "mesh.example"), ("content-type", "application/json")];
             fields.extend(authorization.map(|given| ("authorization", given)));

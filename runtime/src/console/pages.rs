@@ -1,6 +1,6 @@
-//! The files that a browser gets. They are in the binary, so that a node that runs can always show them.
+//! The console's static files. They are embedded in the binary, so a running node can always serve them.
 
-/// A file.
+/// A static file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Page {
     pub(super) path: &'static str,
@@ -62,7 +62,7 @@ static PAGES: &[Page] = pages![
     "/waterfall.js": MODULE = "waterfall.js",
 ];
 
-/// The file at that path.
+/// Returns the file at `path`.
 pub(super) fn find(path: &str) -> Option<&'static Page> {
     PAGES.iter().find(|page| page.path == path)
 }
@@ -73,10 +73,10 @@ mod tests {
 
     use super::*;
 
-    /// Types are for the checker alone.
+    /// Type declarations are only for the type checker.
     const TYPES: &str = ".d.ts";
 
-    /// The files of the folder that browsers load, by name.
+    /// Returns the names of the files in the page directory that browsers load.
     fn files() -> Vec<String> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/console/page");
         let names =
@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(PAGES.len(), files().len());
     }
 
-    /// The policy would forbid it in the browser, where nobody but a user would see.
+    /// The content security policy would block these in the browser, where only a user would notice.
     #[test]
     fn no_file_has_scripts_or_styles_in_line_or_loads_from_elsewhere() {
         for Page { path, text, .. } in PAGES {

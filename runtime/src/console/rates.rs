@@ -1,5 +1,5 @@
-//! The rates of the mesh, which all pages of a console share: nodes are asked once, however many
-//! pages are open.
+//! A cache of the mesh's rates, shared by all pages of a console. Nodes are queried once, regardless of the
+//! number of open pages.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,25 +23,24 @@ use crate::{
     },
 };
 
-/// Rates that are not older answer the next page, too.
+/// How long cached rates are reused.
 const FRESH: Duration = Duration::from_millis(500);
-/// Once no page has asked for this long, the answers of nodes are dropped: those of a large mesh
-/// take megabytes.
+/// Idle time after which the nodes' cached responses are dropped. In a large mesh they use megabytes.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// The last answers of nodes, and the rates in them.
+/// The latest responses of all nodes, and the rates computed from them.
 #[derive(Debug, Default)]
 pub(super) struct Rates(Mutex<Last>);
 
 #[derive(Debug, Default)]
 struct Last {
     window: Window,
-    /// As JSON, and since when.
+    /// The cached rates as JSON, with their timestamp.
     rates: Option<(Instant, Bytes)>,
 }
 
 impl Rates {
-    /// The rates up to now, as JSON.
+    /// Returns the current rates as JSON.
     pub(super) async fn now(&self, node: &Arc<NodeInner>) -> serde_json::Result<Bytes> {
         let mut last = self.0.lock().await;
         if let Some((since, rates)) = &last.rates
@@ -58,7 +57,7 @@ impl Rates {
         Ok(rates)
     }
 
-    /// Drops what no page asks for. Never ends.
+    /// Clears the cache whenever it is idle. Never returns.
     pub(super) async fn forget(&self) {
         loop {
             sleep(IDLE).await;
@@ -70,7 +69,7 @@ impl Rates {
     }
 }
 
-/// The traffic of a node, or why the node did not answer with it.
+/// Extracts the traffic from a node's response, or returns the failure.
 pub(super) fn traffic(answer: Answer) -> Result<Traffic, Failure> {
     let why = match answer {
         Answer::Traffic(traffic) => return Ok(traffic),

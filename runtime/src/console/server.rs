@@ -1,5 +1,4 @@
-//! Requests of browsers, and their answers: the pages, and the answers of the node to what they
-//! ask.
+//! The console's HTTP server, which serves the static files and the JSON API.
 
 use std::{sync::Weak, time::Duration};
 
@@ -25,15 +24,15 @@ use crate::{
     task::Executor,
 };
 
-/// Connections at a time. Further ones wait. A browser has up to six.
+/// Maximum concurrent connections. Further connections wait. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 64;
-/// Questions that are being read or answered, at a time. Further ones wait.
+/// Maximum API requests being read or handled concurrently. Further requests wait.
 const QUESTIONS_MAX: usize = 16;
 /// Timeout for receiving a request body. After it, the request is rejected.
 const BODY_MAX: Duration = Duration::from_secs(10);
 
-/// What every answer says: nothing but our own files is loaded, nobody shows the pages in a frame,
-/// and nobody keeps them.
+/// Security headers for every response: load only the console's own files, forbid framing, and disable
+/// caching.
 const HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
@@ -48,17 +47,17 @@ const HEADERS: [(&str, &str); 6] = [
     ("cross-origin-resource-policy", "same-origin"),
 ];
 
-/// The id of a call's trace.
+/// The response header with a call's trace id.
 const TRACE: HeaderName = HeaderName::from_static("x-qmesh-trace");
 
-const UNCLEAR: Refused = Refused(StatusCode::BAD_REQUEST, "this is no question that a node knows");
+const INVALID_QUERY: Refused = Refused(StatusCode::BAD_REQUEST, "the request is not a valid query");
 
 type Answered = Response<Full<Bytes>>;
 
-/// What answers.
+/// The console's HTTP server.
 pub(super) struct Server {
     pub(super) node: Weak<NodeInner>,
-    /// Where the node runs: what it starts for a question runs there, too.
+    /// The node's executor. Tasks spawned for a query run there too.
     pub(super) place: Executor,
     pub(super) guard: Guard,
     pub(super) rates: Rates,
@@ -66,7 +65,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Answers requests until the end.
+    /// Serves requests until `end` is cancelled.
     pub(super) async fn run(self, listener: TcpListener, end: CancellationToken) {
         let questions = Semaphore::new(QUESTIONS_MAX);
         self.show_at_the_node(Some(&super::url_of(self.guard.address)));
@@ -79,7 +78,7 @@ impl Server {
         self.show_at_the_node(None);
     }
 
-    /// Says at the node's own ports where the console is: people open those with a browser, too.
+    /// Publishes the console's URL on the node's own ports, because users also open those in a browser.
     fn show_at_the_node(&self, url: Option<&str>) {
         if let Some(node) = self.node.upgrade() {
             node.sockets().show_console(url);
@@ -114,13 +113,13 @@ impl Server {
     fn page(&self, path: &str, request: &Request<Incoming>) -> Result<Answered, Refused> {
         self.guard.page(request.headers())?;
         if !http::is_read(request.method()) {
-            return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "GET and HEAD alone"));
+            return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"));
         }
         let page = pages::find(path).ok_or(Refused(StatusCode::NOT_FOUND, "there is no such page"))?;
         Ok(of_kind(page.kind, page.text))
     }
 
-    /// A question of the node, and its answer, as JSON.
+    /// Handles an API request, and returns the JSON response.
     async fn ask(
         &self,
         path: &str,
@@ -137,27 +136,27 @@ impl Server {
         let body = read(request, question_bytes_max(&node.config().limits)).await?;
         let answer = match path {
             "/api/ask" => {
-                let query = serde_json::from_slice(&body).map_err(|_no_question| UNCLEAR)?;
+                let query = serde_json::from_slice(&body).map_err(|_no_question| INVALID_QUERY)?;
                 self.place.within(Box::pin(answers::answer(&node, query))).await
             }
             "/api/traffic" => self.place.within(Box::pin(answers::traffic(&node))).await,
             "/api/rates" => self.place.within(Box::pin(self.rates.now(&node))).await.into(),
             "/api/findings" => self.place.within(Box::pin(self.findings.now(&node))).await.into(),
             "/api/trace" => {
-                let id = serde_json::from_slice(&body).map_err(|_no_id| UNCLEAR)?;
+                let id = serde_json::from_slice(&body).map_err(|_no_id| INVALID_QUERY)?;
                 self.place.within(Box::pin(answers::waterfalls(&node, id))).await
             }
             "/api/traces" => {
-                let wanted = serde_json::from_slice(&body).map_err(|_no_filter| UNCLEAR)?;
+                let wanted = serde_json::from_slice(&body).map_err(|_no_filter| INVALID_QUERY)?;
                 self.place.within(Box::pin(answers::trace_list(&node, wanted))).await
             }
             "/api/tree" => {
-                let name = serde_json::from_slice(&body).map_err(|_no_name| UNCLEAR)?;
+                let name = serde_json::from_slice(&body).map_err(|_no_name| INVALID_QUERY)?;
                 self.place.within(Box::pin(answers::tree(&node, name))).await
             }
-            _ => return Err(Refused(StatusCode::NOT_FOUND, "there is no such question")),
+            _ => return Err(Refused(StatusCode::NOT_FOUND, "there is no such API route")),
         };
-        let no_json = Refused(StatusCode::INTERNAL_SERVER_ERROR, "the answer cannot be written");
+        let no_json = Refused(StatusCode::INTERNAL_SERVER_ERROR, "the response cannot be serialized");
         let mut response = of_kind("application/json", answer.json.map_err(|_no_json| no_json)?);
         if let Some(trace) = answer.trace.and_then(|trace| HeaderValue::from_str(&trace).ok()) {
             response.headers_mut().insert(TRACE, trace);
@@ -166,14 +165,14 @@ impl Server {
     }
 }
 
-/// The body of a request, of this many bytes at most.
+/// Reads a request body of at most `bytes_max` bytes.
 async fn read(request: Request<Incoming>, bytes_max: usize) -> Result<Bytes, Refused> {
-    let too_large = Refused(StatusCode::PAYLOAD_TOO_LARGE, "the question is too large, or was cut");
+    let too_large = Refused(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large or truncated");
     if request.body().size_hint().lower() > bytes_max as u64 {
         return Err(too_large);
     }
     let body = timeout(BODY_MAX, Limited::new(request, bytes_max).collect()).await;
-    let late = Refused(StatusCode::REQUEST_TIMEOUT, "the question took too long to arrive");
+    let late = Refused(StatusCode::REQUEST_TIMEOUT, "the request took too long to arrive");
     Ok(body.map_err(|_late| late)?.map_err(|_too_large| too_large)?.to_bytes())
 }
 

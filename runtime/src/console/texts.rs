@@ -1,4 +1,4 @@
-//! Durations, rates and shares as texts, so that pages write them as terminals do.
+//! Formats durations, rates and percentages, so that pages show the same strings as the CLI.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,20 +10,20 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// What somebody else named: a field there may have any name.
+/// The key of user-defined data, whose field names imply no unit.
 const FOREIGN: &str = "attributes";
 
-/// A field that shows the value of another field to people.
+/// A field with the human-readable form of another field.
 struct TextField {
     name: String,
     text: Value,
 }
 
-/// The JSON of an answer, with a text beside each duration, rate and share: `p99_text` beside
-/// `p99_us`.
+/// Serializes a response, adding a formatted string next to each duration, rate and fraction: `p99_text` next
+/// to `p99_us`.
 ///
 /// # Errors
-/// The answer has no form in JSON.
+/// The response cannot be serialized as JSON.
 pub(super) fn with_texts(answer: &impl Serialize) -> serde_json::Result<Value> {
     let mut json = serde_json::to_value(answer)?;
     add_texts(&mut json);
@@ -42,11 +42,11 @@ fn add_texts(json: &mut Value) {
     }
 }
 
-/// The text of a field, and its name.
+/// Returns the human-readable companion of a field, if it has one.
 fn text(name: &str, value: &Value) -> Option<TextField> {
     let duration = |unit: fn(u64) -> Duration| Some(HumanDuration(unit(value.as_u64()?)).to_string());
     let (stem, text) = match (name, name.rsplit_once('_')) {
-        // A date.
+        // A timestamp, not a duration.
         (_, Some(("unix", _))) => return None,
         (_, Some((stem, "us"))) => (stem, duration(Duration::from_micros)?),
         (_, Some((stem, "ms"))) => (stem, duration(Duration::from_millis)?),

@@ -1,4 +1,4 @@
-//! The list of traces: calls that the nodes of the mesh keep.
+//! The trace list: the calls that the nodes of the mesh have retained.
 
 use std::sync::Arc;
 
@@ -17,26 +17,26 @@ use crate::{
 /// Maximum traces requested from each node. The page shows when the list is truncated.
 const ASKED_MAX: u32 = 100;
 
-/// Which traces a page lists.
+/// A page's filter for the trace list.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
     service: Option<String>,
-    /// How the calls ended. None for all.
+    /// The outcome to select, or `None` for all.
     outcome: Option<String>,
     min_ms: u64,
     /// Only calls that failed or were slow.
     is_notable: bool,
 }
 
-/// The traces of all nodes that answer.
+/// The traces from all responding nodes.
 #[derive(Debug, Serialize)]
 pub(super) struct Listed {
     traces: Vec<TraceRow>,
-    /// Whether a node may keep more.
+    /// Whether a node may have more traces than are listed.
     has_more: bool,
 }
 
-/// Asks all nodes for their traces.
+/// Queries all nodes for their traces.
 pub(super) async fn list(node: &Arc<NodeInner>, wanted: Wanted) -> Listed {
     let Wanted { service, outcome, min_ms, is_notable } = wanted;
     let filter = TraceFilter { service, outcome, min_ms, max: ASKED_MAX };

@@ -1,50 +1,51 @@
-//! The codes by which programs outside of the mesh tell errors apart.
+//! The status codes by which external clients distinguish errors.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The kind of an error: one of the 16 status codes of gRPC that are not `OK`.
+/// An error category: one of the 16 gRPC status codes other than `OK`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 pub enum Code {
-    /// The caller has given the call up.
+    /// The caller cancelled the call.
     Cancelled = 1,
-    /// No other code fits, or nobody knows what became of the call.
+    /// No other code applies, or the outcome of the call is unknown.
     Unknown = 2,
-    /// The arguments are wrong, whatever state the service is in.
+    /// The arguments are invalid, regardless of the service's state.
     InvalidArgument = 3,
-    /// The time of the call is over. The call may have had its effect.
+    /// The deadline expired. The call may have taken effect.
     DeadlineExceeded = 4,
-    /// What the call asks for does not exist.
+    /// The requested resource does not exist.
     NotFound = 5,
-    /// What the call wants to make exists already.
+    /// The resource that the call tried to create already exists.
     AlreadyExists = 6,
-    /// The caller is known, and has no right to this.
+    /// The caller is authenticated, but not authorized for this call.
     PermissionDenied = 7,
-    /// A quota or another limit is reached.
+    /// A quota or another limit was reached.
     ResourceExhausted = 8,
-    /// The service is not in the state that the call needs.
+    /// The service is not in the state that the call requires.
     FailedPrecondition = 9,
-    /// The service gave the work up. An error that names no code has this one.
+    /// The service aborted the operation. This is the default for errors without a code.
     Aborted = 10,
-    /// The call reaches past the end of something.
+    /// The call went past the valid range.
     OutOfRange = 11,
-    /// The service does not do this.
+    /// The service does not support this operation.
     Unimplemented = 12,
-    /// Something is broken in the service.
+    /// The service had an internal error.
     Internal = 13,
-    /// The service cannot work now. Clients repeat such calls, so use it only if the call had no effect.
+    /// The service is temporarily unavailable. Clients retry such calls, so use it only if the call had no
+    /// effect.
     Unavailable = 14,
-    /// Data is lost or damaged for good.
+    /// Data was permanently lost or corrupted.
     DataLoss = 15,
-    /// The caller has not proven who it is.
+    /// The caller is not authenticated.
     Unauthenticated = 16,
 }
 
-/// A service's own error that names its [`Code`] for callers from outside of the mesh.
+/// A service error that provides a [`Code`] for external clients.
 ///
-/// `#[qmesh::service]` finds this trait, and `Display` for the text, on the error type of each method.
+/// `#[qmesh::service]` detects this trait on each method's error type, and uses `Display` for the message.
 ///
 /// ```
 /// use qmesh::{Code, ErrorCode};
@@ -68,7 +69,7 @@ pub trait ErrorCode {
     fn code(&self) -> Code;
 }
 
-/// All codes with their names, in the order of their numbers.
+/// All codes with their names, in numeric order.
 const CODES: [(Code, &str); 16] = [
     (Code::Cancelled, "CANCELLED"),
     (Code::Unknown, "UNKNOWN"),
@@ -89,31 +90,31 @@ const CODES: [(Code, &str); 16] = [
 ];
 
 impl Code {
-    /// Whether the code blames the server, and not the request.
+    /// Whether the code indicates a fault of the server rather than of the request.
     #[cfg(feature = "node")]
     pub(crate) const fn is_server_fault(self) -> bool {
         matches!(self, Self::Internal | Self::Unavailable | Self::DataLoss)
     }
 
-    /// Why a call that got this code counts as failed, for events and findings.
+    /// Returns the failure reason to show in events and findings for a call with this code.
     #[cfg(feature = "node")]
     pub(crate) fn as_reason(self) -> String {
         format!("the service answers {self}")
     }
 
-    /// The number that gRPC gives this code.
+    /// Returns the numeric gRPC code.
     #[must_use]
     pub const fn number(self) -> u32 {
         self as u32
     }
 
-    /// The code of that number. `None` for 0, which is `OK`, and for numbers that gRPC does not have.
+    /// Converts a numeric gRPC code. Returns `None` for 0 (`OK`) and for numbers that gRPC does not define.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
         CODES.iter().map(|(code, _)| *code).find(|code| code.number() == number)
     }
 
-    /// The name that gRPC gives this code, such as `NOT_FOUND`.
+    /// Returns the gRPC name, such as `NOT_FOUND`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         CODES[self as usize - 1].1

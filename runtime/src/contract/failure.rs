@@ -1,4 +1,4 @@
-//! The failure of a call: what is known of its execution, the reason, and the place.
+//! The failure of a call: its outcome, its reason, and where it occurred.
 
 use std::fmt;
 
@@ -6,25 +6,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::contract::code::Code;
 
-/// What is known of the execution of a failed call. This alone decides whether it is safe to repeat
-/// the call.
+/// The execution status of a failed call. This alone determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 pub enum Outcome {
-    /// The call never left this node. Repeating it is always safe.
+    /// The call never left this node. Retrying is always safe.
     NotSent,
-    /// The call was refused before its handler began. Repeating it is always safe.
+    /// The call was rejected before its handler started. Retrying is always safe.
     NotExecuted,
-    /// The handler may have run, wholly or in part. Repeating is safe only for idempotent methods.
-    /// An outcome of a later version is read as this one.
+    /// The handler may have run, fully or partly. Retrying is safe only for idempotent methods. Outcomes
+    /// added in later versions decode as this variant.
     #[serde(other)]
     Unknown,
 }
 
-/// Why a call failed.
+/// The reason why a call failed.
 ///
-/// Every version can read a reason that serde has written, as part of a service's own error for
-/// example. Reasons that version 0.1.0 does not know are therefore written as `Unavailable`.
+/// Every version can deserialize a serialized reason, for example inside a service's own error. Reasons added
+/// after version 0.1.0 are therefore serialized as `Unavailable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -33,7 +32,7 @@ pub enum Reason {
     NoEndpoint,
     /// The deadline of the call has passed.
     DeadlineExceeded,
-    /// No item of the call's streams came or went for longer than the caller allows.
+    /// The call's streams were idle for longer than the caller's idle timeout.
     Idle,
     /// The caller cancelled the call.
     Cancelled,
@@ -41,11 +40,11 @@ pub enum Reason {
     Overloaded,
     /// The endpoint's node could not be reached.
     Unreachable,
-    /// The session ended while the call was under way.
+    /// The session was closed while the call was in flight.
     ConnectionLost,
     /// The handler panicked.
     Panicked,
-    /// The service has stopped, restarts too often, or its node drains.
+    /// The service has stopped or is restarting too often, or its node is draining.
     Unavailable,
     /// The node offers no service of this name.
     UnknownService,
@@ -53,41 +52,43 @@ pub enum Reason {
     UnknownMethod,
     /// The caller and the service have different versions of the method.
     Incompatible,
-    /// The service does not speak the caller's codec.
+    /// The service does not support the caller's codec.
     UnknownCodec,
     /// The arguments could not be encoded, or the service could not decode them.
     BadArguments,
-    /// The answer could not be encoded, or the caller could not decode it.
+    /// The reply could not be encoded, or the caller could not decode it.
     BadReply,
-    /// The arguments or the answer exceed the size limit.
+    /// The arguments or the reply exceed the size limit.
     TooLarge,
-    /// The caller has no right to call this method.
+    /// The caller is not authorized to call this method.
     Refused,
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     Protocol,
-    /// Calls are nested too deeply: services call each other in a circle, or a service calls itself
-    /// and would wait for its own end.
+    /// Calls are nested too deeply: services call each other in a cycle, or a service calls itself and would
+    /// deadlock.
     TooManyHops,
-    /// The key of the call moves from one instance of the service to another, or the caller does not
-    /// know yet that it has moved. The runtime repeats such a call until its deadline.
+    /// The call's key is being handed over to another instance, or the caller has not yet learned its new
+    /// owner. The runtime retries such a call until its deadline.
     #[serde(rename(serialize = "Unavailable"))]
     Moving,
-    /// The call was made by a [`Remote`](crate::Remote) whose endpoint has ended: its node has restarted, left or
-    /// fallen silent, its callback was dropped, or its key belongs to another node. The call is not retried.
+    /// The call was made through a [`Remote`](crate::Remote) whose endpoint no longer exists: its node has
+    /// restarted, left or been declared dead, its callback was dropped, or its key now belongs to another
+    /// node. The call is not retried.
     #[serde(rename(serialize = "Unavailable"))]
-    // It is never written, and would change the description of every contract that has a failure in it.
+    // This variant is never serialized. It is omitted from the schema, where it would change the description
+    // of every contract that contains a failure.
     #[cfg_attr(feature = "node", schemars(skip))]
     Stale,
-    /// A reason of a later version of qmesh, which this version does not know.
+    /// A reason added in a later version of qmesh.
     #[serde(other, rename(serialize = "Unavailable"))]
     Other,
 }
 
-/// A call that failed for another reason than the service's own error.
+/// A call failure other than the service's own error.
 ///
-/// It can be serialised, so that a service's own error can contain the failure of a call that the
-/// service made: `#[error(transparent)] Upstream(#[from] Failure)`. The text of such a failure says
-/// which call has failed, and that the handler that made the call ran:
+/// It is serializable, so a service's own error can contain the failure of a nested call:
+/// `#[error(transparent)] Upstream(#[from] Failure)`. The message then names the nested call, and states that
+/// the calling handler ran:
 ///
 /// ```text
 /// shop.Orders/place ran, but its call of shop.Notifier/notify was not sent: no node serves shop.Notifier
@@ -96,7 +97,7 @@ pub enum Reason {
 #[cfg_attr(
     feature = "node",
     derive(schemars::JsonSchema),
-    schemars(description = "A call that has failed, and what is known of its execution.")
+    schemars(description = "A failed call and its execution status.")
 )]
 pub struct Failure(Box<Facts>);
 
@@ -115,19 +116,19 @@ struct Facts {
     /// The handler that made the call. Older nodes do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     caller: Option<String>,
-    /// The code with which a sender has ended its stream. Older nodes do not send it.
+    /// The status code with which a sender ended its stream. Older nodes do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
 }
 
-/// The error that a client gets from a method that returns `Result<T, E>`.
+/// The error that a client receives from a method that returns `Result<T, E>`.
 ///
-/// It is an error for `?` if `E` is one. A `String` is none: with `anyhow`, convert a
-/// `CallError<String>` by `.map_err(anyhow::Error::msg)?`.
+/// It implements `std::error::Error` if `E` does. `String` does not, so with `anyhow`, convert a
+/// `CallError<String>` with `.map_err(anyhow::Error::msg)?`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 pub enum CallError<E> {
-    /// The service answered with its own error.
+    /// The service returned its own error.
     #[error(transparent)]
     Service(E),
     /// The call itself failed.
@@ -136,7 +137,7 @@ pub enum CallError<E> {
 }
 
 impl Failure {
-    /// A failure with an explanation for people.
+    /// Creates a failure with a human-readable explanation.
     pub fn new(outcome: Outcome, reason: Reason, detail: impl Into<String>) -> Self {
         Self(Box::new(Facts {
             outcome,
@@ -163,12 +164,12 @@ impl Failure {
         Self::new(Outcome::Unknown, reason, detail)
     }
 
-    /// The call was sent, and its answer did not come before the deadline.
+    /// The call was sent, but no reply arrived before the deadline.
     pub(crate) fn unanswered_in_time() -> Self {
         Self::unknown(Reason::DeadlineExceeded, "no answer within the call's time")
     }
 
-    /// The service dropped a reply without sending an answer.
+    /// The service dropped the reply handle without replying.
     pub(crate) fn unanswered() -> Self {
         Self::unknown(Reason::Unavailable, "the service ended without an answer")
     }
@@ -179,7 +180,7 @@ impl Failure {
         self
     }
 
-    /// Adds the handler that made the call, if one did.
+    /// Records the handler that made the call, if any.
     pub(crate) fn made_by(mut self, caller: Option<impl fmt::Display>) -> Self {
         self.0.caller = caller.map(|caller| caller.to_string());
         self
@@ -210,8 +211,8 @@ impl Failure {
         self.0.detail = format!("{}; {more}", self.0.detail);
     }
 
-    /// Combines this failure with that of an earlier attempt of the same call. If the earlier
-    /// attempt may have run, the outcome of the whole call is unknown.
+    /// Combines this failure with the failure of an earlier attempt. If the earlier attempt may have run, the
+    /// outcome of the whole call is unknown.
     pub(crate) fn after(mut self, earlier: Option<&Self>) -> Self {
         if let Some(earlier) = earlier {
             self.0.outcome = self.0.outcome.max(earlier.0.outcome);
@@ -222,26 +223,26 @@ impl Failure {
         self
     }
 
-    /// What is known of the execution.
+    /// Returns the execution status, which determines whether a retry is safe.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         self.0.outcome
     }
 
-    /// Why the call failed.
+    /// Returns the reason why the call failed.
     #[must_use]
     pub fn reason(&self) -> Reason {
         self.0.reason
     }
 
-    /// The code, if the sender of a stream has ended the stream with a [`Status`](crate::Status). The
-    /// [detail](Self::detail) is then the message of that status, with its line breaks.
+    /// Returns the status code, if a sender ended its stream with a [`Status`](crate::Status). The
+    /// [detail](Self::detail) is then the status message, including its line breaks.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         self.0.code
     }
 
-    /// An explanation for people.
+    /// Returns a human-readable explanation.
     #[must_use]
     pub fn detail(&self) -> &str {
         &self.0.detail
@@ -259,15 +260,15 @@ impl Failure {
         &self.0.method
     }
 
-    /// The handler that made the call, for example `shop.Orders/place`. `None` if the call was made
-    /// outside of handlers, also by a task that a handler has started.
+    /// Returns the handler that made the call, for example `shop.Orders/place`. `None` if the call was made
+    /// outside a handler, which includes tasks spawned by a handler.
     #[must_use]
     pub fn called_by(&self) -> Option<&str> {
         self.0.caller.as_deref()
     }
 
-    /// The id of the trace that the call belongs to, as 32 hexadecimal digits: `qmesh trace ID`
-    /// shows it. `None` if the call was not traced.
+    /// Returns the call's trace id as 32 hexadecimal digits, for use with `qmesh trace ID`. `None` if the
+    /// call was not traced.
     #[must_use]
     pub fn trace_id(&self) -> Option<&str> {
         self.0.trace.as_deref()
@@ -281,11 +282,11 @@ impl Failure {
 }
 
 impl<E> CallError<E> {
-    /// Converts the error of a called service, or the failure of the call, into an error that has a
-    /// variant for each: `stock.reserve(lines).await.map_err(CallError::lift)?`.
+    /// Converts this into an error type that has one variant for the service's error and one for a failure:
+    /// `stock.reserve(lines).await.map_err(CallError::lift)?`.
     ///
-    /// An error that keeps both in one variant needs no conversion:
-    /// `#[error("the stock: {0}")] Stock(#[from] CallError<StockError>)`.
+    /// An error type that holds both in one variant needs no conversion: `#[error("the stock: {0}")]
+    /// Stock(#[from] CallError<StockError>)`.
     pub fn lift<F: From<E> + From<Failure>>(self) -> F {
         match self {
             Self::Service(error) => error.into(),
@@ -293,7 +294,7 @@ impl<E> CallError<E> {
         }
     }
 
-    /// The failure, or `None` if the service answered with its own error.
+    /// Returns the failure, or `None` if the service returned its own error.
     pub const fn failure(&self) -> Option<&Failure> {
         match self {
             Self::Service(_) => None,
@@ -303,11 +304,11 @@ impl<E> CallError<E> {
 }
 
 impl<E> CallError<CallError<E>> {
-    /// Makes one error of two levels: `customer.order(1).await.map_err(CallError::flatten)?`.
+    /// Flattens a nested `CallError` into one level: `customer.order(1).await.map_err(CallError::flatten)?`.
     ///
-    /// A service without errors of its own returns `Result<T, CallError<StockError>>`: what the stock
-    /// has answered, or that the stock has failed. In the latter case the outcome of the whole call is
-    /// *unknown*, since the service ran.
+    /// A service with no errors of its own can return `Result<T, CallError<StockError>>`, which holds either
+    /// the stock service's error or the failure of the call to it. In the second case, the flattened outcome
+    /// is *unknown*, because the outer service ran.
     pub fn flatten(self) -> CallError<E> {
         match self {
             Self::Service(CallError::Service(error)) => CallError::Service(error),
@@ -333,8 +334,8 @@ impl fmt::Display for Outcome {
 }
 
 impl fmt::Display for Failure {
-    /// A caller's error may contain this failure, whose text must not sound as if the caller itself
-    /// had not run.
+    /// This failure may be embedded in its caller's error, so the message must not suggest that the caller
+    /// did not run.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Facts { outcome, detail, service, caller, code, .. } = &*self.0;
         let with_code = code.map(|code| format!("{code}: {}", detail.replace(char::is_control, " ")));
@@ -351,7 +352,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What was called, and where.
+/// Formats the called method and its node.
 struct Called<'a>(&'a Facts);
 
 impl fmt::Display for Called<'_> {
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_two_levels_become_one_which_says_that_the_nearer_service_ran() {
+    fn a_flattened_error_reports_that_the_outer_service_ran() {
         let behind = Failure::not_sent(Reason::NoEndpoint, "no node serves a.B").of("a.B", "c");
         let flat = |error: CallError<CallError<u8>>| error.flatten();
         assert_eq!(flat(CallError::Service(CallError::Service(7))), CallError::Service(7));
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_that_an_error_carries_does_not_sound_like_one_of_its_caller() {
+    fn a_nested_failure_states_that_its_caller_ran() {
         let failure = |outcome| {
             let failure =
                 Failure::new(outcome, Reason::NoEndpoint, "why").of("a.B", "c").made_by(Some("d.E/f"));

@@ -1,21 +1,22 @@
-//! The types that contracts name and only a node makes, for programs without the feature `node`.
+//! Placeholders for the types that contracts mention but only a node creates, for builds without the `node`
+//! feature.
 
 use std::{convert::Infallible, marker::PhantomData};
 
-/// The call that a handler serves: who calls, until when, and whether the caller still waits.
+/// The context of the call that a handler is serving: its caller, deadline and cancellation state.
 ///
-/// Its functions need the feature `node`.
+/// Its methods require the `node` feature.
 #[derive(Debug)]
 pub struct Context(Infallible);
 
 /// The sending end of a stream.
 ///
-/// Its functions need the feature `node`.
+/// Its methods require the `node` feature.
 #[derive(Debug)]
 pub struct Sender<T>(PhantomData<fn(T)>);
 
 /// The receiving end of a stream.
 ///
-/// Its functions need the feature `node`.
+/// Its methods require the `node` feature.
 #[derive(Debug)]
 pub struct Receiver<T>(PhantomData<fn() -> T>);

@@ -1,9 +1,9 @@
-//! How messages of `.proto` files pass through code that knows only serde.
+//! Passes Protobuf messages through code that is generic over serde.
 //!
-//! The codec `protobuf` is a serializer and a deserializer that take nothing but encoded messages. The
-//! `Serialize` and `Deserialize` of a message recognise these two by the type of their error, and let prost do
-//! the work. With any other serializer, a message is a struct with named fields. The compiler decides which
-//! of the two it is, so other types and other codecs pay nothing.
+//! The `protobuf` codec is a serializer and a deserializer that accept only encoded messages. A message's
+//! `Serialize` and `Deserialize` implementations recognise them by their error type, and delegate to prost.
+//! With any other serializer, a message is a struct with named fields. The choice is made at compile time, so
+//! other types and codecs have no overhead.
 
 mod oneof;
 #[cfg(feature = "node")]
@@ -29,16 +29,16 @@ use serde::{Deserializer, Serializer, de, ser};
 /// Messages up to this size are encoded on the stack.
 const STACK_BYTES: usize = 512;
 
-/// Why the codec `protobuf` cannot write or read a value.
+/// An error encoding or decoding a value with the `protobuf` codec.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ProtobufError(Box<str>);
 
-/// Takes the bytes of a message of type `M`.
+/// A visitor that decodes a message of type `M` from bytes.
 struct Encoded<M>(PhantomData<M>);
 
-/// Declares the modules that a build script has written under this name by `qmesh_build::Protos::write`: one
-/// for each package of the `.proto` files.
+/// Includes the modules that a build script generated under this name with `qmesh_build::Protos::write`, one
+/// for each Protobuf package.
 #[macro_export]
 macro_rules! include_protos {
     ($name:literal) => {
@@ -46,10 +46,10 @@ macro_rules! include_protos {
     };
 }
 
-/// Writes a message: in Protobuf if that is the codec, otherwise `by_fields`.
+/// Serializes a message as Protobuf if that is the codec, and with `by_fields` otherwise.
 ///
 /// # Errors
-/// Those of the serializer.
+/// The serializer fails.
 #[inline]
 pub fn write_message<M: Message, S: Serializer>(
     message: &M,
@@ -63,10 +63,10 @@ pub fn write_message<M: Message, S: Serializer>(
     }
 }
 
-/// Reads a message: from Protobuf if that is the codec, otherwise `by_fields`.
+/// Deserializes a message from Protobuf if that is the codec, and with `by_fields` otherwise.
 ///
 /// # Errors
-/// The input is no such message.
+/// The input is not a valid message of this type.
 #[inline]
 pub fn read_message<'de, M: Message + Default, D: Deserializer<'de>>(
     deserializer: D,
@@ -75,8 +75,8 @@ pub fn read_message<'de, M: Message + Default, D: Deserializer<'de>>(
     if is_protobuf::<D::Error>() { read_encoded(deserializer) } else { by_fields(deserializer) }
 }
 
-/// Whether this is the error of the codec `protobuf`. serde's errors may have lifetimes, for which the
-/// standard library gives no id.
+/// Whether `E` is the error type of the `protobuf` codec. serde's error types need not be `'static`, so the
+/// standard `TypeId` cannot be used directly.
 #[inline]
 pub(crate) fn is_protobuf<E>() -> bool {
     typeid::of::<E>() == TypeId::of::<ProtobufError>()

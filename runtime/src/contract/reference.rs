@@ -1,5 +1,5 @@
-//! What a [`Remote`](super::Remote) refers to, and its text: `SERVICE@NODE.INCARNATION`, followed by `/KEY` for an
-//! entity or by `#ID` for a callback.
+//! The target of a [`Remote`](super::Remote), and its string form: `SERVICE@NODE.INCARNATION`, followed by
+//! `/KEY` for an entity or by `#ID` for a callback.
 
 use std::{fmt, str::FromStr};
 
@@ -7,21 +7,21 @@ use super::service_name::wrong_name;
 
 /// Maximum length of a call's key. A call with a longer or an empty key is *not sent: bad arguments*.
 pub(crate) const KEY_BYTES_MAX: usize = 256;
-/// The characters of a node's id, and of a callback's id.
+/// The lengths of a node id and a callback id, in characters.
 const NODE_CHARACTERS: usize = 26;
 const CALLBACK_CHARACTERS: usize = 32;
 
-/// An endpoint in one life of a node.
+/// An endpoint in one incarnation of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Reference {
     pub(crate) service: String,
-    /// The id of the node as text: the type of ids needs the feature `node`.
+    /// The node id as a string, because the id type requires the `node` feature.
     pub(crate) node: String,
     pub(crate) incarnation: u64,
     pub(crate) referent: Referent,
 }
 
-/// What is meant on the node.
+/// The target of a reference within its node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Referent {
     Service,
@@ -30,18 +30,18 @@ pub(crate) enum Referent {
     Callback(CallbackId),
 }
 
-/// The id of a callback. Whoever knows it can address the callback, so `Debug` does not show it.
+/// The id of a callback. Knowing it is enough to address the callback, so `Debug` hides it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct CallbackId(pub(crate) u128);
 
-/// Why a text is no [`Remote`](crate::Remote).
+/// An error parsing a [`Remote`](crate::Remote) from a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ParseRemoteError {
-    /// The text lacks the `@` or the `.`.
+    /// The string lacks the `@` or the `.`.
     #[error("a reference reads SERVICE@NODE.INCARNATION, and may end with /KEY or #CALLBACK")]
     Form,
-    /// No service can have the name.
+    /// The service name is invalid.
     #[error("a reference begins with the name of a service: up to 100 letters, digits, `_` and `.`")]
     Service,
     /// The id of the node is malformed.
@@ -66,7 +66,7 @@ impl Reference {
         }
     }
 
-    /// Writes the text, without the id of a callback unless `shows_id`.
+    /// Writes the string form. A callback's id is included only if `shows_id` is set.
     pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, shows_id: bool) -> fmt::Result {
         write!(f, "{}@{}.{}", self.service, self.node, self.incarnation)?;
         match &self.referent {
@@ -81,7 +81,7 @@ impl Reference {
 
 // === impl Reference, CallbackId ===
 
-/// Each reference has one text, so that programs in other languages can compare texts.
+/// Only the canonical form parses, so programs in other languages can compare references as strings.
 impl FromStr for Reference {
     type Err = ParseRemoteError;
 
@@ -113,7 +113,7 @@ impl fmt::Debug for CallbackId {
     }
 }
 
-/// Whether a text is 16 bytes in base32. The last character has three bits of them, and two zeros.
+/// Whether a string is 16 bytes in base32. The last character holds three data bits and two zero bits.
 fn is_node_id(text: &str) -> bool {
     text.len() == NODE_CHARACTERS
         && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7'))

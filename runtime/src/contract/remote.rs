@@ -1,4 +1,4 @@
-//! A reference to a service, an entity or a callback, as a value in a message.
+//! A reference to a service, an entity or a callback, which can be sent in a message.
 
 use std::{
     cmp::Ordering,
@@ -13,15 +13,17 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::reference::{ParseRemoteError, Reference, Referent};
 
-/// A reference to one service, entity or callback, in one life of its node. `C` is the client that calls it:
-/// `Remote<ChatClient>`.
+/// A reference to one service, entity or callback in one incarnation of its node. `C` is the client type that
+/// calls it: `Remote<ChatClient>`.
 ///
-/// A reference is a value. It can be an argument, an answer or an item of a stream, and every node of the mesh that
-/// gets it can make a client of it. Calls of that client never go to another endpoint, or to a later life of the
-/// node. When the life is over they fail as *not executed*, with [`Reason::Stale`](crate::Reason::Stale).
+/// A reference is a plain value. It can be an argument, a reply or a stream item, and any node that receives
+/// it can create a client from it. That client's calls never go to another endpoint or to a later incarnation
+/// of the node. Once the incarnation has ended, they fail as *not executed* with
+/// [`Reason::Stale`](crate::Reason::Stale).
 ///
-/// A reference keeps nothing alive, and gives no rights: the policies of the service judge each caller. In every
-/// codec it is the text that `Display` writes. `Debug` leaves out the id of a callback, and so suits logs.
+/// A reference does not keep its target alive and grants no permissions: the service's policies still
+/// authorize each caller. Every codec encodes it as its `Display` string. `Debug` omits a callback's id, so
+/// use `Debug` in logs.
 ///
 /// ```
 /// use qmesh::prelude::*;
@@ -49,7 +51,7 @@ pub struct Remote<C> {
     client: PhantomData<fn() -> C>,
 }
 
-/// Reads a reference from a text.
+/// Deserializes a reference from a string.
 struct TextVisitor;
 
 impl<C> Remote<C> {
@@ -62,32 +64,32 @@ impl<C> Remote<C> {
         &self.reference
     }
 
-    /// The name of the service. A callback has the name of its server.
+    /// Returns the service name. For a callback, this is the name of its server.
     #[must_use]
     pub fn service(&self) -> &str {
         &self.reference.service
     }
 
-    /// The life of the node that is meant: a number that grows with each start of the node.
+    /// Returns the incarnation of the target node, a number that increases each time the node starts.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.reference.incarnation
     }
 
-    /// The key that all calls are for, if the reference means an entity.
+    /// Returns the key, if the reference points to an entity.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         self.reference.key()
     }
 
-    /// Whether the reference means a callback.
+    /// Returns whether the reference points to a callback.
     #[must_use]
     pub fn is_callback(&self) -> bool {
         matches!(self.reference.referent, Referent::Callback(_))
     }
 
-    /// The same reference for another client. Nothing is checked here: the service compares each method with its
-    /// own when it is called.
+    /// Converts the reference to another client type. The cast is unchecked: the service verifies each
+    /// method's signature when it is called.
     #[must_use]
     pub fn cast<D>(&self) -> Remote<D> {
         Remote { reference: Arc::clone(&self.reference), client: PhantomData }

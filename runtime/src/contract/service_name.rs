@@ -1,12 +1,11 @@
-//! The name under which the mesh knows a service: that of its contract, unless the program gives it
-//! another one.
+//! Validates service names. A service is named after its contract, unless the program overrides the name.
 
 /// Maximum length of a service name, since each node's record lists its services. With a longer name, the
 /// node does not start.
 const NAME_CHARACTERS_MAX: usize = 100;
 
-/// Says what is wrong with the name of a service, if anything is. `#[qmesh::service]` checks the
-/// names of contracts by the same rules, in `macros/src/options.rs`.
+/// Returns an error message if the service name is invalid. `#[qmesh::service]` applies the same rules to
+/// contract names, in `macros/src/options.rs`.
 pub(crate) fn wrong_name(name: &str) -> Option<String> {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || character == '_';
     let is_segment = |segment: &str| !segment.is_empty() && segment.chars().all(is_allowed);
@@ -23,7 +22,7 @@ pub(crate) fn wrong_name(name: &str) -> Option<String> {
     })
 }
 
-/// The beginning of a name, without characters that a terminal would obey.
+/// Returns the start of a name, without terminal control characters.
 fn shown(name: &str) -> String {
     name.chars().take(NAME_CHARACTERS_MAX).flat_map(char::escape_debug).collect()
 }

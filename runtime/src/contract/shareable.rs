@@ -1,7 +1,7 @@
-//! What a contract with a `&self` method requires of a service.
+//! The `Sync` bound that a contract with a `&self` method puts on its service.
 
-/// A state that `&self` calls share between threads. Where a state is not `Sync`, the compiler names
-/// this trait, so its name says what to do.
+/// Service state that `&self` calls can share between threads. The compiler prints this trait's name when the
+/// state is not `Sync`, so the name explains the fix.
 pub trait SyncUnlessAllMethodsTakeMutSelf: Sync {}
 
 impl<T: Sync> SyncUnlessAllMethodsTakeMutSelf for T {}

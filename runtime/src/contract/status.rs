@@ -1,4 +1,4 @@
-//! A ready-made error for services: a code and a text.
+//! A ready-made error type for services, with a code and a message.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -9,22 +9,22 @@ use crate::contract::{
     failure::{Failure, Reason},
 };
 
-/// An error with a code and a text, as gRPC has them. Methods from `.proto` files return it, and any
+/// A gRPC-style error with a code and a message. Methods generated from `.proto` files return it, and any
 /// other method may.
 ///
-/// It also ends a stream: after `sender.fail(status.into())`, the receiver gets a [`Failure`] with this
+/// It can also end a stream: after `sender.fail(status.into())`, the receiver gets a [`Failure`] with this
 /// [code](Failure::code), and with the message as its [detail](Failure::detail).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct Status {
-    /// The kind of the error.
+    /// The error category.
     pub code: Code,
-    /// What happened, for people.
+    /// A human-readable message.
     pub message: String,
 }
 
-/// A status in the codecs that name fields.
+/// The form of a status in codecs with named fields.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Status", rename = "Status")]
 struct Fields {
@@ -33,7 +33,7 @@ struct Fields {
 }
 
 impl Status {
-    /// An error of this kind.
+    /// Creates a status with the given code and message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
@@ -70,7 +70,7 @@ impl ErrorCode for Status {
 }
 
 impl From<Status> for Failure {
-    /// The end of a stream. The handler ran, so the outcome is *unknown*.
+    /// Converts a status to the failure that ends a stream. The handler ran, so the outcome is *unknown*.
     fn from(status: Status) -> Self {
         Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code))
     }

@@ -1,8 +1,8 @@
-//! The proof that the values of a type can travel between nodes.
+//! A compile-time check that a type can be sent between nodes.
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// A type whose values can travel between nodes, because serde can write and read them.
+/// A type that can be sent between nodes, because serde can serialize and deserialize it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between nodes: it lacks serde's `Serialize`, `Deserialize` or both",
     label = "a value of this type travels",
@@ -14,5 +14,5 @@ pub trait Travels: Serialize + DeserializeOwned {}
 #[diagnostic::do_not_recommend]
 impl<T: Serialize + DeserializeOwned> Travels for T {}
 
-/// Compiles only if `T` travels.
+/// Compiles only if `T` can be sent between nodes.
 pub const fn travels<T: Travels>() {}

@@ -1,4 +1,4 @@
-//! Collects what the node says of itself, for finding out what is wrong with a mesh.
+//! Builds the node's status report, which is used to diagnose a mesh.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,7 +30,8 @@ impl NodeInner {
         knows.sort_unstable();
         let mut unserved = self.diagnostics().unserved.list();
         unserved.retain(|service, _| snapshot.endpoints(service).is_empty());
-        // Handshakes that waited during a pause fail after a later one from the same address has succeeded.
+        // Handshakes that were queued during a pause can fail after a later handshake from the same address
+        // has succeeded.
         let mut refused = self.diagnostics().refused_peers.list();
         let connected: Vec<_> =
             self.links().iter().map(|link| link.session().remote_address().to_string()).collect();
@@ -92,7 +93,7 @@ impl NodeInner {
             let problem = self.known_peer(record.id)?.problem()?;
             Some(info(Some(record.name.clone()), events::addresses(&record.addresses), problem))
         });
-        // Seeds that were not configured count only if the node has found no other node.
+        // Report discovered (not configured) seeds only if the node has found no peer.
         let seeds = self
             .silent_seeds()
             .describe(self.links().is_empty(), |seed, problem| info(None, vec![seed], problem));

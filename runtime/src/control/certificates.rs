@@ -1,8 +1,8 @@
-//! Certificates for new hosts, and for nodes that renew theirs. A node that holds the mesh's
-//! authority, or one below it, issues them. Another node asks one that does.
+//! Issues certificates for joining hosts and for renewals. A node that holds the root CA or an intermediate
+//! CA issues them itself. Any other node forwards the request to such an issuer.
 //!
-//! Every member may say that it issues certificates, and answer what it likes. So what counts is a
-//! valid certificate alone, nodes are asked in random order, and no refusal keeps others from being asked.
+//! Any member can claim to be an issuer and return an arbitrary response. Therefore only a valid certificate
+//! is trusted, issuers are queried in random order, and a refusal never ends the search.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,20 +27,20 @@ use crate::{
 
 /// Maximum nodes to ask for one certificate. If all refuse, the most informative refusal is returned.
 const ISSUERS_MAX: usize = 32;
-/// How many nodes are asked at a time who has made an invitation.
-const ASKED_AT_ONCE: usize = 4;
-/// How long each of them may take.
-const ISSUING_TIME: Duration = Duration::from_secs(3);
-/// How long all of them together may take. A new host waits for 15 s.
-const ASKING_TIME: Duration = Duration::from_secs(12);
+/// Number of nodes queried concurrently to find the issuer of an invitation.
+const CONCURRENT_QUERIES: usize = 4;
+/// Timeout for one issuer's response.
+const ISSUER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the whole search. A joining host waits for 15 s.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The certificate or the refusal of the issuer behind a link.
+/// One issuer's response: a certificate or a refusal.
 struct IssuerAnswer<'a> {
     link: &'a Link,
     answer: Result<String, Refusal>,
 }
 
-/// The certificate for a host that has no valid one.
+/// Obtains a certificate for a host that has no valid certificate.
 pub(crate) async fn admit(
     node: &Arc<NodeInner>,
     request: &CertificateRequest,
@@ -59,23 +59,23 @@ pub(crate) async fn admit(
         Err(refusal) if refusal.ask_others => refusal,
         answer => return answer.map_err(Refusal::into_reason),
     };
-    let search = Search { query, at_once: ASKED_AT_ONCE, host: None };
+    let search = Search { query, at_once: CONCURRENT_QUERIES, host: None };
     let check = |certificate: &str| check(node, certificate, request);
     let others = search.ask(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
-        // That this node cannot issue certificates says nothing if others can.
+        // If other nodes can issue certificates, their refusal is more useful than this node's lack of a CA.
         let refusal = if own.may_change { others.unwrap_or(own) } else { own.or(others) };
         refusal.into_reason()
     })
 }
 
-/// A new certificate for this node. `None` if no node is there that should issue one.
+/// Obtains a new certificate for this node. Returns `None` if no suitable issuer is available.
 pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String>> {
     let own = node.current_credentials();
     let (peer, request, is_near_end) =
         (own.peer_identity(), own.renewal_request(), own.is_near_end(node.date()));
-    // First the one that has issued the present certificate. Others only if it seems to be gone: the
-    // certificate falls with every host that has issued it.
+    // Prefer the issuer of the current certificate, and use others only if it appears to be gone. Revoking
+    // any host that has issued the certificate invalidates it.
     let rank = |issuing: &Issuing| {
         let is_signer = issuing.signer.is_some() && issuing.signer == peer.signer()
             || peer.signing_host() == Some(&issuing.name);
@@ -90,35 +90,35 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
     }
 }
 
-/// Lets the mesh's authority extend the one on this host, which is below it. `None` if no node with the
-/// mesh's authority is there.
+/// Requests an extension of this host's intermediate CA from the root CA. Returns `None` if no node with the
+/// root CA is available.
 pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option<Result<String, String>> {
     let roots = node.credentials().authority_ids();
     let rank = |issuing: &Issuing| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
     let search = Search { query: Query::Extend { certificate }, at_once: 1, host: None };
-    // Whoever stores the certificate checks it.
+    // The certificate is verified when it is stored.
     match search.ask(node, &rank, &|_certificate| Ok(())).await {
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
     }
 }
 
-/// Answers a node that asks on behalf of a new host.
+/// Handles a join request that a node forwards for a joining host.
 pub(crate) async fn answer_admission(node: &Arc<NodeInner>, request: Vec<u8>) -> Answer {
     let Some(request) = JoinRequest::decode(&request) else {
-        return Answer::Unknown("this is no request to join".to_owned());
+        return Answer::Unknown("this is not a join request".to_owned());
     };
     issue(node, false, move |issuer| {
         issuer.admit(&request).map_err(|error| match error {
             AdmitError::Identity(error) => Refusal::of(error),
             AdmitError::Unknown => Refusal { may_change: false, ..Refusal::of(AdmitError::Unknown) },
-            refused => Refusal::for_good(refused),
+            refused => Refusal::permanent(refused),
         })
     })
     .await
 }
 
-/// Answers a node that wants a new certificate for itself.
+/// Handles a node's request to renew its own certificate.
 pub(crate) async fn answer_renewal(node: &Arc<NodeInner>, peer: PeerIdentity) -> Answer {
     let now = node.date();
     issue(node, true, move |issuer| {
@@ -130,23 +130,23 @@ pub(crate) async fn answer_renewal(node: &Arc<NodeInner>, peer: PeerIdentity) ->
     .await
 }
 
-/// Answers a node that asks on behalf of one whose certificate has expired.
+/// Handles a request that a node forwards for another node whose certificate has expired.
 pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>]) -> Answer {
     match node.current_credentials().verify_returning(certificates, node.date()) {
         Ok(peer) if peer.role() == Role::Node => answer_renewal(node, peer).await,
-        Ok(_client) => Refusal::for_good("only nodes renew their certificates").into(),
-        Err(refused) => Refusal::for_good(format!("the mesh refused this host: {refused}")).into(),
+        Ok(_client) => Refusal::permanent("only nodes renew their certificates").into(),
+        Err(refused) => Refusal::permanent(format!("the mesh refused this host: {refused}")).into(),
     }
 }
 
-/// Answers a node whose host has an authority below the mesh's, and wants to keep it.
+/// Handles a node's request to extend its host's intermediate CA.
 pub(crate) async fn answer_extension(
     node: &Arc<NodeInner>,
     peer: PeerIdentity,
     certificate: String,
 ) -> Answer {
     if peer.role() != Role::Node {
-        return Refusal::for_good("only nodes have an authority").into();
+        return Refusal::permanent("only nodes have an authority").into();
     }
     let now = node.date();
     let Some(issuer) = node.issuer().cloned() else { return nobody().into() };
@@ -158,7 +158,7 @@ pub(crate) async fn answer_extension(
     }
 }
 
-/// Issues a certificate, if this node has an authority.
+/// Issues a certificate, if this node has a CA.
 async fn issue(
     node: &Arc<NodeInner>,
     renewed: bool,
@@ -171,7 +171,7 @@ async fn issue(
     }
 }
 
-/// Reports a certificate that was issued, and returns it.
+/// Emits the event for an issued certificate, and returns the certificate.
 fn report(node: &NodeInner, certified: Certified, renewed: bool) -> String {
     let Certified { name, role, certificate, .. } = certified;
     let event = || MeshEvent::CertificateIssued { owner: format!("{role}/{name}"), renewed };
@@ -179,18 +179,18 @@ fn report(node: &NodeInner, certified: Certified, renewed: bool) -> String {
     certificate
 }
 
-/// A question to the nodes that issue certificates.
+/// A search for a node that will issue a certificate.
 struct Search {
     query: Query,
-    /// How many nodes are asked at a time.
+    /// Number of nodes queried concurrently.
     at_once: usize,
-    /// The node that most probably issues the certificate, if it is known.
+    /// The most likely issuer, if known.
     host: Option<String>,
 }
 
 impl Search {
-    /// Asks the nodes that have a rank, the lowest rank first, until one gives a certificate that passes
-    /// the check. The error is the refusal that says most, if there was one.
+    /// Queries the ranked nodes, lowest rank first, until one returns a certificate that passes the check.
+    /// The error is the most informative refusal, if any.
     async fn ask(
         &self,
         node: &NodeInner,
@@ -216,7 +216,7 @@ impl Search {
         let asking: Vec<BoxFuture<'_, _>> =
             ranked.map(|(_, _, link)| ask_one(link, &self.query).boxed()).collect();
         let mut answers = stream::iter(asking).buffer_unordered(self.at_once);
-        let (end, mut refused) = (Instant::now() + ASKING_TIME, None::<Refusal>);
+        let (end, mut refused) = (Instant::now() + SEARCH_TIMEOUT, None::<Refusal>);
         while let Ok(Some(IssuerAnswer { link, answer })) = timeout_at(end, answers.next()).await {
             let of = |why: String| Refusal::of(format!("{}: {why}", link.session().peer().name()));
             match answer.and_then(|certificate| check(&certificate).map(|()| certificate).map_err(of)) {
@@ -229,19 +229,19 @@ impl Search {
 }
 
 async fn ask_one<'a>(link: &'a Link, query: &Query) -> IssuerAnswer<'a> {
-    let answer = questions::ask_on(link, query, Instant::now() + ISSUING_TIME).await;
+    let answer = questions::ask_on(link, query, Instant::now() + ISSUER_TIMEOUT).await;
     let answer = answer.map_err(|failure| Refusal::of(failure.at(link.session().peer().name())));
     let answer = answer.and_then(|answer| serde_json::from_slice(&answer).map_err(Refusal::of));
     IssuerAnswer { link, answer: answer.and_then(read) }
 }
 
-/// Checks a certificate that another node has given for this request.
+/// Verifies a certificate that another node returned for this request.
 fn check(node: &NodeInner, certificate: &str, request: &CertificateRequest) -> Result<(), String> {
     let checked = node.current_credentials().check_issued(certificate, request, node.date());
     checked.map_err(|error| error.to_string())
 }
 
-/// The certificate in an answer.
+/// Extracts the certificate from a response.
 fn read(answer: Answer) -> Result<String, Refusal> {
     match answer {
         Answer::Certificate(certificate) => Ok(certificate),
@@ -250,12 +250,12 @@ fn read(answer: Answer) -> Result<String, Refusal> {
     }
 }
 
-/// Why a node has issued no certificate.
+/// The reason why a node did not issue a certificate.
 #[derive(Debug)]
 struct Refusal {
     why: String,
     ask_others: bool,
-    /// Whether asking again may help.
+    /// Whether a retry may succeed.
     may_change: bool,
 }
 
@@ -269,18 +269,18 @@ fn nobody() -> Refusal {
 // === impl Refusal ===
 
 impl Refusal {
-    /// A problem that another node may not have, or this one later.
+    /// A refusal that may not apply at another node, or at this node later.
     fn of(problem: impl std::fmt::Display) -> Self {
         Self { why: problem.to_string(), ask_others: true, may_change: true }
     }
 
-    /// Another node would say the same.
-    fn for_good(why: impl std::fmt::Display) -> Self {
+    /// A final refusal, which any other node would repeat.
+    fn permanent(why: impl std::fmt::Display) -> Self {
         Self { why: why.to_string(), ask_others: false, may_change: false }
     }
 
-    /// Of two refusals, the one that says more: first one for good, then one that will not change. Asking
-    /// again may help as long as one of them may change.
+    /// Returns the more informative of two refusals: first a final one, then one that will not change. The
+    /// result is retryable if either refusal is.
     fn or(self, other: Option<Self>) -> Self {
         let Some(other) = other else { return self };
         let says_more = |refusal: &Self| (refusal.ask_others, refusal.may_change);

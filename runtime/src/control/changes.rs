@@ -1,7 +1,7 @@
-//! Watches all endpoints of a service for changes of their state.
+//! Watches all endpoints of a service for state changes.
 //!
-//! Each endpoint is asked for a revision other than the one that was seen last. The question names
-//! that revision, so a change between two questions is found by the next one.
+//! Each endpoint is long-polled for a revision that differs from the last one seen. The query includes that
+//! revision, so a change between two polls is detected by the next poll.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,24 +26,24 @@ use crate::{
     node::{NodeInner, offers},
 };
 
-/// How long an answer may wait for a change, before the node is asked again.
+/// Maximum duration of one long poll for a change.
 const WAIT_MS: u64 = 30_000;
-/// The pause after a change. A service that changes all the time costs one question per pause.
+/// Delay after a change, which limits the query rate for a service that changes constantly.
 const CHANGE_PAUSE: Duration = Duration::from_millis(5);
-/// The pause before a node is asked again that did not tell its revision.
+/// Backoff before polling a node again after it failed to report its revision.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The watch of one service.
+/// A watch on one service.
 struct Watch {
     node: Arc<NodeInner>,
     service: String,
     items: Sender<()>,
 }
 
-/// Held by each endpoint that was known at the start, until its first question has ended.
+/// Held for each initially known endpoint until its first query completes.
 type Starting = mpsc::Sender<()>;
 
-/// The changes of a service. Returns when each endpoint that is known now has been asked.
+/// Returns a stream of a service's changes, once every currently known endpoint has been queried.
 ///
 /// # Errors
 /// The node has stopped.
@@ -51,7 +51,7 @@ pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiv
     let (items, receiver) = stream(1);
     let (starting, mut started) = mpsc::channel(1);
     let watch = Watch { node: Arc::clone(node), service: service.to_owned(), items };
-    // The task ends with the receiver, or with the node.
+    // The task stops when the receiver is dropped or the node stops.
     drop(node.spawn(async move {
         tokio::select! {
             biased;
@@ -68,13 +68,13 @@ pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiv
 }
 
 impl Watch {
-    /// Follows the endpoints as they come and go.
+    /// Tracks the endpoints as they join and leave.
     async fn run(&self, starting: Starting) {
         let mut directory = self.node.directory().watch();
         let mut following = FuturesUnordered::new();
         let mut followed = BTreeMap::<NodeId, AbortHandle>::new();
         let mut starting = Some(starting);
-        // The first changes are all nodes that are alive.
+        // The first batch of changes lists all live nodes.
         let mut changes = directory.next().now_or_never().unwrap_or_default();
         loop {
             for change in changes.into_iter().filter(|change| self.is_moved_by(change)) {
@@ -101,7 +101,7 @@ impl Watch {
         }
     }
 
-    /// Whether reads of the service may reach another state after this change of the directory.
+    /// Whether this directory change may route reads of the service to a different state.
     fn is_moved_by(&self, change: &Change) -> bool {
         let Change::Updated { before, after } = change else { return true };
         let endpoint = |record: &NodeRecord| {
@@ -111,8 +111,8 @@ impl Watch {
         endpoint(before) != endpoint(after)
     }
 
-    /// Reports the changes of one endpoint. An endpoint that does not tell its revision, such as
-    /// one of an older version, may have changed after each attempt.
+    /// Reports the changes of one endpoint. If the endpoint reports no revision, for example because it runs
+    /// an older version, every attempt counts as a possible change.
     async fn follow(&self, record: Arc<NodeRecord>, mut starting: Option<Starting>) {
         let mut seen = None;
         loop {
@@ -135,7 +135,7 @@ impl Watch {
     }
 
     fn tell(&self) {
-        // An item that waits stands for this change, too.
+        // A pending item also covers this change.
         let _merged = self.items.try_send(());
     }
 }

@@ -1,5 +1,4 @@
-//! The client of the control channel of a node: how a command line asks about a mesh. It is never a
-//! member of the mesh.
+//! The control client, through which the CLI queries a node. It is never a member of the mesh.
 
 mod diagnostics;
 mod streams;
@@ -52,17 +51,17 @@ use crate::{
     },
 };
 
-/// Extracts the answer of the expected kind. Any other answer is returned as an error.
-macro_rules! told {
+/// Extracts a response of the expected kind, and converts any other response to an error.
+macro_rules! extract {
     ($kind:ident) => {
         |answer| match answer {
-            Answer::$kind(told) => Ok(told),
+            Answer::$kind(value) => Ok(value),
             other => Err(Box::new(other)),
         }
     };
 }
 
-/// A connection to one node of a mesh, for questions about the mesh and calls through that node.
+/// A connection to one node, for querying the mesh and making calls through that node.
 #[derive(Debug)]
 pub struct ControlClient {
     session: Arc<dyn Session>,
@@ -78,8 +77,8 @@ pub struct ControlClient {
     trace: Mutex<Option<String>>,
 }
 
-/// Why a question has no answer. Only after [`ControlError::NoAnswer`] may the connection be used
-/// again. After any other error, open a new one.
+/// An error from a control query. The connection can be reused only after [`ControlError::NoAnswer`]. After
+/// any other error, open a new connection.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ControlError {
@@ -89,13 +88,13 @@ pub enum ControlError {
     /// No socket could be opened.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The node cannot be reached, or the two nodes refuse each other.
+    /// The node is unreachable, or one side rejected the other.
     #[error(transparent)]
     Dial(#[from] DialError),
     /// The node refused the connection.
     #[error("{0}")]
     Hello(String),
-    /// The node is gone, or sent an unexpected answer.
+    /// The node is gone, or sent an unexpected response.
     #[error("{0} gave no answer: {1}")]
     NoAnswer(String, String),
 }
@@ -105,14 +104,14 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Maximum tapped calls from one node in one reply.
 const TAPPED_AT_ONCE: u32 = 1000;
 /// Maximum time that a tap query to all nodes waits for a call. After it, the reply is empty.
-const TAP_PATIENCE_MAX: Duration = Duration::from_secs(1);
-/// How long to wait for the close message to be sent. Without that message, the node detects the disconnect
-/// itself.
-const GOODBYE: Duration = Duration::from_millis(5);
+const TAP_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the close message to be sent. Without that message, the node detects the
+/// disconnect itself.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(5);
 
 impl ControlClient {
-    /// Connects to the node at `address` as the client `name` of the identity. If a `quic` address does
-    /// not answer at once, the same port is tried by TCP, too.
+    /// Connects to the node at `address`, authenticating as the identity's client `name`. If a `quic` address
+    /// does not respond promptly, the same port is also tried over TCP.
     ///
     /// # Errors
     /// [`ControlError`]. No connection is left open.
@@ -148,67 +147,67 @@ impl ControlClient {
         self.telemetry = telemetry;
     }
 
-    /// Makes all further calls without streams for a key, as with
-    /// [`ServiceClient::by_key`](crate::ServiceClient::by_key); none ends that.
+    /// Sets the key for all further calls without streams, like
+    /// [`ServiceClient::by_key`](crate::ServiceClient::by_key). `None` clears it.
     pub fn set_key(&mut self, key: Option<String>) {
         self.key = key;
     }
 
-    /// The name of the connected node.
+    /// Returns the name of the connected node.
     #[must_use]
     pub fn node(&self) -> &str {
         &self.node
     }
 
-    /// The nodes of the mesh, by name.
+    /// Lists the nodes of the mesh, sorted by name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn nodes(&mut self) -> Result<Vec<NodeInfo>, ControlError> {
         let answer = self.ask(&Query::Nodes, ANSWER_MAX).await?;
-        told!(Nodes)(answer).map_err(|other| self.unexpected(&other))
+        extract!(Nodes)(answer).map_err(|other| self.unexpected(&other))
     }
 
-    /// The services of the mesh, by name.
+    /// Lists the services of the mesh, sorted by name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn services(&mut self) -> Result<Vec<ServiceInfo>, ControlError> {
         let answer = self.ask(&Query::Services, ANSWER_MAX).await?;
-        told!(Services)(answer).map_err(|other| self.unexpected(&other))
+        extract!(Services)(answer).map_err(|other| self.unexpected(&other))
     }
 
-    /// The node's supervision tree, by path.
+    /// Returns the node's supervision tree, sorted by path.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn tree(&mut self) -> Result<Vec<ActorInfo>, ControlError> {
         let answer = self.ask(&Query::Tree, ANSWER_MAX).await?;
-        told!(Tree)(answer).map_err(|other| self.unexpected(&other))
+        extract!(Tree)(answer).map_err(|other| self.unexpected(&other))
     }
 
-    /// The supervision tree of another node of the mesh, by its name or id. The connected node asks
-    /// it.
+    /// Returns the supervision tree of another node, given by name or id. The connected node forwards the
+    /// query.
     ///
     /// # Errors
-    /// The outer error if the connected node gave no answer. The inner one if the other node gave
-    /// none, or does not exist.
+    /// The outer error if the connected node did not respond. The inner error if the other node did not
+    /// respond or does not exist.
     pub async fn tree_of(&mut self, node: &str) -> Result<Result<Vec<ActorInfo>, Failure>, ControlError> {
         let query = Query::Of { node: node.to_owned(), query: Box::new(Query::Tree) };
         let answer = self.ask(&query, ANSWER_MAX).await?;
-        self.told(answer, told!(Tree))
+        self.extract(answer, extract!(Tree))
     }
 
-    /// The supervision trees of all nodes of the mesh by name, or why a node gave none.
+    /// Returns each node's supervision tree or failure, by node name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn trees(&mut self) -> Result<BTreeMap<String, Result<Vec<ActorInfo>, Failure>>, ControlError> {
-        self.everywhere(Query::Tree, ANSWER_MAX, told!(Tree)).await
+        self.everywhere(Query::Tree, ANSWER_MAX, extract!(Tree)).await
     }
 
-    /// The calls that each node of the mesh keeps and that match the filter, the latest first. By
-    /// node name, or why a node returned none.
+    /// Returns each node's retained calls that match the filter, newest first. The map has a result or a
+    /// failure for each node name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -216,12 +215,11 @@ impl ControlClient {
         &mut self,
         filter: &TraceFilter,
     ) -> Result<BTreeMap<String, Result<Vec<TraceInfo>, Failure>>, ControlError> {
-        self.everywhere(Query::Traces(filter.clone()), ANSWER_MAX, told!(Traces)).await
+        self.everywhere(Query::Traces(filter.clone()), ANSWER_MAX, extract!(Traces)).await
     }
 
-    /// The spans that each node of the mesh keeps of a trace. The trace may be given by the first
-    /// of its 32 hexadecimal digits, which selects all traces that begin so. By node name, or why a
-    /// node returned none.
+    /// Returns each node's retained spans of a trace. The id may be a prefix of the 32 hexadecimal digits,
+    /// which selects all matching traces. The map has a result or a failure for each node name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -229,32 +227,32 @@ impl ControlClient {
         &mut self,
         id: &str,
     ) -> Result<BTreeMap<String, Result<Vec<SpanInfo>, Failure>>, ControlError> {
-        self.everywhere(Query::Trace { trace: id.to_owned() }, ANSWER_MAX, told!(Spans)).await
+        self.everywhere(Query::Trace { trace: id.to_owned() }, ANSWER_MAX, extract!(Spans)).await
     }
 
-    /// The traffic of the node. The node measures from the first question on, and for ten seconds
-    /// after each question.
+    /// Returns the node's traffic. The node starts measuring at the first query, and stops ten seconds after
+    /// the last.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn traffic(&mut self) -> Result<Traffic, ControlError> {
         let answer = self.ask(&Query::Traffic, ANSWER_MAX).await?;
-        told!(Traffic)(answer).map_err(|other| self.unexpected(&other))
+        extract!(Traffic)(answer).map_err(|other| self.unexpected(&other))
     }
 
-    /// The traffic of all nodes of the mesh by name, or why a node returned none. Each node
-    /// measures as for [`traffic`](Self::traffic).
+    /// Returns each node's traffic or failure, by node name. Nodes measure as described for
+    /// [`traffic`](Self::traffic).
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn traffic_everywhere(
         &mut self,
     ) -> Result<BTreeMap<String, Result<Traffic, Failure>>, ControlError> {
-        self.everywhere(Query::Traffic, ANSWER_MAX, told!(Traffic)).await
+        self.everywhere(Query::Traffic, ANSWER_MAX, extract!(Traffic)).await
     }
 
-    /// The rates of the calls in the mesh. Asks all nodes for their traffic, and adds the answers to
-    /// the window.
+    /// Returns the call rates of the mesh. Queries all nodes for their traffic, and adds the responses to the
+    /// window.
     ///
     /// ```no_run
     /// # async fn watch(mut client: qmesh::ControlClient) -> Result<(), qmesh::ControlError> {
@@ -269,54 +267,55 @@ impl ControlClient {
     /// ```
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`]. The window stays as it is.
+    /// [`ControlError::NoAnswer`]. The window is unchanged.
     pub async fn rates(&mut self, window: &mut Window) -> Result<MeshRates, ControlError> {
         let traffic = self.traffic_everywhere().await?;
         let nodes = self.nodes().await?;
         Ok(window.add(Answers { asked: self.node.clone(), nodes, traffic }))
     }
 
-    /// The trace id of the latest call, as 32 hexadecimal digits. All nodes that the call reaches
-    /// keep its trace for a while, if they keep traces.
+    /// Returns the trace id of the latest call, as 32 hexadecimal digits. Every node that the call reaches
+    /// retains the trace for a while, unless retention is disabled.
     #[must_use]
     pub fn last_trace(&self) -> Option<String> {
         self.trace.lock().clone()
     }
 
-    /// The methods of a service, as one of its endpoints describes them. Waits for an endpoint for
-    /// a limited time.
+    /// Lists the methods of a service, as reported by one of its endpoints. Waits a limited time for an
+    /// endpoint.
     ///
     /// # Errors
-    /// The outer error if the node gave no answer. The inner one if it found no endpoint.
+    /// The outer error if the node did not respond. The inner error if it found no endpoint.
     pub async fn methods(
         &mut self,
         service: &str,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<Result<Vec<MethodInfo>, Failure>, ControlError> {
-        let query = Query::Methods { service: service.to_owned(), timeout_ms: millis(patience) };
-        match self.ask(&query, patience.saturating_add(ANSWER_MAX)).await? {
+        let query = Query::Methods { service: service.to_owned(), timeout_ms: millis(reply_timeout) };
+        match self.ask(&query, reply_timeout.saturating_add(ANSWER_MAX)).await? {
             Answer::Methods(methods) => Ok(Ok(methods)),
             Answer::Failed(failure) => Ok(Err(failure)),
             other => Err(self.unexpected(&other)),
         }
     }
 
-    /// As [`NodeRef::describe`](crate::NodeRef::describe), through this node. Waits for an endpoint
-    /// for up to `reply_timeout`.
+    /// Like [`NodeRef::describe`](crate::NodeRef::describe), through the connected node. Waits up to
+    /// `reply_timeout` for an endpoint.
     ///
     /// # Errors
-    /// The outer error if the node gave no answer. The inner one if it got no description.
+    /// The outer error if the node did not respond. The inner error if it could not get a description.
     pub async fn describe(
         &mut self,
         service: &str,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<Result<Description, Failure>, ControlError> {
-        let query = Query::Describe { service: service.to_owned(), timeout_ms: millis(patience) };
-        let answer = self.ask(&query, patience.saturating_add(2 * ANSWER_MAX)).await?;
-        Ok(describe::told(answer).map_err(|failure| failure.of(service, "")))
+        let query = Query::Describe { service: service.to_owned(), timeout_ms: millis(reply_timeout) };
+        let answer = self.ask(&query, reply_timeout.saturating_add(2 * ANSWER_MAX)).await?;
+        Ok(describe::extract(answer).map_err(|failure| failure.of(service, "")))
     }
 
-    /// Calls a method of any service of the mesh through this node, with JSON arguments by parameter name.
+    /// Calls a method of any service through the connected node. The arguments are a JSON object keyed by
+    /// parameter name.
     ///
     /// ```no_run
     /// # async fn say(mut client: qmesh::ControlClient, text: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -328,14 +327,14 @@ impl ControlClient {
     /// ```
     ///
     /// # Errors
-    /// The outer error if the node gave no answer; the outcome is unknown then. The inner one if
-    /// the call failed, or the service answered with its own error.
+    /// The outer error if the node did not respond, in which case the outcome is unknown. The inner error if
+    /// the call failed or the service returned its own error.
     pub async fn call(
         &mut self,
         service: &str,
         method: &str,
         arguments: Value,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<Result<Value, DynamicError>, ControlError> {
         let arguments = match Json::of(&arguments) {
             Ok(arguments) => arguments,
@@ -345,19 +344,19 @@ impl ControlClient {
                 return Ok(Err(CallError::Failed(failure)));
             }
         };
-        Ok(client::read_answer(self.call_text(service, method, arguments, patience).await?))
+        Ok(client::read_answer(self.call_text(service, method, arguments, reply_timeout).await?))
     }
 
-    /// As [`call`](Self::call), with JSON as text, so that numbers keep all digits.
+    /// Like [`call`](Self::call), but with JSON strings, so that numbers lose no precision.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// See [`call`](Self::call).
     pub async fn call_text(
         &mut self,
         service: &str,
         method: &str,
         arguments: Json,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<Result<Json, DynamicError<Json>>, ControlError> {
         let CallTrace { trace, recorded } = self.begin(MethodName { service, method });
         let mut head = CallHead { key: self.key.clone(), ..CallHead::default() };
@@ -366,11 +365,11 @@ impl ControlClient {
             service: service.to_owned(),
             method: method.to_owned(),
             arguments,
-            timeout_ms: millis(patience),
+            timeout_ms: millis(reply_timeout),
             head: head.encode_to_vec(),
             poll: None,
         };
-        let answer = match self.ask(&query, patience.saturating_add(ANSWER_MAX)).await? {
+        let answer = match self.ask(&query, reply_timeout.saturating_add(ANSWER_MAX)).await? {
             Answer::Value(value) => Ok(Ok(value)),
             Answer::ServiceError(error) => Ok(Err(ServiceError(error))),
             Answer::Failed(failure) => Err(failure),
@@ -383,12 +382,12 @@ impl ControlClient {
         Ok(answer.map_err(CallError::Failed).and_then(|answer| answer.map_err(CallError::Service)))
     }
 
-    /// The calls of a service that passed on each node of the mesh, by calling node, or why a node
-    /// returned none. An empty service name selects all services.
+    /// Returns the calls to a service that each node has made, or that node's failure, by calling node. An
+    /// empty service name selects all services.
     ///
-    /// `after_of` has the `next` value of each node's last answer, and the node returns up to 1000
-    /// later calls. Without a value, the node returns all calls that it still has. If there is no
-    /// call yet, a node waits up to `reply_timeout` for one, at most a second.
+    /// `after_of` holds the `next` value from each node's last response, and the node returns up to 1000
+    /// later calls. A node without an entry returns all calls that it still has. If there is no call yet, a
+    /// node waits for one for up to `reply_timeout`, capped at one second.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -397,14 +396,14 @@ impl ControlClient {
         service: &str,
         after_of: BTreeMap<String, u64>,
         payload: bool,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
-        let (service, wait_ms) = (service.to_owned(), millis(patience.min(TAP_PATIENCE_MAX)));
+        let (service, wait_ms) = (service.to_owned(), millis(reply_timeout.min(TAP_WAIT_MAX)));
         let asked = TapQuestion { service, after_of, max: TAPPED_AT_ONCE, wait_ms, payload, after: 0 };
-        self.everywhere(Query::Tap(asked), patience.saturating_add(ANSWER_MAX), told!(Tapped)).await
+        self.everywhere(Query::Tap(asked), reply_timeout.saturating_add(ANSWER_MAX), extract!(Tapped)).await
     }
 
-    /// The trace of a new call.
+    /// Starts the trace of a new call.
     fn begin(&self, target: MethodName<'_>) -> CallTrace {
         let CallTrace { trace, recorded } =
             telemetry::begin(&self.telemetry, target, CallShape::Call, None, KeepDecision::No);
@@ -413,43 +412,42 @@ impl ControlClient {
         CallTrace { trace, recorded }
     }
 
-    /// Closes the connection and waits until the close message is sent. If the client is only
-    /// dropped, the node receives that message only if the async runtime continues to run;
-    /// otherwise the node notices the end by its idle timeout.
+    /// Closes the connection and waits until the close message is sent. If the client is dropped instead, the
+    /// message is sent only if the async runtime keeps running; otherwise the node detects the disconnect by
+    /// its idle timeout.
     ///
     /// # Cancel safety
     /// Cancelling has the same effect as dropping the client.
     pub async fn close(self) {
         let sockets = self.sockets.clone();
         drop(self);
-        // A close message is not acknowledged. A socket is idle when no late packet can arrive
-        // any more.
-        let _left = timeout(GOODBYE, sockets.wait_idle()).await;
+        // A close message is not acknowledged. A socket becomes idle once no late packet can arrive.
+        let _left = timeout(CLOSE_TIMEOUT, sockets.wait_idle()).await;
     }
 
-    /// The answers of all nodes by name, or why a node gave none.
+    /// Queries all nodes, and returns each result or failure by node name.
     async fn everywhere<T>(
         &mut self,
         query: Query,
-        patience: Duration,
+        reply_timeout: Duration,
         meant: fn(Answer) -> Result<T, Box<Answer>>,
     ) -> Result<BTreeMap<String, Result<T, Failure>>, ControlError> {
-        match self.ask(&Query::Everywhere { query: Box::new(query) }, patience).await? {
+        match self.ask(&Query::Everywhere { query: Box::new(query) }, reply_timeout).await? {
             Answer::Everywhere(answers) => {
-                answers.into_iter().map(|(node, answer)| Ok((node, self.told(answer, meant)?))).collect()
+                answers.into_iter().map(|(node, answer)| Ok((node, self.extract(answer, meant)?))).collect()
             }
             other => Err(self.unexpected(&other)),
         }
     }
 
-    /// The answer of another node, or why it gave none.
-    fn told<T>(
+    /// Converts another node's response to a result or a failure.
+    fn extract<T>(
         &self,
         answer: Answer,
         meant: fn(Answer) -> Result<T, Box<Answer>>,
     ) -> Result<Result<T, Failure>, ControlError> {
         let other = match meant(answer) {
-            Ok(told) => return Ok(Ok(told)),
+            Ok(value) => return Ok(Ok(value)),
             Err(other) => *other,
         };
         match other {
@@ -459,8 +457,8 @@ impl ControlClient {
         }
     }
 
-    async fn ask(&mut self, query: &Query, patience: Duration) -> Result<Answer, ControlError> {
-        let answer = timeout(patience, self.exchange(query)).await;
+    async fn ask(&mut self, query: &Query, reply_timeout: Duration) -> Result<Answer, ControlError> {
+        let answer = timeout(reply_timeout, self.exchange(query)).await;
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".to_owned()));
         answer.map_err(|why| ControlError::NoAnswer(self.node.clone(), why))
     }

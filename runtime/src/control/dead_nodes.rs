@@ -1,4 +1,4 @@
-//! Passes the list of dead nodes on to a node that starts, so that the list outlasts a rolling restart.
+//! Fetches the list of dead nodes from peers at startup, so that the list survives a rolling restart.
 
 use std::sync::{Arc, Weak};
 
@@ -13,10 +13,10 @@ use crate::{
     task::{self, Following},
 };
 
-/// How many peers a node asks when it starts. The first ones may have just started, too.
+/// Maximum peers to query at startup. The first peers may also have just started.
 const SOURCES_MAX: usize = 3;
 
-/// Asks the first peers that this node meets, in a task that ends with the node.
+/// Spawns a task that queries the first peers that this node connects to. The task stops with the node.
 pub(crate) fn fetch(node: &Arc<NodeInner>) {
     task::spawn_in(node.tasks(), ask_peers(Arc::downgrade(node), node.follow_changes()));
 }
@@ -38,8 +38,10 @@ async fn ask_peers(node: Weak<NodeInner>, mut changes: Following) {
             (Ok(Ok(Answer::Dead(list))), Some(node)) => {
                 list.into_iter().for_each(|dead| node.diagnostics().dead_nodes.lock().add(dead));
             }
-            // An older version does not know the question.
-            (answer, _) => tracing::debug!(target: "qmesh::runtime", ?answer, "a peer names no dead nodes"),
+            // Older versions do not support the query.
+            (answer, _) => {
+                tracing::debug!(target: "qmesh::runtime", ?answer, "a peer did not list dead nodes")
+            }
         }
     }
 }

@@ -18,23 +18,23 @@ use crate::{
 /// Maximum endpoints to query in turn for a description before `describe` fails.
 const DESCRIBERS_MAX: usize = 8;
 
-/// The description of this node's endpoint, or else of the endpoint that started last. Nodes that
-/// start or drain are asked last. Waits for up to `reply_timeout` for an endpoint.
+/// Returns the description from the local endpoint, or else from the most recently started endpoint. Starting
+/// and draining nodes are queried last. Waits for an endpoint until the timeout.
 ///
 /// # Errors
-/// No node serves the service, or none gave its description.
+/// No node serves the service, or none returned its description.
 pub(crate) async fn describe(
     node: &Arc<NodeInner>,
     service: &str,
-    patience: Duration,
+    wait_max: Duration,
 ) -> Result<Description, Failure> {
     let of_service = |failure: Failure| failure.of(service, "");
     if node.service(service).is_none() && !node.snapshot().nodes().any(|record| offers(record, service)) {
-        // Waits for an endpoint as a call does, and fails with the same words.
-        client::methods(node, service, patience).await.map_err(of_service)?;
+        // Waits for an endpoint like a call, and fails with the same message.
+        client::methods(node, service, wait_max).await.map_err(of_service)?;
     }
     if node.service(service).is_some() {
-        return told(questions::description(node, service)).map_err(of_service);
+        return extract(questions::description(node, service)).map_err(of_service);
     }
     let snapshot = node.snapshot();
     let mut records: Vec<_> = snapshot.nodes().filter(|record| offers(record, service)).collect();
@@ -42,9 +42,9 @@ pub(crate) async fn describe(
     let mut failure = Failure::not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
     for record in records.into_iter().take(DESCRIBERS_MAX) {
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };
-        match questions::ask_in_time(node, record, query).await.and_then(told) {
+        match questions::ask_in_time(node, record, query).await.and_then(extract) {
             Ok(description) => return Ok(description),
-            // An older node stays as it is. The failure of another node may pass, and so says more.
+            // Prefer a possibly transient failure to the error of an older node, which is less informative.
             Err(old) if old.reason() == Reason::Incompatible && failure.reason() != Reason::NoEndpoint => {}
             Err(other) => failure = other.at(&record.name),
         }
@@ -52,11 +52,11 @@ pub(crate) async fn describe(
     Err(of_service(failure))
 }
 
-/// The description in the answer of a node.
+/// Extracts the description from a node's response.
 ///
 /// # Errors
-/// The node gave none.
-pub(super) fn told(answer: Answer) -> Result<Description, Failure> {
+/// The response contains no description.
+pub(super) fn extract(answer: Answer) -> Result<Description, Failure> {
     match answer {
         Answer::Description(description) => Ok(*description),
         Answer::Failed(failure) => Err(failure),
@@ -83,7 +83,7 @@ mod tests {
         let asked =
             serde_json::to_vec(&Query::Describe { service: "a.B".to_owned(), timeout_ms: 0 }).unwrap();
         let why = serde_json::from_slice::<OlderQuery>(&asked).unwrap_err().to_string();
-        let failure = told(Answer::Unknown(why)).unwrap_err();
+        let failure = extract(Answer::Unknown(why)).unwrap_err();
         assert_eq!(failure.reason(), Reason::Incompatible);
         assert!(failure.detail().contains("update qmesh there"), "{failure}");
     }

@@ -1,5 +1,5 @@
-//! Collects the reports of all nodes until the findings in them are confirmed. Whoever asks also judges, so a
-//! command line diagnoses nodes of older versions, too.
+//! Collects the reports of all nodes, repeatedly, until their findings are confirmed. The querying side
+//! evaluates the reports, so the CLI can also diagnose nodes of older versions.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -21,16 +21,16 @@ use crate::{
     time::duration::millis,
 };
 
-/// The time between two looks. Findings that are gone by then came from a change that was under way.
+/// Delay between two rounds of queries. Findings that disappear within it were transient.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Maximum rounds of queries in a diagnosis. Only findings seen in two consecutive rounds are reported.
-const LOOKS_MAX: usize = 3;
-/// The service that has the mailboxes.
+const ROUNDS_MAX: usize = 3;
+/// The name of the mailbox service.
 const MAILBOXES: &str = "mailbox.Mailbox";
 /// Timeout for mailbox reports. After it, `doctor` reports that mailboxes were not checked.
 const MAILBOXES_MAX: Duration = Duration::from_secs(4);
 
-/// The node through which a diagnosis asks the mesh.
+/// The node through which a diagnosis queries the mesh.
 pub(crate) trait Source {
     type Error;
 
@@ -38,7 +38,7 @@ pub(crate) trait Source {
     async fn ask_all(&mut self, query: Query) -> Result<BTreeMap<String, Answer>, Self::Error>;
 }
 
-/// A node of this process, and in whose name it calls.
+/// A node in this process, and the caller on whose behalf it makes calls.
 struct Local {
     node: Arc<NodeInner>,
     caller: Caller,
@@ -55,7 +55,7 @@ pub(crate) async fn diagnose<S: Source>(source: &mut S) -> Result<Diagnosis, S::
     let mut seen = look(source).await?;
     let (mut suspected, mut findings) = (findings::find(&seen), Vec::new());
     let first = Seen { abouts: seen.abouts.clone(), ..Seen::default() };
-    for _ in 1..LOOKS_MAX {
+    for _ in 1..ROUNDS_MAX {
         if suspected.is_empty() || !findings.is_empty() {
             break;
         }
@@ -71,7 +71,7 @@ pub(crate) async fn diagnose<S: Source>(source: &mut S) -> Result<Diagnosis, S::
 async fn look<S: Source>(source: &mut S) -> Result<Seen, S::Error> {
     let (start, mut seen) = (Instant::now(), Seen::default());
     let mut answers = source.ask_all(Query::Probe).await?;
-    // Older versions do not know that question, and do not pass it on.
+    // Older versions neither support nor forward this query.
     let is_unknown = |answer: &Answer| matches!(answer, Answer::Unknown(_));
     if answers.values().any(is_unknown) {
         answers.retain(|_, answer| !is_unknown(answer));

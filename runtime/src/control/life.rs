@@ -1,5 +1,5 @@
-//! Answers whether a run of a service on this node has ended. A run begins when the service is
-//! started or restarted, and ends when it fails. The runs of an entity are its lives.
+//! Serves monitor queries, which ask whether a run of a local service has ended. A run lasts from a start or
+//! restart until the service fails. The runs of an entity are its activations.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,9 +13,9 @@ use crate::{
     service::{ActivationStatus, Activations},
 };
 
-/// What became of the run. While the run goes on, the answer waits for up to `reply_timeout`.
-pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, patience: Duration) -> RunState {
-    let deadline = Instant::now() + patience;
+/// Returns the state of the run. While the run continues, waits until the timeout for it to end.
+pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, wait_max: Duration) -> RunState {
+    let deadline = Instant::now() + wait_max;
     if let Some(key) = &asked.key
         && asked.incarnation == node.incarnation()
         && let Some(endpoint) = node.service(&asked.service)

@@ -1,9 +1,8 @@
-//! Waits for the end of a service, or of one instance.
+//! Waits for a service, or one of its instances, to stop.
 //!
-//! The directory says which nodes offer the service, which have left, and which fell silent. That a
-//! service has failed and restarted is known to its own node alone, which therefore is asked about
-//! the run that is watched. The question names that run, so an end between two questions is found by
-//! the next one.
+//! The directory shows which nodes offer the service, have left, or are declared dead. Only the service's own
+//! node knows that it failed and restarted, so that node is long-polled about the monitored run. The query
+//! identifies the run, so a stop between two polls is detected by the next poll.
 
 use std::{
     collections::BTreeSet,
@@ -28,12 +27,12 @@ use crate::{
     report::{EndReason, Ended, Monitored},
 };
 
-/// How long the answer of a node may wait for an end, before the node is asked again.
+/// Maximum duration of one long poll for the end of a run.
 const WAIT_MS: u64 = 30_000;
-/// The pause before a node is asked again that gave no answer.
+/// Backoff before polling a node again after it failed to respond.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Waits for the end of what is watched.
+/// Waits until the monitored target stops.
 pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
     let what = watched.shown();
     let is_own = watched.instance.as_ref().is_some_and(|record| record.id == node.id());
@@ -63,7 +62,7 @@ pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
 /// Waits until no node offers the service.
 async fn service_end(node: &NodeInner, watched: &Watched, what: Monitored) -> Ended {
     let mut watch = node.directory().watch();
-    // The nodes that offer the service, and those that did when they fell silent.
+    // The nodes that offer the service, and the nodes that offered it when they were declared dead.
     let (mut there, mut silent) = (BTreeSet::new(), BTreeSet::new());
     let mut why = EndReason::NotThere;
     loop {
@@ -96,14 +95,14 @@ async fn service_end(node: &NodeInner, watched: &Watched, what: Monitored) -> En
     }
 }
 
-/// Waits until the instance on one node has ended.
+/// Waits until the instance on one node stops.
 async fn instance_end(
     node: &Arc<NodeInner>,
     watched: &Watched,
     record: &NodeRecord,
     what: Monitored,
 ) -> Ended {
-    // Whether the directory has to say that the service has ended, since its node does not.
+    // Set if the node cannot report the end of its service, so that the directory must be used instead.
     let is_silent_host = AtomicBool::new(false);
     let mut by_directory = pin!(end_in_directory(node, watched, record, &is_silent_host));
     let by_host = tokio::select! {
@@ -115,7 +114,7 @@ async fn instance_end(
         return Ended::proven(what, why);
     }
     is_silent_host.store(true, SeqCst);
-    // The service may have ended before the directory was heeded.
+    // The service may have stopped before the switch to the directory.
     let snapshot = node.snapshot();
     if snapshot.node(record.id).is_some_and(|now| !offers(now, &watched.service)) {
         return Ended::proven(what, EndReason::Withdrawn);
@@ -124,7 +123,7 @@ async fn instance_end(
     by_directory.await.of(what)
 }
 
-/// What the directory says of an end.
+/// The directory's evidence that the target has stopped.
 enum InDirectory {
     Proven(EndReason),
     Presumed(EndReason),
@@ -139,8 +138,7 @@ impl InDirectory {
     }
 }
 
-/// Waits until the run of the node has ended; with `heeds_services`, also until the node no longer
-/// offers the service.
+/// Waits until the node's incarnation ends or, with `heeds_services`, until the node withdraws the service.
 async fn end_in_directory(
     node: &NodeInner,
     watched: &Watched,
@@ -152,7 +150,7 @@ async fn end_in_directory(
     loop {
         let changes = watch.next().await;
         let now = match changes.into_iter().find(|change| change.record().id == record.id) {
-            // The first changes are all nodes that are alive.
+            // The first batch of changes lists all live nodes.
             None if !is_known => return InDirectory::Proven(EndReason::NotThere),
             None => continue,
             Some(Change::Left(_)) => return InDirectory::Proven(EndReason::Left),
@@ -169,8 +167,8 @@ async fn end_in_directory(
     }
 }
 
-/// Waits until the node itself says that the run of its service has ended. `None` if the node is of
-/// a version that does not say it.
+/// Waits until the node itself reports that the run of its service has ended. Returns `None` if the node's
+/// version does not support this.
 async fn end_at_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeRecord) -> Option<EndReason> {
     let mut known = None;
     loop {
@@ -190,7 +188,7 @@ async fn end_at_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeReco
     }
 }
 
-/// Asks the node about a run of its service. `None` if there is no answer now.
+/// Queries the node about a run of its service. Returns `None` if it does not respond.
 async fn ask(
     node: &Arc<NodeInner>,
     watched: &Watched,

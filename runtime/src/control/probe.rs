@@ -1,5 +1,5 @@
-//! Pings the peers of a node. A session outlasts its path by the idle timeout, so that a session alone proves
-//! nothing.
+//! Pings the peers of a node. An open session does not prove reachability, because it survives a broken path
+//! until its idle timeout.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::{
 
 /// Timeout for any data from a peer after a ping. After it, the pair is reported to have no path.
 const PING_MAX: Duration = Duration::from_secs(1);
-/// How often the count of received bytes is read meanwhile.
+/// Interval for polling the count of received bytes after a ping.
 const POLL: Duration = Duration::from_millis(20);
 
-/// What the node says of itself, with the peers that do not respond.
+/// Returns the node's status report, including its unresponsive peers.
 pub(super) async fn about(node: &NodeInner) -> About {
     let snapshot = node.snapshot();
     let mut pings = Vec::new();

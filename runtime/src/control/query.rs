@@ -1,5 +1,5 @@
-//! The questions that command lines ask a node over the control channel, and that nodes ask each
-//! other, and their answers. Both travel as JSON.
+//! The queries and responses of the control protocol, used by control clients and between nodes. Both are
+//! encoded as JSON.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     supervisor::ActorInfo,
 };
 
-/// A question.
+/// A control query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Query {
@@ -25,19 +25,19 @@ pub(crate) enum Query {
     Services,
     Tree,
     About,
-    /// As `About`, after the node has pinged its peers.
+    /// Like `About`, but the node pings its peers first.
     Probe,
-    /// The dead nodes that the node remembers. A node asks this when it starts.
+    /// Lists the dead nodes that the node tracks. Nodes send this at startup.
     Dead,
-    /// Makes the node forget the dead node of this name.
+    /// Removes the named node from the list of dead nodes.
     Forget {
         node: String,
     },
-    /// Events after a number, the oldest first. If there is none yet, the answer waits for one.
+    /// Returns the events after a sequence number, oldest first. Long-polls if there is none yet.
     Events {
-        /// The number of the last event that was read. 0 for all events that are kept.
+        /// The sequence number of the last event read, or 0 for all retained events.
         after: u64,
-        /// The same by node name, for a question to several nodes.
+        /// `after` by node name, for a query to several nodes.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         after_of: BTreeMap<String, u64>,
         max: u32,
@@ -48,8 +48,8 @@ pub(crate) enum Query {
         service: String,
         timeout_ms: u64,
     },
-    /// The description of a service. A node asks another one about that node's own endpoint. For a
-    /// command line, the node finds an endpoint, and waits up to `timeout_ms` for one.
+    /// Returns the description of a service. Between nodes, this refers to the recipient's own endpoint. For
+    /// a control client, the node finds an endpoint, waiting up to `timeout_ms`.
     Describe {
         service: String,
         #[serde(default)]
@@ -60,70 +60,70 @@ pub(crate) enum Query {
         method: String,
         arguments: Json,
         timeout_ms: u64,
-        /// The head that the call would have on a channel. It carries the trace.
+        /// The encoded head of the call, as it would be sent on a channel. It carries the trace.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         head: Vec<u8>,
-        /// Set by a page of the console that repeats the call to stay up to date: calls with the same
-        /// value go to the same endpoint, and their traces are not kept.
+        /// Set by a console page that polls with this call. Calls with the same value go to the same
+        /// endpoint, and their traces are not retained.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<String>,
     },
     Traffic,
     Tap(TapQuestion),
-    /// Whether a run of a service has ended. While the run goes on, the answer waits.
+    /// Long-polls for the end of a service's run.
     Life(LifeQuestion),
-    /// The revision of a service. While it is the one that was seen, the answer waits.
+    /// Long-polls for a new revision of a service.
     Revision(RevisionQuestion),
-    /// The calls that the node keeps, the latest first.
+    /// Lists the node's retained calls, newest first.
     Traces(TraceFilter),
-    /// The spans of all traces whose id begins with this.
+    /// Returns the spans of all traces with this id prefix.
     Trace {
         trace: String,
     },
-    /// The lists of revoked certificates that the node has.
+    /// Returns the node's certificate revocation lists.
     Revocations,
-    /// A new list of revoked certificates, which the node verifies and spreads.
+    /// Submits a new revocation list, which the node verifies and distributes.
     Revoke {
         list: String,
     },
-    /// The certificate for a new host that was invited: an encoded
-    /// [`JoinRequest`](qmesh_transport::JoinRequest). Only nodes ask this.
+    /// Requests a certificate for a joining host, with an encoded
+    /// [`JoinRequest`](qmesh_transport::JoinRequest). Only nodes send this.
     Admit {
         request: Vec<u8>,
     },
-    /// A new certificate for the node that asks.
+    /// Requests a new certificate for the sending node.
     Renew,
-    /// A new certificate in place of one that has expired: the node's certificates as DER, its own
-    /// first. Only nodes ask this.
+    /// Requests a replacement for an expired certificate. Contains the certificate chain as DER, leaf first.
+    /// Only nodes send this.
     Return {
         certificates: Vec<Vec<u8>>,
     },
-    /// A new certificate for the authority on the host of the node that asks, which is below the mesh's:
-    /// the present one as PEM. Only nodes ask this.
+    /// Requests a new certificate for the intermediate CA on the sender's host. Contains the current
+    /// certificate as PEM. Only nodes send this.
     Extend {
         certificate: String,
     },
-    /// A question for another node, which the connected node passes on. The other node refuses
-    /// questions that only a command line may ask.
+    /// A query that the connected node forwards to another node. That node rejects queries that are reserved
+    /// for control clients.
     Of {
         /// The name or id of the other node.
         node: String,
         query: Box<Self>,
     },
-    /// A question for each node of the mesh.
+    /// A query for every node of the mesh.
     Everywhere {
         query: Box<Self>,
     },
 }
 
 impl Query {
-    /// Whether only nodes ask each other this: the asked node issues a certificate.
+    /// Whether this is a request for a certificate, which only nodes may send.
     pub(crate) const fn is_for_certificate(&self) -> bool {
         matches!(self, Self::Admit { .. } | Self::Renew | Self::Return { .. } | Self::Extend { .. })
     }
 
-    /// How long the answer may wait for something to report.
-    pub(crate) fn patience(&self) -> Duration {
+    /// Returns the maximum duration of this query's long poll.
+    pub(crate) fn wait_max(&self) -> Duration {
         let wait_ms = match self {
             Self::Events { wait_ms, .. } => *wait_ms,
             Self::Tap(asked) => asked.wait_ms,
@@ -134,8 +134,8 @@ impl Query {
         Duration::from_millis(wait_ms).min(WAIT_MAX)
     }
 
-    /// The question for all nodes as it is sent to one of them. Values by node are found under the
-    /// full name of the node, or under its plain name if no other node has the same.
+    /// Specializes a query to all nodes for one recipient. Per-node values are looked up by the node's full
+    /// name, or by its plain name if that is unique.
     pub(crate) fn of_node(&self, name: Option<&str>, full_name: &str) -> Self {
         let read = |after: u64, after_of: &BTreeMap<String, u64>| {
             let read = |name| after_of.get(name).copied();
@@ -159,53 +159,53 @@ impl Query {
     }
 }
 
-/// Asks about a run of a service: the time from its start, or restart, to its next failure.
+/// A query about one run of a service, which lasts from a start or restart to the next failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LifeQuestion {
     pub(crate) service: String,
-    /// The incarnation of the node that is meant.
+    /// The incarnation of the target node.
     pub(crate) incarnation: u64,
-    /// The key of an entity, whose lives are its runs. No effect if the service has no entities.
+    /// The key of an entity, whose runs are its activations. Ignored if the service has no entities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
-    /// The 16 bytes of the id of a callback, which is meant instead of a service.
+    /// The 16-byte id of a callback, if the target is a callback instead of a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) callback: Option<[u8; 16]>,
-    /// The number of the run. Without it, the answer tells the number of the current run at once.
+    /// The run number. If absent, the node immediately returns the current run number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<u64>,
     #[serde(default)]
     pub(crate) wait_ms: u64,
 }
 
-/// Asks for the revision of a service: a number that differs after each change of its state.
+/// A query for a service's revision, a number that changes whenever the service's state changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RevisionQuestion {
     pub(crate) service: String,
-    /// The incarnation of the node that is meant.
+    /// The incarnation of the target node.
     pub(crate) incarnation: u64,
-    /// The revision of the last answer. Without it, the answer comes at once.
+    /// The revision from the last response. If absent, the node responds immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seen: Option<u64>,
     #[serde(default)]
     pub(crate) wait_ms: u64,
 }
 
-/// What became of a run of a service.
+/// The state of a service's run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum RunState {
-    /// The service runs, and this is the number of its run.
+    /// The service is running, with this run number.
     Runs { run: u64 },
-    /// The run has ended with a failure, and the state is lost.
+    /// The run failed, and its state is lost.
     Failed { why: String },
-    /// The entity has run its last job, and is gone.
+    /// The entity was passivated after its `stopping` hook.
     PutAway,
     /// The node has restarted.
     Replaced,
-    /// The node does not serve it, or has no such entity.
+    /// The node does not serve the service, or has no such entity.
     NotServed,
-    /// An answer of a later version.
+    /// A state from a later version.
     #[serde(other)]
     Unknown,
 }
@@ -213,7 +213,7 @@ pub(crate) enum RunState {
 /// Maximum duration of a long poll for events. After it, the reply is empty and the client polls again.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// An answer.
+/// The response to a control query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {
@@ -222,11 +222,11 @@ pub(crate) enum Answer {
     Tree(Vec<ActorInfo>),
     About(Box<About>),
     Dead(Vec<DeadNode>),
-    /// Whether the node remembered the dead node that it was to forget.
+    /// Whether the node had an entry for the dead node to remove.
     Forgotten(bool),
     Events {
         events: Vec<Happened>,
-        /// How many events there were between the last one that was read and these.
+        /// The number of events lost between the last event read and this batch.
         missed: u64,
     },
     Methods(Vec<MethodInfo>),
@@ -243,22 +243,22 @@ pub(crate) enum Answer {
     Failed(Failure),
     /// A certificate as PEM, followed by any intermediate certificates.
     Certificate(String),
-    /// Why there is no certificate: a sentence for people.
+    /// The certificate was refused, with a human-readable reason.
     NoCertificate {
         why: String,
         /// Whether another node may be able to issue it.
         ask_others: bool,
-        /// Whether asking again may help.
+        /// Whether a retry may succeed.
         #[serde(default)]
         may_change: bool,
     },
     /// By node name. Nodes with the same name are listed by name and id.
     Everywhere(BTreeMap<String, Self>),
-    /// The node did not understand the question.
+    /// The node did not understand the query.
     Unknown(String),
 }
 
-/// A call whose timeout is too long gets one day.
+/// Converts milliseconds to a call timeout, clamped to one day.
 pub(crate) fn timeout(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds.min(24 * 60 * 60 * 1000))
 }
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_read_of_a_node_is_found_when_another_has_its_name() {
+    fn a_nodes_cursor_is_found_despite_a_duplicate_name() {
         let after_of = BTreeMap::from([("a".to_owned(), 5), ("a (1)".to_owned(), 7), ("b".to_owned(), 9)]);
         let query = Query::Events { after: 0, after_of, max: 10, wait_ms: 0 };
         let after = |name, full_name: &str| match query.of_node(name, full_name) {

@@ -1,7 +1,7 @@
-//! Questions that nodes ask about each other on behalf of a command line.
+//! Queries that nodes send to each other on behalf of a control client.
 //!
-//! Each question has a channel of its own, so that a large answer delays no ping and no call. A
-//! node answers only for itself and passes no question on.
+//! Each query uses its own channel, so that a large response does not delay pings or calls. A node responds
+//! only about itself, and never forwards a peer's query.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -41,15 +41,15 @@ const DESCRIPTION_BYTES_MAX: usize = 2_000_000;
 /// reported by name.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
 
-/// The answer of a node, and the name under which it is listed.
+/// A node's response, and the name under which it is listed.
 struct NamedAnswer {
     name: String,
     answer: Result<Bytes, Failure>,
 }
 
-/// Answers a question about this node.
+/// Responds to a query about this node.
 pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
-    let patience = query.patience();
+    let wait_max = query.wait_max();
     match query.of_node(Some(node.name()), &full_name(node.name(), node.id())) {
         Query::Nodes => Answer::Nodes(node.node_infos()),
         Query::Services => Answer::Services(node.service_infos()),
@@ -61,11 +61,11 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         Query::Dead => Answer::Dead(node.dead_nodes()),
         Query::Forget { node: name } => Answer::Forgotten(node.forget_dead(&name)),
         Query::Events { after, max, .. } => {
-            let told = node.events().after_patiently(after, max as usize, patience).await;
-            Answer::Events { events: told.events, missed: told.missed }
+            let page = node.events().after_or_wait(after, max as usize, wait_max).await;
+            Answer::Events { events: page.events, missed: page.missed }
         }
-        Query::Life(asked) => Answer::Life(life::answer(node, &asked, patience).await),
-        Query::Revision(asked) => revision::answer(node, &asked, patience).await,
+        Query::Life(asked) => Answer::Life(life::answer(node, &asked, wait_max).await),
+        Query::Revision(asked) => revision::answer(node, &asked, wait_max).await,
         Query::Describe { service, .. } => description(node, &service),
         Query::Traces(filter) => {
             let recorder = node.telemetry().recorder();
@@ -90,7 +90,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
     }
 }
 
-/// The description of a service on this node.
+/// Returns the description of a local service.
 pub(super) fn description(node: &NodeInner, service: &str) -> Answer {
     let Some(endpoint) = node.service(service) else {
         let detail = format!("{} does not serve {service}", node.name());
@@ -112,7 +112,7 @@ pub(super) fn description(node: &NodeInner, service: &str) -> Answer {
     }
 }
 
-/// Encodes an answer as JSON of at most this many bytes.
+/// Encodes a response as JSON of at most `bytes_max` bytes.
 pub(crate) fn encode(answer: &Answer, bytes_max: usize) -> Vec<u8> {
     let unknown = |why: String| serde_json::to_vec(&Answer::Unknown(why)).unwrap_or_default();
     match serde_json::to_vec(answer) {
@@ -124,7 +124,7 @@ pub(crate) fn encode(answer: &Answer, bytes_max: usize) -> Vec<u8> {
     }
 }
 
-/// Asks another node, given by name or id.
+/// Queries another node, given by name or id.
 pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answer {
     let snapshot = node.snapshot();
     let record = snapshot.nodes().find(|record| record.name == name || record.id.to_string() == name);
@@ -144,25 +144,25 @@ pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answe
     answer.unwrap_or_else(|failure| Answer::Failed(failure.at(&record.name)))
 }
 
-/// Asks the node of this record.
+/// Queries the node of this record.
 ///
 /// # Errors
-/// The node did not answer in time.
+/// The node did not respond in time.
 pub(super) async fn ask_in_time(
     node: &Arc<NodeInner>,
     record: &NodeRecord,
     query: Query,
 ) -> Result<Answer, Failure> {
-    let deadline = Instant::now() + ANSWER_TIME + query.patience();
+    let deadline = Instant::now() + ANSWER_TIME + query.wait_max();
     let answer = ask(node, record, query, deadline).await?;
     Ok(serde_json::from_slice(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string())))
 }
 
-/// Asks all nodes in the directory. A node that does not answer in time is listed with the reason.
+/// Queries all nodes in the directory. A node that does not respond in time is listed with the reason.
 pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap<String, Answer> {
     let snapshot = node.snapshot();
     let snapshot = &*snapshot;
-    let deadline = Instant::now() + ANSWER_TIME + query.patience();
+    let deadline = Instant::now() + ANSWER_TIME + query.wait_max();
     let asking: Vec<BoxFuture<'_, _>> =
         snapshot.nodes().map(|record| ask_by_name(node, snapshot, record, query, deadline).boxed()).collect();
     let mut asked = stream::iter(asking).buffer_unordered(ASKED_MAX);
@@ -183,12 +183,12 @@ pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap
     answers
 }
 
-/// The name of a node, with its id if another node has the same name.
+/// Returns a node's name qualified with its id, for use when another node has the same name.
 fn full_name(name: &str, id: NodeId) -> String {
     format!("{name} ({id})")
 }
 
-/// Asks a node. Namesakes are listed under their full names.
+/// Queries one node. Nodes that share a name are listed under their full names.
 async fn ask_by_name(
     node: &Arc<NodeInner>,
     snapshot: &Snapshot,
@@ -206,10 +206,10 @@ async fn ask_by_name(
     }
 }
 
-/// The answer of a node as JSON.
+/// Queries a node, and returns its JSON response.
 ///
 /// # Errors
-/// The node did not answer in time.
+/// The node did not respond in time.
 async fn ask(
     node: &Arc<NodeInner>,
     record: &NodeRecord,
@@ -226,7 +226,7 @@ async fn ask(
     ask_on(&link, &query, deadline).await
 }
 
-/// The lists of revoked certificates that a peer has.
+/// Fetches a peer's certificate revocation lists.
 pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
     let answer = ask_on(link, &Query::Revocations, Instant::now() + ANSWER_TIME).await?;
     match serde_json::from_slice(&answer) {
@@ -235,10 +235,10 @@ pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
     }
 }
 
-/// The answer of the node behind a link, as JSON.
+/// Sends a query on a link, and returns the JSON response.
 ///
 /// # Errors
-/// As [`ask`].
+/// See [`ask`].
 pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Result<Bytes, Failure> {
     let lost = |why: &dyn std::fmt::Display| Failure::unknown(Reason::ConnectionLost, why.to_string());
     let asking = async {
@@ -256,7 +256,7 @@ pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Res
     timeout_at(deadline, asking).await.map_err(late)?
 }
 
-/// Answers a question of a peer about this node, unless the peer asks too many at a time.
+/// Responds to a peer's query about this node, unless the peer has too many queries in flight.
 pub(crate) async fn asked(
     node: &Arc<NodeInner>,
     link: &Link,
@@ -264,7 +264,7 @@ pub(crate) async fn asked(
     mut writer: ChannelWriter,
 ) -> Option<Work> {
     let query = serde_json::from_slice(&question);
-    // A monitor asks for as long as what it watches lives, and takes no place from other questions.
+    // A monitor polls for the whole lifetime of its target, so monitors have their own slots.
     let is_monitor = matches!(query, Ok(Query::Life(_) | Query::Revision(_)));
     let (places, places_max) =
         if is_monitor { (&link.monitors, MONITORS_MAX) } else { (&link.questions, QUESTIONS_MAX) };
@@ -290,11 +290,11 @@ pub(crate) async fn asked(
         let answer = tokio::select! {
             biased;
             answer = answering => answer,
-            // Nobody monitors the service any more.
+            // The peer has stopped monitoring the service.
             _ = writer.stopped(), if is_monitor => return Ok(()),
         };
         let answer = framed(kind::ANSWER, &encode(&answer, ANSWER_BYTES_MAX));
-        // The peer may be gone, or not read the answer.
+        // The peer may be gone, or may not read the response.
         if let Ok(Ok(())) = timeout(ANSWER_TIME, writer.write_all(answer)).await {
             drop(writer.finish());
         }

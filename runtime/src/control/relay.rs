@@ -1,10 +1,9 @@
-//! Channels that a command line opens. Each is for one call with streams, which this node makes on
-//! behalf of the command line.
+//! Forwards the channels that a control client opens. Each carries one streaming call, which this node makes
+//! on the client's behalf.
 //!
-//! If the balancer picks the endpoint of this node, it serves the call. Otherwise the channel is connected to one of
-//! an endpoint on another node. Frames pass unchanged, so a slow reader on one side slows the
-//! writer on the other side, and an end, a reset or a loss on one side has the same effect on the
-//! other.
+//! If the balancer picks the local endpoint, this node serves the call. Otherwise the channel is connected to
+//! a channel to a remote endpoint. Frames are forwarded unchanged, so backpressure, end of stream, resets and
+//! connection loss all propagate to the other side.
 
 use std::sync::Arc;
 
@@ -31,10 +30,10 @@ use crate::{
     },
 };
 
-/// The maximum number of channels of one command line at a time. Further ones wait.
+/// Maximum concurrent channels per control client. Further channels wait.
 const RELAYS_MAX: usize = 64;
 
-/// Accepts the channels of a command line until its session ends.
+/// Accepts a control client's channels until its session closes.
 pub(crate) async fn run(node: &Arc<NodeInner>, link: &Arc<Link>) {
     let mut relays = FuturesUnordered::new();
     loop {
@@ -67,7 +66,7 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
     }
 }
 
-/// Whether the request is for a life of this node or for a callback, and so for no other node.
+/// Whether the request targets an incarnation of this node or a callback, so that no other node can serve it.
 const fn names_reference(request: &Open) -> bool {
     request.incarnation.is_some() || !request.callback.is_empty()
 }
@@ -80,7 +79,7 @@ fn is_only_here(node: &NodeInner, service: &str) -> bool {
 
 async fn here(node: &Arc<NodeInner>, link: &Arc<Link>, request: Open, frames: Frames, writer: ChannelWriter) {
     if let Some(serving) = accept::agree(node, link, Open { guest: None, ..request }, frames, writer).await {
-        // The error is already counted as one of the command line.
+        // The error has already been counted against the control client.
         drop(serving.await);
     }
 }
@@ -113,10 +112,10 @@ async fn anywhere(
     let opened = tokio::select! {
         biased;
         opened = attempts.reach_for_streams() => opened,
-        // The command line has cancelled the call.
+        // The control client cancelled the call.
         _ = writer.stopped() => return,
     };
-    // Keeps the session with the other node until both channels have ended.
+    // Keeps the session with the other node open until both channels have closed.
     let DedicatedChannel {
         open: OpenChannel { opened, frames: mut far_frames, writer: mut far_writer, .. },
         streams,
@@ -152,8 +151,8 @@ async fn anywhere(
     drop(streams);
 }
 
-/// Passes frames on until either side ends, and then ends the other side in the same way. The first frame
-/// ends the `unanswered` attempt.
+/// Forwards frames until either side closes, then closes the other side in the same way. The first frame
+/// completes the `unanswered` attempt.
 async fn pass(
     from: &mut Frames,
     to: &mut ChannelWriter,
@@ -179,7 +178,7 @@ async fn pass_frames(
         attempts.end_relayed(Chunk::of(chunk.bytes.clone()));
     }
     let (mut is_upload, none) = (false, Chunk::default());
-    // The call, or its reply, is no part of the stream.
+    // The first frame is the call or its reply, not part of the stream.
     if let Ok(Some(chunk)) = &mut next
         && let Some(first) = chunk.next()
     {
@@ -203,7 +202,7 @@ async fn pass_frames(
         return Ok(());
     }
     throttle.settle(to).await;
-    // A session that has ended needs no half-close.
+    // A closed session needs no half-close.
     if to.finish().is_ok() {
         to.delivered().await;
     }

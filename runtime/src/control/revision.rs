@@ -1,4 +1,4 @@
-//! Answers which revision a service on this node has, or waits for the next one.
+//! Serves long polls for the revision of a local service.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use crate::{
     node::NodeInner,
 };
 
-/// The revision of the service. While it is the one that was seen, the answer waits for up to
-/// `reply_timeout`.
-pub(super) async fn answer(node: &NodeInner, asked: &RevisionQuestion, patience: Duration) -> Answer {
+/// Returns the service's revision. While it equals the revision already seen, waits until the timeout for a
+/// change.
+pub(super) async fn answer(node: &NodeInner, asked: &RevisionQuestion, wait_max: Duration) -> Answer {
     let Some(endpoint) = node.service(&asked.service).filter(|_| asked.incarnation == node.incarnation())
     else {
         return Answer::Failed(Failure::not_executed(Reason::UnknownService, "the node does not serve it"));
     };
     let revision = endpoint.revision();
     if let Some(seen) = asked.seen {
-        let _unchanged = timeout(patience, revision.differs_from(seen)).await;
+        let _unchanged = timeout(wait_max, revision.differs_from(seen)).await;
     }
     Answer::Revision(revision.see())
 }

@@ -1,4 +1,4 @@
-//! Answers command lines and nodes that ask about this node.
+//! Serves control queries from control clients and other nodes.
 
 use std::sync::Arc;
 
@@ -97,7 +97,7 @@ async fn answer(node: &Arc<NodeInner>, guest: &Caller, request: Request) -> Resp
     Response { id: request.id, answer: answer.into() }
 }
 
-/// Answers a question of a command line.
+/// Responds to a control client's query.
 pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Query) -> Answer {
     match query {
         Query::Methods { service, timeout_ms } => {
@@ -114,7 +114,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {
             let timeout = query::timeout(timeout_ms);
-            // Unreadable questions are ignored, like unknown messages.
+            // A head that cannot be decoded is ignored, like an unknown message.
             let mut head = CallHead::decode(&head[..]).unwrap_or_default();
             let (trace, key) = (Trace::take(&mut head), head.key.as_deref());
             let json = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
@@ -133,7 +133,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
     }
 }
 
-/// Calls a method for a command line, in a new trace.
+/// Calls a method for a control client, in a new trace.
 pub(crate) async fn call(node: &Arc<NodeInner>, guest: &Caller, call: JsonCall<'_>, trace: Trace) -> Answer {
     match client::call_json(node, Some(guest.clone()), call, trace).await {
         Ok(value) => Answer::Value(value),

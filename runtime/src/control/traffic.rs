@@ -13,7 +13,7 @@ use crate::{
     wire::link::Link,
 };
 
-/// The traffic of the node. Measuring begins now.
+/// Returns the node's traffic, and starts or extends the measurement.
 pub(crate) fn traffic(node: &NodeInner) -> Traffic {
     let measured = node.telemetry().watch().map(|watch| {
         watch.look(node.tasks());
@@ -29,10 +29,10 @@ pub(crate) fn traffic(node: &NodeInner) -> Traffic {
     }
 }
 
-/// The calls of the node as they pass.
+/// Returns the node's tapped calls.
 ///
 /// # Errors
-/// The node does not show what was asked for.
+/// The node does not allow the requested tap.
 pub(crate) async fn tap(node: &NodeInner, asked: &TapQuestion) -> Result<Tap, Failure> {
     if asked.payload && !node.config().tap_payloads {
         let detail = format!(
@@ -47,7 +47,7 @@ pub(crate) async fn tap(node: &NodeInner, asked: &TapQuestion) -> Result<Tap, Fa
     }
 }
 
-/// The load of each service of the node.
+/// Returns the load of each local service.
 pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     let now = Instant::now();
     let actors: BTreeMap<_, _> = node.services_of_the_tree().collect();
@@ -72,7 +72,7 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     node.endpoints().into_iter().map(load).collect()
 }
 
-/// The sessions of the node, by the name of the peer.
+/// Returns the node's sessions, sorted by peer name.
 pub(crate) fn sessions(node: &NodeInner) -> Vec<SessionLoad> {
     let mut sessions: Vec<_> = node.links().iter().map(|link| session(node, link)).collect();
     sessions.sort_by(|one, other| one.peer.cmp(&other.peer));

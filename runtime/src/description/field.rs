@@ -1,8 +1,8 @@
-//! The compiler's message for a field whose type has no description.
+//! The compiler diagnostic for a field whose type has no description.
 
 use schemars::JsonSchema;
 
-/// A type that a field may have under `#[derive(Describe)]`.
+/// A type that is allowed in a field under `#[derive(Describe)]`.
 #[diagnostic::on_unimplemented(
     message = "`Describe` cannot describe `{Self}`",
     label = "this type has no description",

@@ -1,16 +1,16 @@
-//! Merges the schema of what serde reads with the schema of what it writes.
+//! Merges a type's deserialization schema with its serialization schema.
 //!
-//! The two differ for a field with a default, for a field that is skipped in one direction, and for
-//! every `Option`. A type has one definition all the same, which admits both. So a definition does
-//! not change when a method begins to take a type that others only returned.
+//! The two differ for fields with defaults, fields skipped in one direction, and every `Option`. Each type
+//! still gets one definition, which accepts both forms. A definition therefore does not change when a type
+//! that was only returned becomes a parameter.
 
 use serde_json::{Map, Value, json};
 
-/// Keywords that do not say which values a schema admits.
+/// Keywords that do not affect validation.
 const ANNOTATIONS: [&str; 7] =
     ["title", "description", "default", "examples", "deprecated", "readOnly", "writeOnly"];
 
-/// A schema that admits the values of both schemas.
+/// Returns a schema that accepts the values of both schemas.
 pub(super) fn schemas(read: Value, written: Value) -> Value {
     match (read, written) {
         (read, written) if read == written => read,
@@ -96,8 +96,8 @@ fn variants(read: &[Value], written: &[Value]) -> Vec<Value> {
     merged
 }
 
-/// The name of a variant: the variant itself, its tag, or its only key. `None` for the branch that
-/// lists all variants without fields and comments.
+/// Returns the name of a variant: its constant value, its tag, or its only key. Returns `None` for the branch
+/// that lists all undocumented unit variants.
 fn variant_name(variant: &Value) -> Option<&Value> {
     let tag = || variant.get("properties")?.as_object()?.values().find_map(|field| field.get("const"));
     variant.get("const").or_else(tag).or_else(|| variant.get("required")?.get(0))

@@ -1,8 +1,8 @@
 //! Gives each definition a name that does not depend on where the contract first uses the type.
 //!
-//! schemars numbers the types that share a name in the order in which it meets them, so a new method
-//! could make `Item` mean another type. The derive `Describe` therefore marks a schema with the
-//! [`origin`] of its type, and the name is made from that origin.
+//! schemars numbers types with the same name in the order of first use, so a new method could make `Item`
+//! refer to another type. The `Describe` derive therefore marks each schema with the [`origin`] of its type,
+//! and the name is generated from that origin.
 
 use std::{
     borrow::Cow,
@@ -15,15 +15,15 @@ use serde_json::{Map, Value};
 
 use super::remotes::CONTRACT;
 
-/// The keyword under which the derive writes the origin. No description has it.
+/// The keyword under which the derive stores the origin. It is removed from the final description.
 const ORIGIN: &str = "x-qmesh-origin";
-/// What stands before the name in a reference.
+/// The prefix of a schema reference.
 const REFERENCE: &str = "#/$defs/";
 
-/// The new names of one generator's definitions, by the names that schemars gave them.
+/// Maps the names that schemars assigned in one generator to the new names.
 pub(super) struct Names(BTreeMap<String, String>);
 
-/// Which type a definition stands for.
+/// The Rust type that a definition represents.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Origin<'a> {
     /// Such as `Page`.
@@ -32,14 +32,14 @@ struct Origin<'a> {
     id: &'a str,
 }
 
-/// The name and the id of a type, as the derive writes them into its schema.
+/// Returns the name and id of a type, which the derive stores in its schema.
 #[must_use]
 pub fn origin<T: JsonSchema + ?Sized>() -> [Cow<'static, str>; 2] {
     [T::schema_name(), T::schema_id()]
 }
 
 impl Names {
-    /// The names for the definitions of both generators. A type has the same name in both.
+    /// Assigns names to the definitions of both generators. A type has the same name in both.
     pub(super) fn of(generators: [&Map<String, Value>; 2]) -> [Self; 2] {
         let (mut origins, mut taken) = (BTreeSet::new(), BTreeSet::new());
         for (name, schema) in generators.into_iter().flatten() {
@@ -73,13 +73,13 @@ impl Names {
         })
     }
 
-    /// The definitions under their new names.
+    /// Renames the definitions.
     pub(super) fn definitions(&self, definitions: Map<String, Value>) -> Map<String, Value> {
         let renamed = |(name, schema)| (self.0.get(&name).cloned().unwrap_or(name), self.schema(schema));
         definitions.into_iter().map(renamed).collect()
     }
 
-    /// The schema with the new names in its references, and without origins.
+    /// Rewrites a schema's references to the new names, and removes its origins.
     pub(super) fn schema(&self, mut schema: Value) -> Value {
         self.rewrite(&mut schema);
         schema
@@ -95,7 +95,7 @@ impl Names {
                 {
                     *reference = format!("{REFERENCE}{name}");
                 }
-                // The contract of a reference has definitions of its own.
+                // The contract embedded for a `Remote` has its own definitions.
                 let own = keywords.iter_mut().filter(|(keyword, _)| *keyword != CONTRACT);
                 own.for_each(|(_, value)| self.rewrite(value));
             }
@@ -105,19 +105,19 @@ impl Names {
 }
 
 impl<'a> Origin<'a> {
-    /// The origin of a definition. `None` for a type without the derive, which keeps the name that
-    /// schemars gave it, and for a name that a reference has to escape.
+    /// Returns the origin of a definition. Returns `None` for a type without the derive, which keeps its
+    /// schemars name, and for a name that would need escaping in a reference.
     fn of(defined_as: &str, schema: &'a Value) -> Option<Self> {
         let origin = schema.get(ORIGIN)?;
         let (name, id) = (origin.get(0)?.as_str()?, origin.get(1)?.as_str()?);
-        // A type without the derive has the origin of a type that it flattens.
+        // A type without the derive inherits the origin of a type that it flattens.
         let is_own = defined_as.strip_prefix(name)?.bytes().all(|byte| byte.is_ascii_digit());
         let is_plain = id.is_ascii() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         (is_own && is_plain).then_some(Self { name, id })
     }
 
-    /// The name with the type's arguments, each with this many of its modules: `PageOfItem` with
-    /// none, `ShopPageOfCartItem` with one.
+    /// Returns the name including type arguments, each qualified by `modules` path segments: `PageOfItem`
+    /// with 0, `ShopPageOfCartItem` with 1.
     fn spelled(self, modules: usize) -> String {
         let (path, arguments) = self.id.split_once('<').unwrap_or((self.id, ""));
         let mut name = last_segments(path.rsplit_once("::").map_or("", |(module, _)| module), modules);
@@ -133,7 +133,7 @@ impl<'a> Origin<'a> {
     }
 }
 
-/// The end of a path as one word: `CartItem` for two segments of `shop::cart::Item`.
+/// Joins the last segments of a path into one word: `CartItem` for two segments of `shop::cart::Item`.
 fn last_segments(path: &str, count: usize) -> String {
     let segments: Vec<_> = path.split("::").collect();
     segments[segments.len().saturating_sub(count)..].join("_").to_upper_camel_case()

@@ -1,4 +1,5 @@
-//! What `#[qmesh::service]` knows of a contract's types, and how that becomes a [`Description`].
+//! The type information that `#[qmesh::service]` generates for a contract, and its conversion to a
+//! [`Description`].
 
 use std::{collections::BTreeMap, marker::PhantomData, ops::Deref};
 
@@ -35,14 +36,14 @@ pub struct MethodOutline {
     pub error: Option<TypeOutline>,
 }
 
-/// A type, and the function that makes its schema if it has one.
+/// A type, and the function that generates its schema if it has one.
 #[derive(Debug)]
 pub struct TypeOutline {
     rust: &'static str,
     schema: Option<fn(&mut SchemaGenerator) -> Schema>,
 }
 
-/// The `.proto` files that a contract was made from.
+/// The `.proto` files that a contract was generated from.
 #[derive(Clone, Copy, Debug)]
 pub struct ProtobufFiles {
     /// The full name of the service in the files.
@@ -51,16 +52,16 @@ pub struct ProtobufFiles {
     pub files: &'static [u8],
 }
 
-/// Finds out whether `T` has a schema. If it has none, the compiler skips [`Probe::outline`], and
+/// Detects at compile time whether `T` has a schema. If not, method resolution skips [`Probe::outline`] and
 /// reaches [`RustOnly::outline`] through `Deref`.
 #[derive(Debug)]
 pub struct Probe<T>(PhantomData<T>);
 
-/// What a [`Probe`] becomes for a type without a schema.
+/// The `Deref` target of a [`Probe`], used for types without a schema.
 #[derive(Debug)]
 pub struct RustOnly;
 
-/// The schemas of what serde reads, and of what it writes.
+/// The schema generators for deserialization and serialization.
 struct Generators {
     reading: SchemaGenerator,
     writing: SchemaGenerator,
@@ -69,10 +70,10 @@ struct Generators {
 }
 
 impl Outline {
-    /// The description of the service `name`, whose table of methods is `methods`.
+    /// Builds the description of the service `name` with the method table `methods`.
     pub(crate) fn describe(&self, name: &str, methods: &[Method], level: Level) -> Description {
-        // schemars numbers the types that share a name and lack the derive `Describe`, in the order of
-        // their first use. Going by names keeps those numbers when a method or a parameter moves.
+        // schemars numbers same-named types that lack the `Describe` derive in the order of first use.
+        // Sorting by name keeps those numbers stable when methods or parameters are reordered.
         let by_name: BTreeMap<_, _> = methods.iter().map(|method| method.name).zip(&self.methods).collect();
         let mut generators = Generators::new(by_name.into_values().flat_map(MethodOutline::types), level);
         let methods = methods.iter().zip(&self.methods);
@@ -83,7 +84,7 @@ impl Outline {
 }
 
 impl MethodOutline {
-    /// All types of the method, with the parameters in the order of their names.
+    /// Returns all types of the method, with the parameters sorted by name.
     fn types(&self) -> impl Iterator<Item = &TypeOutline> {
         let parameters: BTreeMap<_, _> = self.parameters.iter().map(|(name, ty)| (name, ty)).collect();
         parameters.into_values().chain(&self.upload).chain([&self.answer]).chain(&self.error)
@@ -111,7 +112,7 @@ impl MethodOutline {
 }
 
 impl Generators {
-    /// Generators that have the definitions of all these types.
+    /// Creates generators with definitions for all these types.
     fn new<'a>(types: impl Iterator<Item = &'a TypeOutline>, level: Level) -> Self {
         let mut reading = level.settings().for_deserialize().into_generator();
         let mut writing = level.settings().for_serialize().into_generator();
@@ -141,7 +142,7 @@ impl Generators {
     }
 }
 
-/// The text of `doc` attributes, without the indentation that all lines share.
+/// Joins `doc` attributes, and removes their common indentation.
 fn text(docs: &[&str]) -> String {
     let joined = docs.join("\n");
     let indentation = |line: &str| line.bytes().take_while(|&byte| byte == b' ').count();
@@ -151,7 +152,7 @@ fn text(docs: &[&str]) -> String {
     lines.join("\n").trim_matches('\n').to_owned()
 }
 
-/// The probe of a type.
+/// Creates the probe for a type.
 #[must_use]
 pub const fn probe<T>() -> Probe<T> {
     Probe(PhantomData)

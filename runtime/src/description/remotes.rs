@@ -1,16 +1,16 @@
-//! How a description says that a text is a [`Remote`](crate::Remote), and of which contract.
+//! Marks a string in a description as a [`Remote`](crate::Remote) to a given contract.
 
 use schemars::{Schema, SchemaGenerator, generate::SchemaSettings, json_schema};
 use serde::Deserialize as _;
 
 use super::Description;
 
-/// The `format` of a [`Remote`](crate::Remote) in a schema is this text, followed by the name of the contract.
+/// The prefix of the schema `format` of a [`Remote`](crate::Remote). The contract's name follows it.
 pub const REMOTE_FORMAT: &str = "qmesh-remote:";
-/// The keyword under which the schema of a reference has the description of its contract.
+/// The keyword under which a reference's schema embeds the description of its contract.
 pub(super) const CONTRACT: &str = "x-qmesh-contract";
 
-/// Where a description stands.
+/// The nesting level of a description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level {
     Outermost,
@@ -19,8 +19,8 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    /// The settings of a generator for this level. A generator has no place for values of its user. So the nested
-    /// level is marked by the lack of a meta-schema, which no description names anyway.
+    /// Returns the generator settings for this level. A generator cannot carry user data, so the nested level
+    /// is marked by the absence of a meta-schema, which descriptions do not use.
     pub(super) fn settings(self) -> SchemaSettings {
         SchemaSettings::draft2020_12()
             .with(|settings| drop(settings.meta_schema.take_if(|_| self == Self::Nested)))
@@ -32,10 +32,11 @@ impl Level {
 }
 
 impl Description {
-    /// The contract of this name, if a type of this description is a [`Remote`](crate::Remote) of it.
+    /// Returns the description of the named contract, if this description contains a
+    /// [`Remote`](crate::Remote) to it.
     ///
-    /// No node need serve that contract, so its description is part of this one. The contracts of its own
-    /// references are only named there.
+    /// That description is embedded because the contract may not be served by any node. References inside it
+    /// only name their contracts.
     #[must_use]
     pub fn remote_contract(&self, name: &str) -> Option<Self> {
         let format = format!("{REMOTE_FORMAT}{name}");
@@ -44,8 +45,8 @@ impl Description {
     }
 }
 
-/// The schema of a reference to the contract `name`. `describe` is not called for a contract within another, so that a
-/// contract can have references to itself.
+/// Builds the schema of a reference to the contract `name`. `describe` is not called for a nested contract,
+/// so that a contract can refer to itself.
 pub(crate) fn schema(name: &str, generator: &SchemaGenerator, describe: fn() -> Description) -> Schema {
     let mut schema = json_schema!({
         "description": format!("A reference to an endpoint of `{name}`. Pass the text on unchanged."),

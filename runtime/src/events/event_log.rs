@@ -1,4 +1,4 @@
-//! The last events of a node. Readers can ask for past events, or wait for the next one.
+//! A bounded log of a node's recent events. Readers can fetch past events or wait for the next.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use crate::{
     time::{WallClock, rate_limit::RateLimit},
 };
 
-/// The number of events that are kept. A new event replaces the oldest. Readers that missed it are notified.
+/// Maximum events retained. A new event evicts the oldest, and readers that missed it are notified.
 const KEPT_MAX: usize = 1024;
-/// How many event numbers each millisecond of a node's incarnation provides. No node has as many
-/// events in a millisecond, so the numbers grow over all incarnations.
+/// Sequence numbers reserved per millisecond of a node's incarnation number. No node emits this many events
+/// per millisecond, so sequence numbers increase across incarnations.
 const PER_INCARNATION: u64 = 1000;
 
 /// Burst size for each kind of event that peers can cause at will: rejected peers, broken channels and
@@ -28,17 +28,17 @@ const SESSIONS_BURST: u32 = 512;
 /// Refill interval for [`SESSIONS_BURST`].
 const SESSIONS_EVERY: Duration = Duration::from_millis(50);
 
-/// The events of a node, the newest [`KEPT_MAX`] of them.
+/// The newest [`KEPT_MAX`] events of a node.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     node: String,
     clock: WallClock,
-    /// The number before the first event.
+    /// The sequence number before the first event.
     base: u64,
     kept: Mutex<EventRing>,
     changes: Arc<Changes>,
-    /// Rate limits for events of refused peers, of channels, of gossip, of certificates for others,
-    /// and of sessions.
+    /// Rate limits for events about rejected peers, channels, gossip, certificates for other hosts, and
+    /// sessions.
     pub(crate) refused_peers: RateLimit,
     pub(crate) broken_channels: RateLimit,
     pub(crate) rejected_records: RateLimit,
@@ -49,18 +49,18 @@ pub(crate) struct EventLog {
 #[derive(Debug)]
 struct EventRing {
     ring: VecDeque<Happened>,
-    /// The number of the newest event.
+    /// The sequence number of the newest event.
     newest: u64,
     has_ended: bool,
 }
 
-/// The events that a reader gets.
+/// A batch of events for a reader.
 #[derive(Debug, Default)]
 pub(crate) struct EventPage {
     pub(crate) events: Vec<Happened>,
-    /// How many events after the reader's last one are no longer kept.
+    /// The number of events that were evicted before the reader saw them.
     pub(crate) missed: u64,
-    /// Whether no further event will come, because the node has ended.
+    /// Whether this is the last batch, because the node has stopped.
     pub(crate) is_last: bool,
 }
 
@@ -87,7 +87,7 @@ impl EventLog {
         self.tell_one(event, 0);
     }
 
-    /// Adds an event unless the rate limit holds it back.
+    /// Adds an event unless it exceeds the rate limit.
     pub(crate) fn tell_at(&self, pace: &RateLimit, event: impl FnOnce() -> MeshEvent) {
         if let Some(left_out) = pace.pass(Instant::now()) {
             self.tell_one(event(), left_out);
@@ -108,9 +108,8 @@ impl EventLog {
         self.changes.bump();
     }
 
-    /// Up to `max` events after the one with that number, the oldest first. 0 means from the
-    /// beginning. So does a number that this node has not reached yet: it comes from an earlier run
-    /// of which this node knows nothing.
+    /// Returns up to `max` events after `seq`, oldest first. 0 reads from the beginning. So does a sequence
+    /// number beyond the newest, which must come from an unknown earlier incarnation.
     pub(crate) fn after(&self, seq: u64, max: usize) -> EventPage {
         let kept = self.kept.lock();
         let oldest = kept.newest - kept.ring.len() as u64 + 1;
@@ -122,18 +121,18 @@ impl EventLog {
         EventPage { events, missed, is_last: kept.has_ended }
     }
 
-    /// As [`after`](Self::after). If there is no event yet, waits for one until `reply_timeout` has
-    /// passed or the node ends.
-    pub(crate) async fn after_patiently(&self, seq: u64, max: usize, patience: Duration) -> EventPage {
+    /// Like [`after`](Self::after), but if there is no event yet, waits until one arrives, the timeout
+    /// expires or the node stops.
+    pub(crate) async fn after_or_wait(&self, seq: u64, max: usize, wait_max: Duration) -> EventPage {
         let mut changed = self.follow();
-        let end = Instant::now() + patience;
+        let end = Instant::now() + wait_max;
         loop {
-            let told = self.after(seq, max);
-            if !told.events.is_empty() || told.is_last {
-                return told;
+            let page = self.after(seq, max);
+            if !page.events.is_empty() || page.is_last {
+                return page;
             }
             if tokio::time::timeout_at(end, changed.changed()).await.is_err() {
-                return told;
+                return page;
             }
         }
     }
@@ -142,12 +141,12 @@ impl EventLog {
         self.changes.follow()
     }
 
-    /// All events that are kept, and then the new ones.
+    /// Returns a stream of all retained events, followed by new events.
     pub(crate) fn events(self: &Arc<Self>) -> Events {
         Events::new(Arc::clone(self))
     }
 
-    /// Ends the log. Waiting readers learn that no further event comes.
+    /// Closes the log, and wakes waiting readers.
     pub(crate) fn end(&self) {
         self.kept.lock().has_ended = true;
         self.changes.bump();
@@ -157,7 +156,7 @@ impl EventLog {
 // === impl EventLog ===
 
 impl Default for EventLog {
-    /// An event log without a node.
+    /// Creates an event log that belongs to no node.
     fn default() -> Self {
         Self::new("", WallClock::default(), 0)
     }

@@ -14,35 +14,35 @@ use futures_util::{Stream, StreamExt, stream::BoxStream};
 
 use crate::events::{EventLog, Happened};
 
-/// The events of a node: first the ones that it keeps (the newest 1024), then each new one. The
-/// stream ends with the node.
+/// A stream of a node's events: first the retained events (the newest 1024), then each new event. It ends
+/// when the node stops.
 ///
-/// A slow reader delays nobody. It misses the oldest events, and [`missed`](Self::missed) returns
-/// how many.
+/// A slow reader never blocks the node. It misses the oldest events instead, and [`missed`](Self::missed)
+/// returns how many.
 pub struct Events {
     stream: BoxStream<'static, Happened>,
     missed: Arc<AtomicU64>,
 }
 
-/// How many events are fetched at a time.
+/// Maximum events fetched in one batch.
 const BATCH: usize = 64;
 
 impl Events {
-    pub(crate) fn new(chronicle: Arc<EventLog>) -> Self {
+    pub(crate) fn new(log: Arc<EventLog>) -> Self {
         let missed = Arc::<AtomicU64>::default();
         let counted = Arc::clone(&missed);
-        let start = (chronicle.follow(), 0);
+        let start = (log.follow(), 0);
         let batches = futures_util::stream::unfold(start, move |(mut changed, mut seq)| {
-            let (chronicle, counted) = (Arc::clone(&chronicle), Arc::clone(&counted));
+            let (log, counted) = (Arc::clone(&log), Arc::clone(&counted));
             async move {
                 loop {
-                    let told = chronicle.after(seq, BATCH);
-                    counted.fetch_add(told.missed, Relaxed);
-                    if let Some(last) = told.events.last() {
+                    let page = log.after(seq, BATCH);
+                    counted.fetch_add(page.missed, Relaxed);
+                    if let Some(last) = page.events.last() {
                         seq = last.seq;
-                        return Some((futures_util::stream::iter(told.events), (changed, seq)));
+                        return Some((futures_util::stream::iter(page.events), (changed, seq)));
                     }
-                    if told.is_last {
+                    if page.is_last {
                         return None;
                     }
                     changed.changed().await;
@@ -52,7 +52,7 @@ impl Events {
         Self { stream: batches.flatten().boxed(), missed }
     }
 
-    /// The next event. `None` when the node has ended.
+    /// Returns the next event, or `None` once the node has stopped.
     ///
     /// # Cancel safety
     /// Cancelling loses no event.
@@ -60,7 +60,7 @@ impl Events {
         self.stream.next().await
     }
 
-    /// How many events this reader has missed because it read too slowly.
+    /// Returns the number of events that this reader missed by falling behind.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed.load(Relaxed)

@@ -1,4 +1,4 @@
-//! What events look like, and what a node remembers of them.
+//! Tests of event formats and of the event log.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ fn left(peer: &str) -> MeshEvent {
     MeshEvent::Left { peer: peer.to_owned() }
 }
 
-fn of(told: &EventPage) -> Vec<String> {
-    told.events.iter().map(|happened| happened.event.peer().unwrap_or_default().to_owned()).collect()
+fn of(page: &EventPage) -> Vec<String> {
+    page.events.iter().map(|happened| happened.event.peer().unwrap_or_default().to_owned()).collect()
 }
 
 #[test]
@@ -40,45 +40,44 @@ fn an_event_of_a_newer_node_is_still_an_event() {
 }
 
 #[test]
-fn what_a_peer_says_is_kept_shortened() {
+fn strings_from_peers_are_truncated() {
     let kept = why("ä".repeat(1000));
     assert_eq!(kept.len(), WHY_BYTES_MAX);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_newest_events_are_kept_and_who_comes_late_learns_how_many_it_missed() {
-    let chronicle = EventLog::new("cellar", WallClock::default(), 3);
-    assert_eq!(chronicle.after(0, 9).events, []);
-    (0..3000).for_each(|number| chronicle.tell(left(&number.to_string())));
-    let told = chronicle.after(0, 2);
-    assert_eq!((of(&told), told.missed), (vec!["1976".to_owned(), "1977".to_owned()], 0));
-    let first = told.events[0].seq;
+async fn the_newest_events_are_retained_and_missed_events_are_counted() {
+    let log = EventLog::new("cellar", WallClock::default(), 3);
+    assert_eq!(log.after(0, 9).events, []);
+    (0..3000).for_each(|number| log.tell(left(&number.to_string())));
+    let page = log.after(0, 2);
+    assert_eq!((of(&page), page.missed), (vec!["1976".to_owned(), "1977".to_owned()], 0));
+    let first = page.events[0].seq;
     assert_eq!(first, 3000 + 1977);
-    // Whoever has read the hundredth, the newest but one, or in a former life of the node.
-    let told = chronicle.after(3000 + 100, 1);
-    assert_eq!((of(&told), told.missed), (vec!["1976".to_owned()], 1876));
-    let told = chronicle.after(3000 + 2999, 10);
-    assert_eq!((of(&told), told.missed), (vec!["2999".to_owned()], 0));
-    assert!(chronicle.after(3000 + 3000, 10).events.is_empty());
+    // Readers that stopped at the 100th event, at the second newest, and in an earlier incarnation.
+    let page = log.after(3000 + 100, 1);
+    assert_eq!((of(&page), page.missed), (vec!["1976".to_owned()], 1876));
+    let page = log.after(3000 + 2999, 10);
+    assert_eq!((of(&page), page.missed), (vec!["2999".to_owned()], 0));
+    assert!(log.after(3000 + 3000, 10).events.is_empty());
     for elsewhere in [2999, 99_999] {
-        assert_eq!(chronicle.after(elsewhere, 1).events[0].seq, first);
+        assert_eq!(log.after(elsewhere, 1).events[0].seq, first);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_is_told_of_the_next_event_and_of_the_end() {
-    let chronicle = Arc::new(EventLog::default());
-    let patience = Duration::from_secs(1);
-    assert!(chronicle.after_patiently(0, 9, patience).await.events.is_empty());
-    let (told, ()) =
-        tokio::join!(chronicle.after_patiently(0, 9, patience), async { chronicle.tell(left("a")) });
-    assert_eq!(of(&told), ["a"]);
-    let mut events = chronicle.events();
+async fn a_waiting_reader_wakes_for_the_next_event_and_on_close() {
+    let log = Arc::new(EventLog::default());
+    let wait_max = Duration::from_secs(1);
+    assert!(log.after_or_wait(0, 9, wait_max).await.events.is_empty());
+    let (page, ()) = tokio::join!(log.after_or_wait(0, 9, wait_max), async { log.tell(left("a")) });
+    assert_eq!(of(&page), ["a"]);
+    let mut events = log.events();
     assert_eq!(events.next().await.unwrap().event, left("a"));
     assert!(events.next().now_or_never().is_none());
-    (0..1100).for_each(|_| chronicle.tell(left("b")));
+    (0..1100).for_each(|_| log.tell(left("b")));
     let mut read = 0;
-    chronicle.end();
+    log.end();
     while events.next().await.is_some() {
         read += 1;
     }

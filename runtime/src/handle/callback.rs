@@ -1,4 +1,4 @@
-//! The handle of a callback: a service that only its reference reaches.
+//! The handle of a callback, a service that is reachable only through its reference.
 
 use std::{fmt, sync::Arc};
 
@@ -10,30 +10,31 @@ use crate::{
     service::{Contract, RawContract, Serve, Server},
 };
 
-/// A running callback, which [`Node::callback`] has started. `C` is the client that calls it.
+/// A handle to a running callback, created by [`Node::callback`]. `C` is the client type that calls it.
 ///
-/// Dropping the handle ends the callback. Calls that wait in its queue, and all later calls, are *not executed*,
-/// with [`Reason::Stale`](crate::Reason::Stale). Tasks of its handlers are dropped. Calls that have begun may go on
-/// for [`drain_timeout`](crate::Config::drain_timeout); then the state is dropped.
-#[must_use = "the callback ends when this handle is dropped"]
+/// Dropping the handle stops the callback. Queued calls and all later calls are *not executed*, with
+/// [`Reason::Stale`](crate::Reason::Stale). Tasks spawned by its handlers are dropped. Running calls may
+/// continue for up to [`drain_timeout`](crate::Config::drain_timeout), after which the state is dropped.
+#[must_use = "the callback stops when this handle is dropped"]
 pub struct Callback<C> {
     remote: Remote<C>,
     guard: CallbackGuard,
 }
 
-/// A contract, and the client that calls it. `#[qmesh::service]` implements this trait.
+/// Associates a contract with its client type. `#[qmesh::service]` implements this trait.
 pub trait HasClient: Contract {
-    /// For example `ChatClient`.
+    /// The client type, for example `ChatClient`.
     type Client;
 }
 
 impl Node {
-    /// Starts a server as a *callback*: a service that is in no directory, and that only its
-    /// [reference](Callback::remote) reaches. The reference has a random id of 128 bits.
+    /// Starts a server as a *callback*: a service that is not in the directory, and is reachable only through
+    /// its [reference](Callback::remote). The reference contains a random 128-bit id.
     ///
-    /// A node may have many callbacks of one contract, and a service of that contract beside them. Rules, traces and
-    /// metrics know a callback by the name of its server. Queue, policies, layers, jobs and restarts are those of
-    /// any service, but the job at the [end](Server::stopping) runs only if the node shuts down first.
+    /// A node may run many callbacks of one contract, as well as a service of that contract. Rules, traces
+    /// and metrics identify a callback by its server's name. Queues, policies, layers, jobs and restarts work
+    /// as for any service, but the [`stopping`](Server::stopping) hook runs only if the node shuts down while
+    /// the callback is running.
     ///
     /// ```
     /// # use qmesh::{Remote, prelude::*};
@@ -57,10 +58,10 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`CallbackError`]. Nothing runs.
+    /// [`CallbackError`]. The callback is not started.
     ///
     /// # Cancel safety
-    /// Cancel safe: the callback ends.
+    /// Cancel safe: the callback is stopped.
     pub async fn callback<C, S>(&self, server: Server<C, S>) -> Result<Callback<C::Client>, CallbackError>
     where
         C: HasClient + Serve<S>,
@@ -71,13 +72,13 @@ impl Node {
 }
 
 impl NodeRef {
-    /// As [`Node::callback`].
+    /// Starts a server as a callback. See [`Node::callback`].
     ///
     /// # Errors
-    /// [`CallbackError`]. Nothing runs.
+    /// [`CallbackError`]. The callback is not started.
     ///
     /// # Cancel safety
-    /// Cancel safe: the callback ends.
+    /// Cancel safe: the callback is stopped.
     pub async fn callback<C, S>(&self, server: Server<C, S>) -> Result<Callback<C::Client>, CallbackError>
     where
         C: HasClient + Serve<S>,
@@ -91,17 +92,17 @@ impl NodeRef {
 }
 
 impl<C> Callback<C> {
-    /// The reference, for a message.
+    /// Returns the callback's reference, which can be sent in a message.
     #[must_use]
     pub fn remote(&self) -> Remote<C> {
         self.remote.clone()
     }
 
-    /// Ends the callback as dropping it does, and waits until its last calls have ended. From then on the callback
-    /// does not count for the limit of its node.
+    /// Stops the callback, like dropping it, and waits for its running calls to finish. After that, it no
+    /// longer counts towards the node's callback limit.
     ///
     /// # Cancel safety
-    /// Cancel safe: the callback ends all the same.
+    /// Cancel safe: the callback still stops.
     pub async fn close(self) {
         self.guard.close().await;
     }

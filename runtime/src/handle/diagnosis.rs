@@ -1,4 +1,4 @@
-//! What `qmesh doctor` does, for programs.
+//! The API equivalent of `qmesh doctor`.
 
 use crate::{
     control::{
@@ -11,16 +11,16 @@ use crate::{
 };
 
 impl Node {
-    /// Finds what is wrong with the mesh, as `qmesh doctor` does.
+    /// Diagnoses the mesh, like `qmesh doctor`.
     ///
-    /// Asks all nodes, each of which pings its peers. If anything seems wrong, it asks again after two seconds,
-    /// and reports what has lasted. A node that does not answer adds two seconds to each round.
+    /// Queries all nodes, each of which pings its peers. If there are findings, it queries again after two
+    /// seconds and reports the findings that persist. An unresponsive node adds two seconds to each round.
     pub async fn diagnose(&self) -> Diagnosis {
         diagnosis::through(self.inner(), self.inner().as_caller()).await
     }
 
-    /// Makes all nodes that can be reached forget the dead node of this name, so that it is no finding any
-    /// more. Returns whether any of them remembered it. The node may still join again.
+    /// Removes the named dead node from every reachable node's list of dead nodes, so that it is no longer
+    /// reported as a finding. Returns whether any node had such an entry. The dead node may still rejoin.
     pub async fn forget(&self, name: &str) -> bool {
         let answers = questions::everywhere(self.inner(), &Query::Forget { node: name.to_owned() }).await;
         answers.values().any(|answer| *answer == Answer::Forgotten(true))

@@ -1,4 +1,4 @@
-//! Work beside a node, such as a port with requests under way, that the node's shutdown waits for.
+//! Delays a node's shutdown for work outside its services, such as a listener with requests in flight.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use crate::{
     service::{Drain, DrainedCall, DrainedWork},
 };
 
-/// Keeps a draining node in the mesh until this is dropped, or until the
-/// [drain timeout](crate::Config::drain_timeout). See [`NodeRef::hold_drain`](crate::NodeRef::hold_drain).
+/// A guard that keeps a draining node in the mesh until it is dropped or the [drain
+/// timeout](crate::Config::drain_timeout) expires. See [`NodeRef::hold_drain`](crate::NodeRef::hold_drain).
 #[derive(Debug)]
 #[must_use = "the node waits only while this is held"]
 pub struct DrainHold {
     drain: Arc<Drain>,
-    /// Grants the time for last words after the drain timeout.
+    /// Provides a grace period for final responses after the drain timeout.
     call: DrainedCall,
-    /// Names the hold in the report of a slow drain.
+    /// Identifies the hold in the report of a slow drain.
     _work: DrainedWork,
 }
 
@@ -24,7 +24,7 @@ impl DrainHold {
         Self { drain: Arc::clone(drain), call: drain.track(None), _work: drain.track_work() }
     }
 
-    /// Resolves when the drain begins.
+    /// Resolves when the drain starts.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -32,8 +32,8 @@ impl DrainHold {
         self.drain.begun().await;
     }
 
-    /// Resolves when the drain timeout has passed, with the failure for streams that are still open. The node
-    /// waits half a second more.
+    /// Resolves when the drain timeout expires, with the failure to report on streams that are still open.
+    /// The node then waits another half second.
     ///
     /// # Cancel safety
     /// Cancel safe.

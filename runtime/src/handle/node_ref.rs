@@ -27,13 +27,13 @@ use crate::{
     telemetry::{MessageOperation, MessageSpan, Trace},
 };
 
-/// A reference to a node that does not keep the node running, as a [`Node`] would. So a service can keep
-/// it: [`Context::node_ref`]. Cheap to clone.
+/// A weak handle to a node. Unlike a [`Node`], it does not keep the node running, so a service can store it:
+/// see [`Context::node_ref`]. It is cheap to clone.
 #[derive(Clone)]
 pub struct NodeRef(Arc<NodeInner>);
 
 impl Context {
-    /// The node that serves the call.
+    /// Returns the node that is serving the call.
     #[must_use]
     pub fn node_ref(&self) -> NodeRef {
         NodeRef(client::node_of(self.host()))
@@ -51,8 +51,8 @@ impl NodeRef {
         self.0.name()
     }
 
-    /// Notes that a call found no instance of this service, so that `qmesh doctor` reports it. Clients do this by
-    /// themselves. It is for a proxy that gives up before it makes a call.
+    /// Records that a call found no instance of this service, so that `qmesh doctor` reports it. Clients do
+    /// this automatically. This method is for proxies that fail a request without making a call.
     pub fn note_unserved(&self, service: &str) {
         self.inner().diagnostics().unserved.record(service, None);
     }
@@ -63,22 +63,22 @@ impl NodeRef {
         self.0.id()
     }
 
-    /// As [`Node::directory`].
+    /// Returns the directory. See [`Node::directory`].
     #[must_use]
     pub fn directory(&self) -> &Directory {
         self.0.directory()
     }
 
-    /// As [`Node::client`].
+    /// Creates a client for a service. See [`Node::client`].
     #[must_use]
     pub fn client<T: ServiceClient>(&self) -> T {
         T::from_client(Client::new(Arc::clone(&self.0)))
     }
 
-    /// As [`Node::spawn`].
+    /// Spawns a task that stops with the node. See [`Node::spawn`].
     ///
     /// # Panics
-    /// Outside a tokio runtime, if the node has no shards.
+    /// If called outside a tokio runtime on a node without shards.
     pub fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -86,33 +86,34 @@ impl NodeRef {
         self.0.spawn(work)
     }
 
-    /// The date by the node's clock, which a simulation can move.
+    /// Returns the node's wall-clock time, which a simulation can control.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.0.clock().now_ms())
     }
 
-    /// A random number, which a simulation takes from its seed. Not for secrets.
+    /// Returns a random number, derived from the seed in a simulation. Do not use it for secrets.
     #[must_use]
     pub fn random(&self) -> u64 {
         self.0.random().next()
     }
 
-    /// The node's own folder in the data directory, if it has one. No other process uses the folder while
-    /// the node runs.
+    /// Returns the node's own subdirectory of the data directory, if any. No other process uses it while the
+    /// node runs.
     #[must_use]
     pub fn folder(&self) -> Option<&Path> {
         self.0.folder()
     }
 
-    /// The node's present certificate and key, which sign messages and verify the certificates of others.
+    /// Returns the node's current certificate and key, for signing messages and verifying peers'
+    /// certificates.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.0.current_credentials()
     }
 
-    /// Resolves when the directory has the other nodes: 2 gossip intervals after this node has found
-    /// another node, or 5 after its start if it finds none.
+    /// Resolves when the directory can be assumed to list the other nodes: 2 gossip intervals after this node
+    /// finds its first peer, or 5 intervals after startup if it finds none.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -120,44 +121,44 @@ impl NodeRef {
         Arc::clone(&self.0).knows_mesh().await;
     }
 
-    /// What the policies in front of all services of this node decide about a call.
+    /// Evaluates the node-wide authorization policies for a call.
     #[must_use]
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
         let is_admitted = Policies::new(self.0.policies().to_vec()).admits(caller, service, method);
         if is_admitted { Decision::Allow } else { Decision::Deny }
     }
 
-    /// Whether [`Rules`](crate::Rules) stand in front of all services of this node. Then
-    /// [`decide`](Self::decide) allows only what a rule names.
+    /// Returns whether the node has node-wide [`Rules`](crate::Rules). If so, [`decide`](Self::decide) allows
+    /// only calls that match a rule.
     #[must_use]
     pub fn has_rules(&self) -> bool {
         !self.0.rules().is_empty()
     }
 
-    /// Makes the node's shutdown wait until the returned value is dropped. The holder learns from that value
-    /// when to finish its work.
+    /// Delays the node's shutdown until the returned guard is dropped. The guard signals when its holder
+    /// should finish its work.
     pub fn hold_drain(&self) -> DrainHold {
         DrainHold::new(self.0.drain())
     }
 
-    /// How long services have from the beginning of a drain to the end of their
-    /// [`stopping`](crate::Server::stopping) jobs.
+    /// Returns the time that services have from the start of a drain until their
+    /// [`stopping`](crate::Server::stopping) hooks must finish.
     #[must_use]
     pub fn time_to_stop(&self) -> Duration {
         self.0.time_to_stop()
     }
 
-    /// Logs a warning that the shutdown leaves something undone on which an operator may rely, such as a hand-over of
-    /// data. [`Node::unfinished`] returns it, and `qmesh::run` then ends with exit code 1.
+    /// Logs a warning that the shutdown left work unfinished that an operator may rely on, such as a data
+    /// handover. [`Node::unfinished`] returns the message, and `qmesh::run` then exits with code 1.
     pub fn note_unfinished(&self, what: impl Into<String>) {
         let what = what.into();
         tracing::warn!(target: "qmesh::node", "{what}");
         self.0.note_unfinished(what);
     }
 
-    /// As [`Node::call_text`], for a caller from [outside](Caller::outside) of the mesh, and within the
-    /// node's [`call_timeout`](crate::Config::call_timeout). The service's policies are asked about that
-    /// caller, so the caller cannot use the rights of this node.
+    /// Like [`Node::call_text`], but on behalf of an [external client](Caller::outside), with the node's
+    /// [`call_timeout`](crate::Config::call_timeout). The service's policies authorize that client, so it
+    /// does not gain this node's permissions.
     ///
     /// # Errors
     /// The service's own error as JSON, or the failure of the call.
@@ -175,20 +176,20 @@ impl NodeRef {
         client::call_json(&self.0, Some(caller.clone()), call, Trace::Undecided).await
     }
 
-    /// A client that calls a service with bytes in `codec`, for a caller from outside of the mesh. As with
-    /// [`call_for`](Self::call_for), the service's policies are asked about that caller.
+    /// Creates a client that calls a service with bytes encoded in `codec`, on behalf of an external client.
+    /// As with [`call_for`](Self::call_for), the service's policies authorize the external client.
     #[must_use]
     pub fn raw(&self, service: &str, codec: Codec, caller: &Caller) -> RawClient {
         RawClient::new(Arc::clone(&self.0), service, codec, caller.clone())
     }
 
-    /// The contract of a service, from this node if it serves it, or else from the ready endpoint
-    /// that started last. Waits for an endpoint for up to [`call_timeout`](crate::Config::call_timeout).
-    /// Policies are not asked: all members and command lines of the mesh may read a contract.
+    /// Fetches the description of a service, from this node if it serves it, or else from the most recently
+    /// started ready endpoint. Waits up to [`call_timeout`](crate::Config::call_timeout) for an endpoint.
+    /// Policies do not apply: every member and control client may read descriptions.
     ///
     /// # Errors
-    /// No node serves the service, or none answers. The reason is
-    /// [`Incompatible`](crate::Reason::Incompatible) if all are of a version without descriptions.
+    /// No node serves the service, or none responds. The reason is
+    /// [`Incompatible`](crate::Reason::Incompatible) if they all run a version without descriptions.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -196,14 +197,14 @@ impl NodeRef {
         describe::describe(&self.0, service, self.0.config().call_timeout).await
     }
 
-    /// Watches a service on all nodes, with all its entities. An item says that `&self` methods may
-    /// answer differently than before the last item: a `&mut self` call has ended, the service has
-    /// called [`Context::changed`], a state was lost, or an endpoint came or went.
+    /// Watches a service and its entities for state changes, on all nodes. Each item means that `&self`
+    /// methods may now return different results: a `&mut self` call finished, the service called
+    /// [`Context::changed`], state was lost, or an endpoint was added or removed.
     ///
-    /// Call this first, then read, and read again after each item: no change is missed. Changes that
-    /// happen while an item waits are merged into that item. While an endpoint cannot be watched,
-    /// because it is out of reach or of an older version, an item comes about every second.
-    /// Dropping the receiver ends the watch. The stream breaks when this node stops.
+    /// To miss no change, call this first, then read, and read again after each item. Changes that occur
+    /// while an item is pending are merged into it. While an endpoint cannot be watched, because it is
+    /// unreachable or runs an older version, an item arrives about once per second. Dropping the receiver
+    /// ends the watch. The stream fails when this node stops.
     ///
     /// # Errors
     /// This node has stopped.
@@ -214,15 +215,15 @@ impl NodeRef {
         changes::watch(&self.0, service).await
     }
 
-    /// Begins the span of an operation on a message, for services that store or route messages. `None` if there is
-    /// no trace to continue.
+    /// Starts a span for a messaging operation, for services that store or route messages. Returns `None` if
+    /// there is no trace to continue.
     #[must_use]
     pub fn message_span(&self, operation: MessageOperation<'_>) -> Option<MessageSpan> {
         operation.begin(self.0.telemetry(), self.name())
     }
 
-    /// Exports a metric with those of the node, until the node ends. `read` is called whenever the
-    /// program's reader asks. Call this once for each metric. Needs the feature `opentelemetry`.
+    /// Exports a metric alongside the node's own metrics until the node stops. `read` is called whenever the
+    /// program's metric reader collects. Call this once per metric. Requires the `opentelemetry` feature.
     #[cfg(feature = "opentelemetry")]
     pub fn observe(&self, metric: &Metric, read: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
         let Some(meter) = self.0.telemetry().meter() else { return };

@@ -1,4 +1,4 @@
-//! How programs make a [`Remote`], and a client of it.
+//! Creates a [`Remote`], and clients from a [`Remote`].
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -18,14 +18,15 @@ use crate::{
 };
 
 impl<C> Remote<C> {
-    /// The id of the node. Needs the feature `node`, as the other functions here do.
+    /// Returns the id of the target node. Like the other methods in this block, it requires the `node`
+    /// feature.
     #[must_use]
     pub fn node(&self) -> NodeId {
         Target::of(self.reference()).node
     }
 
-    /// A client that calls with bytes, as [`NodeRef::raw`] makes one. All its calls are for the key of the
-    /// reference, if that has one.
+    /// Creates a client that calls with raw bytes, like [`NodeRef::raw`]. If the reference has a key, all
+    /// calls use that key.
     #[must_use]
     pub fn raw(&self, node: impl Into<NodeRef>, codec: Codec, caller: &Caller) -> RawClient {
         RawClient::referred(Arc::clone(node.into().inner()), self.reference(), codec, caller.clone())
@@ -33,12 +34,12 @@ impl<C> Remote<C> {
 }
 
 impl<C: ServiceClient> Remote<C> {
-    /// A client that calls what this reference means, from `node`: a handler's `cx`, a `&Node` or a `&NodeRef`.
-    /// Cheap, and cannot fail.
+    /// Creates a client for the reference's target. It calls from `node`, which is a handler's `cx`, a
+    /// `&Node` or a `&NodeRef`. This is cheap and cannot fail.
     ///
-    /// Calls of every shape go to that endpoint alone, retries included. A call waits within its deadline while
-    /// this node has not heard of the endpoint's node, or cannot reach it. A call fails at once with
-    /// [`Reason::Stale`](crate::Reason::Stale) when the endpoint is known to have ended.
+    /// All calls, including retries, go only to that endpoint. While the target node is unknown or
+    /// unreachable, a call waits until its deadline. If the endpoint is known to have stopped, a call fails
+    /// immediately with [`Reason::Stale`](crate::Reason::Stale).
     #[must_use]
     pub fn client(&self, node: impl Into<NodeRef>) -> C {
         C::from_client(Client::referred(Arc::clone(node.into().inner()), self.reference()))
@@ -46,10 +47,10 @@ impl<C: ServiceClient> Remote<C> {
 }
 
 impl Context {
-    /// A reference to what serves this call: this instance of the service, this entity, or this callback.
+    /// Returns a reference to the service instance, entity or callback that is serving this call.
     ///
-    /// The reference outlives a restart after a panic, and the putting away of an entity. `T` is the client of this
-    /// service's contract; calls of any other method are *not executed*.
+    /// The reference stays valid across a restart after a panic, and across the passivation of an entity. `T`
+    /// should be the client of this service's contract: calls to any other method are *not executed*.
     #[must_use]
     pub fn remote<T>(&self) -> Remote<T> {
         let core = self.core();
@@ -59,8 +60,8 @@ impl Context {
 }
 
 impl Node {
-    /// A reference to this node's instance of a service, or `None` if the node does not serve it. For a service of
-    /// another name or on another node, see [`ServiceClient::remote`].
+    /// Returns a reference to this node's instance of a service, or `None` if the node does not serve it. For
+    /// a renamed service, or one on another node, see [`ServiceClient::remote`].
     #[must_use]
     pub fn remote<T: ServiceClient>(&self) -> Option<Remote<T>> {
         let (node, service) = (self.inner(), T::Contract::NAME);

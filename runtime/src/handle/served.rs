@@ -1,4 +1,4 @@
-//! Services without a Rust contract that start and stop while their node runs.
+//! Starts and stops services without a Rust contract on a running node.
 
 use std::{fmt, sync::Arc};
 
@@ -8,40 +8,40 @@ use crate::{
     service::{Endpoint, RawContract, RawService, Server, ServiceStartError},
 };
 
-/// A service that [`NodeRef::serve_raw`] has started. The service runs until [`stop`](Self::stop), or until its
-/// node ends.
-#[must_use = "without this value, the service runs until its node ends"]
+/// A handle to a service started by [`NodeRef::serve_raw`]. The service runs until [`stop`](Self::stop) is
+/// called or its node stops.
+#[must_use = "without this value, the service runs until its node stops"]
 pub struct Served {
     node: Arc<NodeInner>,
     endpoint: Arc<dyn Endpoint>,
 }
 
-/// Why a running node does not start a service.
+/// An error starting a service on a running node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// The node serves another service of this name.
+    /// The node already serves a service with this name.
     #[error("the node serves another service of the name {0}")]
     NameTaken(String),
-    /// The node shuts down, or has ended.
+    /// The node is shutting down or has stopped.
     #[error("the node stops")]
     Stopping,
-    /// The directory does not take the service, since the node's record would be too large, for example.
+    /// The directory rejected the service, for example because the node's record would be too large.
     #[error("the directory does not take the service: {0}")]
     Unlisted(String),
-    /// A setting of the server is wrong, or its actor did not start.
+    /// A server setting is invalid, or its actor did not start.
     #[error("the service does not start: {0}")]
     Start(String),
 }
 
 impl NodeRef {
-    /// Starts a service on the running node, and puts the service into the directory.
+    /// Starts a service on the running node, and announces it in the directory.
     ///
     /// # Errors
-    /// [`ServeError`]. The node does not serve the service.
+    /// [`ServeError`]. The service is not started.
     ///
     /// # Cancel safety
-    /// After a cancellation the service may run until the node ends.
+    /// If cancelled, the service may keep running until the node stops.
     pub async fn serve_raw<S: RawService>(
         &self,
         server: Server<RawContract, S>,
@@ -64,12 +64,12 @@ impl NodeRef {
 }
 
 impl Served {
-    /// Takes the service out of the directory at once, and frees its name. Calls that have not begun are *not
-    /// executed*, and their callers try other endpoints. Calls that have begun come to their end. A
-    /// [job at the end](Server::stopping) does not run.
+    /// Removes the service from the directory immediately, and releases its name. Queued calls are *not
+    /// executed*, and their callers try other endpoints. Running calls complete. The
+    /// [`stopping`](Server::stopping) hook does not run.
     ///
     /// # Cancel safety
-    /// After a cancellation the name may stay taken.
+    /// If cancelled, the name may stay reserved.
     pub async fn stop(self) {
         self.node.stop_service(&self.endpoint).await;
     }

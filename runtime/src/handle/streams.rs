@@ -1,5 +1,4 @@
-//! What a program does with byte streams at its node: protocols of its own, and child processes that
-//! are nodes, too.
+//! Byte streams on a node: custom protocols, and child processes that run nodes.
 
 use qmesh_transport::{Protocol, ProtocolError, VisitorStream, Visitors};
 
@@ -9,9 +8,8 @@ use crate::{
 };
 
 impl Node {
-    /// Speaks a protocol of the program on the node's listeners for byte streams (`tcp`, `unix`, `ws`,
-    /// `wss`), beside qmesh's own. Peers are told apart by the name of the protocol in TLS (ALPN), or by
-    /// the first bytes that they send.
+    /// Serves a custom protocol alongside qmesh on the node's byte-stream listeners (`tcp`, `unix`, `ws`,
+    /// `wss`). The protocol of a connection is detected from its TLS ALPN name or its first bytes.
     ///
     /// ```
     /// use qmesh::{Node, Protocol, ProtocolError};
@@ -27,20 +25,20 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The protocol is spoken already, or cannot be told from those of qmesh.
+    /// The protocol is already registered, or cannot be distinguished from qmesh's own protocols.
     pub fn speak(&self, protocol: Protocol) -> Result<Visitors, ProtocolError> {
         self.inner().sockets().protocols.add(protocol)
     }
 
-    /// Connects to a program at another node that [speaks](Self::speak) the protocol with this name
-    /// (ALPN). Both nodes prove who they are, as for a session.
+    /// Connects to a custom protocol, given by its ALPN name, that another node [serves](Self::speak). Both
+    /// nodes authenticate, as for a session.
     ///
     /// # Errors
-    /// *Not sent*: the node is unknown, cannot be reached by a byte stream, or does not speak the
-    /// protocol. If the node refuses this one, the first read fails.
+    /// *Not sent*: the node is unknown, is not reachable over a byte stream, or does not serve the protocol.
+    /// If it rejects this node, the first read fails.
     ///
     /// # Cancel safety
-    /// Cancelling gives up the connection.
+    /// Cancelling abandons the connection attempt.
     pub async fn visit(&self, node: &str, protocol: &str) -> Result<VisitorStream, Failure> {
         let snapshot = self.inner().snapshot();
         let Some(record) = snapshot.nodes().find(|record| record.name == node) else {
@@ -56,19 +54,19 @@ impl Node {
         })
     }
 
-    /// Starts a program that has a node of the same mesh, and joins it over the program's standard input
-    /// and output. Returns the name of its node. The program calls
-    /// [`listen(Address::Stdio)`](crate::NodeBuilder::listen), or is `qmesh serve … --listen stdio:`.
+    /// Spawns a child process that runs a node of the same mesh, and connects to it over its standard input
+    /// and output. Returns the name of the child's node. The child must call
+    /// [`listen(Address::Stdio)`](crate::NodeBuilder::listen), or be `qmesh serve … --listen stdio:`.
     ///
-    /// The child needs no seed: it hears of the mesh from this node. Its standard error is as the command
-    /// says. If one of the two processes ends, the other one notices it at once. With
-    /// [`kill_on_drop`](tokio::process::Command::kill_on_drop), the child is killed when the session ends.
+    /// The child needs no seed, because it discovers the mesh through this node. Its standard error is left
+    /// as configured in `command`. If either process exits, the other notices immediately. With
+    /// [`kill_on_drop`](tokio::process::Command::kill_on_drop), the child is killed when the session closes.
     ///
     /// # Errors
-    /// *Not sent*: the program does not start, or is no node that this one accepts.
+    /// *Not sent*: the program does not start, or does not run a node that this node accepts.
     ///
     /// # Cancel safety
-    /// Cancelling ends the child's input.
+    /// Cancelling closes the child's standard input.
     #[cfg(all(unix, feature = "stdio"))]
     pub async fn start_child(&self, command: tokio::process::Command) -> Result<String, Failure> {
         let node = self.inner();

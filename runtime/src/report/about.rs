@@ -1,4 +1,4 @@
-//! The self-description of a node, for finding out what is wrong with a mesh.
+//! A node's status report, which is used to diagnose a mesh.
 
 use std::collections::BTreeMap;
 
@@ -6,107 +6,108 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::{Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad};
 
-/// What a node says of itself and of what it sees.
+/// A node's status report: its own state and its view of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct About {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Its mesh.
+    /// The name of the node's mesh.
     pub mesh: String,
-    /// The version of qmesh that it runs.
+    /// The node's qmesh version.
     pub version: String,
-    /// The protocols that it speaks with other nodes: `qmesh/1`, `gossip/chitchat`.
+    /// The node-to-node protocols in use: `qmesh/1`, `gossip/chitchat`.
     pub protocols: Vec<String>,
-    /// Its incarnation, which grows with each start.
+    /// The node's incarnation, which increases with each start.
     pub incarnation: u64,
-    /// The time by its clock, in milliseconds since 1970.
+    /// The node's clock, as Unix time in milliseconds.
     pub unix_ms: u64,
-    /// How long it has been running, in milliseconds.
+    /// The uptime in milliseconds.
     pub up_ms: u64,
-    /// The addresses at which other nodes reach it.
+    /// The addresses at which other nodes reach this node.
     pub addresses: Vec<String>,
-    /// When its certificate expires, in seconds since 1970.
+    /// The expiry of the node's certificate, as Unix time in seconds.
     pub certificate_expires: u64,
-    /// The nodes by whose authorities its certificate exists: if one of them is revoked, the certificate
-    /// is worth nothing any more. None if the mesh's own authority has issued it.
+    /// The nodes whose intermediate CAs the certificate depends on. Revoking any of them invalidates the
+    /// certificate. Empty if the root CA issued it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub issuing_hosts: Vec<String>,
-    /// When the last of its trusted authorities expires, in seconds since 1970. Until then peers
-    /// trust the authority, but it issues nothing any more.
+    /// The latest expiry among the node's trusted CAs, as Unix time in seconds. Until then peers trust the
+    /// CA; after that it can no longer issue certificates.
     pub authority_expires: u64,
-    /// Until when it can issue certificates for other nodes, in seconds since 1970: 0 if it has no
-    /// authority. Older versions do not say.
+    /// The Unix time in seconds until which the node can issue certificates, or 0 if it has no CA. Older
+    /// versions do not report this.
     #[serde(default)]
     pub issues_until: Option<u64>,
-    /// The names of the live nodes that it sees, including itself.
+    /// The names of the live nodes in the directory, including this node.
     pub knows: Vec<String>,
-    /// The nodes to which it has a session.
+    /// The node's sessions with its peers.
     pub sessions: Vec<SessionLoad>,
-    /// What it cannot reach: live nodes, and configured seeds.
+    /// The live nodes and configured seeds that are unreachable.
     pub unreachable: Vec<UnreachableInfo>,
-    /// The instances that it has ejected.
+    /// The instances that the node has ejected.
     #[serde(default)]
     pub ejections: Vec<Ejection>,
-    /// Its calls that failed within the last 30 seconds.
+    /// The node's calls that failed within the last 30 seconds.
     #[serde(default)]
     pub failing: Vec<FailingCalls>,
-    /// The queues of its services.
+    /// The queues of the node's services.
     pub queues: Vec<ServiceLoad>,
     /// The services that failed too often and were stopped, with their last failures.
     pub given_up: BTreeMap<String, String>,
-    /// How often it rejected announcements of members, by reason.
+    /// The number of rejected gossip announcements, by reason.
     pub rejected: BTreeMap<String, u64>,
-    /// The nodes that fell silent, with their last records. A node is listed until it returns, is replaced,
-    /// or is [forgotten](crate::Node::forget).
+    /// The dead nodes, with their last records. A node is listed until it returns, is replaced, or is
+    /// [forgotten](crate::Node::forget).
     #[serde(default)]
     pub gone: Vec<NodeInfo>,
-    /// The latest nodes that left in order, or were replaced or forgotten.
+    /// The most recent nodes that left gracefully, or were replaced or forgotten.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) departures: Vec<Departure>,
-    /// The names of the live nodes that drain.
+    /// The names of the live nodes that are draining.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) draining: Vec<String>,
-    /// The live nodes with which it needs a session, and from which nothing came after a ping. Only a
-    /// diagnosis pings.
+    /// The live nodes that this node needs a session with, but that did not respond to a ping. Only a
+    /// diagnosis sends these pings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unresponsive: Vec<String>,
-    /// For how many milliseconds it has seen no other host, if it has joined a mesh or knew other hosts.
+    /// Milliseconds since the node last saw another host, if it has joined a mesh or has seen other hosts
+    /// before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) alone_ms: Option<u64>,
-    /// The peers that it misses while it is alone.
+    /// The peers that are missing while the node is alone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing: Vec<String>,
-    /// Its actors that fail again and again.
+    /// The actors that are failing repeatedly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) restart_loops: Vec<RestartLoop>,
-    /// Nodes that dial it repeatedly and are refused.
+    /// The nodes whose connections this node rejects repeatedly.
     #[serde(default)]
     pub refused: Vec<RefusedInfo>,
-    /// The numbers of its lists of revoked certificates, by the id of the authority's key. `None`
-    /// from a node of a version that refuses no revoked certificates.
+    /// The numbers of the node's revocation lists, by CA key id. `None` if the node's version does not
+    /// support revocation.
     #[serde(default)]
     pub revocations: Option<BTreeMap<String, u64>>,
-    /// Whether its own certificate was revoked, as far as it knows.
+    /// Whether the node knows that its own certificate was revoked.
     #[serde(default)]
     pub revoked: bool,
-    /// Services that it called within the last minute and that no node offers.
+    /// The services that the node called within the last minute, but that no node offers.
     #[serde(default)]
     pub unserved: Vec<String>,
-    /// For each of them, the services of this node whose handlers called it. Empty if only the
-    /// program itself did.
+    /// For each unserved service, the local services whose handlers called it. Empty if it was called only
+    /// from outside handlers.
     #[serde(default)]
     pub unserved_callers: BTreeMap<String, Vec<String>>,
-    /// The entities that could not be saved, by their services.
+    /// The entities that could not be saved, by service.
     #[serde(default)]
     pub unsaved: BTreeMap<String, UnsavedEntities>,
 }
 
 impl About {
-    /// Why the node is shut out of the mesh: it has no session, and a node that answered refused it or
-    /// was refused by it. A node that has found no other node yet is not shut out.
+    /// Returns the reason why the node is excluded from the mesh, if it has no session and a handshake with a
+    /// responding node was rejected by either side. A node that has not yet found any peer is not excluded.
     #[must_use]
     pub fn reason_shut_out(&self) -> Option<&str> {
         let refusal = self.unreachable.iter().find(|other| other.refused == Some(true))?;
@@ -114,32 +115,32 @@ impl About {
     }
 }
 
-/// A run of a node whose end is no fault.
+/// An incarnation of a node whose end is not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Departure {
     pub(crate) name: String,
     pub(crate) incarnation: u64,
-    /// Its addresses, for as long as it may be restarting.
+    /// The node's addresses, retained while it may be restarting.
     pub(crate) addresses: Vec<String>,
 }
 
-/// An actor that fails again and again.
+/// An actor that is failing repeatedly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestartLoop {
     /// The name of a service, or the path of another actor.
     pub(crate) actor: String,
     pub(crate) failures: u64,
-    /// Its last failure.
+    /// The last failure.
     pub(crate) why: String,
 }
 
-/// Entities of a service whose job at the end fails. They live on, and run the job again.
+/// The entities of a service whose `stopping` hook is failing. They stay active, and retry the hook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnsavedEntities {
-    /// How many there are.
+    /// The number of entities.
     pub count: u64,
-    /// Why the job of one of them failed the last time.
+    /// The last error from one of their hooks.
     pub why: String,
 }
 
@@ -147,31 +148,30 @@ pub struct UnsavedEntities {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnreachableInfo {
-    /// The name of the node. `None` for a seed of which only the address is known.
+    /// The node's name, or `None` for a seed that is known only by address.
     pub peer: Option<String>,
     /// The addresses that were dialled.
     pub addresses: Vec<String>,
     /// What went wrong.
     pub why: String,
-    /// Whether there was no reply at all.
+    /// Whether the dial got no response at all.
     pub silent: bool,
-    /// Whether a node answered, and one of the two refused the other. Older nodes do not report
-    /// this.
+    /// Whether a node responded, but one side rejected the other. Older nodes do not report this.
     #[serde(default)]
     pub refused: Option<bool>,
 }
 
-/// A node that dials another one repeatedly and is refused.
+/// A node whose connections are rejected repeatedly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RefusedInfo {
-    /// The address that it dials from.
+    /// The source address.
     pub address: String,
-    /// Its name, if its certificate was verified.
+    /// The node's name, if its certificate was verified.
     pub peer: Option<String>,
-    /// Why it is refused.
+    /// The reason for the rejection.
     pub why: String,
-    /// How often it was refused.
+    /// The number of rejections.
     pub times: u64,
     /// Whether another process that started later uses the same certificate.
     pub same_key: bool,

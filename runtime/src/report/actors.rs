@@ -1,4 +1,4 @@
-//! The actors of a node as a tree, as terminals and browsers show them.
+//! Arranges a node's actors as a tree, for the CLI and the console.
 
 use std::{
     cmp::Reverse,
@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::supervisor::{ActorInfo, ActorState};
 
-/// An actor in its place in the supervision tree.
+/// An actor and its position in the supervision tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ActorRow {
     /// The actor.
     #[serde(flatten)]
     pub actor: ActorInfo,
-    /// Its path below the actor above it: `service/chat.Chat`.
+    /// The path relative to the parent actor: `service/chat.Chat`.
     pub name: String,
-    /// How many actors are above it.
+    /// The number of ancestors.
     pub depth: usize,
-    /// Its state in words: `running`, `dialling`, `warming up`, `restarting` or `failed`; of a service
-    /// with entities also how many there are; of a busy service also its job or method: `running: prune`.
+    /// The human-readable state: `running`, `dialling`, `warming up`, `restarting` or `failed`. A service
+    /// with entities adds their number, and a busy service adds its job or method: `running: prune`.
     pub doing: String,
 }
 
@@ -34,8 +34,8 @@ struct SiblingOrder {
 }
 
 impl ActorRow {
-    /// The actors of a node as a tree: each below its parent, services first, and `channel/9`
-    /// before `channel/10`.
+    /// Sorts a node's actors in tree order: each after its parent, services first, and `channel/9` before
+    /// `channel/10`.
     #[must_use]
     pub fn tree(actors: Vec<ActorInfo>) -> Vec<Self> {
         let mut below: BTreeMap<Option<String>, Vec<ActorInfo>> = BTreeMap::new();
@@ -44,7 +44,7 @@ impl ActorRow {
             below.entry(parent(&paths, &actor.path)).or_default().push(actor);
         }
         let mut rows = Vec::new();
-        // The rows to come, the next one last.
+        // A stack of the rows still to visit.
         let mut next = Self::below(None, &mut below);
         while let Some(row) = next.pop() {
             next.extend(Self::below(Some(&row), &mut below));
@@ -53,7 +53,7 @@ impl ActorRow {
         rows
     }
 
-    /// The rows below a row, or the topmost ones, the first one last.
+    /// Returns the children of a row, or the roots, in reverse order.
     fn below(above: Option<&Self>, actors: &mut BTreeMap<Option<String>, Vec<ActorInfo>>) -> Vec<Self> {
         let path = above.map(|above| above.actor.path.clone());
         let mut children = actors.remove(&path).unwrap_or_default();
@@ -80,7 +80,7 @@ fn order(actor: &ActorInfo) -> SiblingOrder {
     SiblingOrder { is_no_service: actor.kind != "service", name, path_length: actor.path.len() }
 }
 
-/// The path of the actor above. A part of a path may hold slashes itself, as in
+/// Returns the path of the parent actor. A path segment may itself contain slashes, as in
 /// `listener/quic://[::1]:4433`.
 fn parent(paths: &HashSet<String>, path: &str) -> Option<String> {
     let above = path.rmatch_indices('/').map(|(at, _)| &path[..at]);

@@ -1,4 +1,4 @@
-//! Finds calls that wait for each other, so that none of them can end.
+//! Detects deadlocks: calls that wait for each other, so that none can finish.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -6,38 +6,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::{Traffic, Waiting};
 
-/// Handlers that wait for each other in a circle. Each waits for a call that the service of the
-/// next one cannot serve yet.
+/// A cycle of handlers that wait for each other. Each waits for a call that the next handler's service cannot
+/// serve yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Deadlock {
-    /// The nodes of the handlers, and the calls that they wait for. Each handler runs at the
-    /// service and node that the previous one waits for. The first one runs where the last one
-    /// waits.
+    /// Each handler's node, and the call that it is waiting for. Each handler runs at the service and node
+    /// that the previous handler is calling, and the last handler calls the first.
     pub circle: Vec<(String, Waiting)>,
-    /// Calls of other handlers that wait for the circle.
+    /// The number of other handlers' calls that are blocked by the cycle.
     pub held_up: u64,
-    /// How long the circle has existed, in milliseconds.
+    /// The age of the cycle, in milliseconds.
     pub for_ms: u64,
 }
 
-/// The minimum age of a wait. Nodes answer one after the other, so younger waits may not have
-/// existed at the same time.
+/// Minimum age of a wait in deadlock detection. Nodes report at different times, so shorter waits may never
+/// have overlapped.
 const WAITED_MS_MIN: u64 = 1000;
 /// Maximum waits per node in deadlock detection. The rest are ignored.
 const WAITS_OF_NODE: usize = 1024;
 /// Maximum waits of all nodes in deadlock detection. The rest are ignored.
 const WAITS_MAX: usize = 4096;
 
-/// Finds circles of waiting handlers over all nodes.
+/// Finds cycles of waiting handlers across all nodes.
 ///
-/// A call that waits at a service can continue while that service can still begin or end another
-/// call. It cannot continue if a handler that itself waits keeps all others out: the handler is
-/// `&mut self`, or a `&mut self` call waits for it, or such handlers occupy all places of the
-/// service. It cannot continue either if such a handler serves this very call, which their common
-/// trace shows. The search removes everything that can continue, until nothing more can be removed.
-/// What is left waits until its deadline. Only waits of at least a second count, at most 1024 of
-/// each node and 4096 in all.
+/// A call can make progress as long as its target service can still start or finish another call. It is
+/// blocked if a waiting handler excludes all other calls: the handler takes `&mut self`, or a `&mut self`
+/// call is queued behind it, or waiting handlers occupy all of the service's slots. It is also blocked if its
+/// own handler is waiting, which their shared trace shows. The search repeatedly removes the calls that can
+/// make progress. The remaining calls are deadlocked until their deadlines. Only waits of at least one second
+/// are considered, up to 1024 per node and 4096 in total.
 #[must_use]
 pub fn deadlocks<'a>(nodes: impl IntoIterator<Item = &'a Traffic>) -> Vec<Deadlock> {
     let mesh = WaitGraph::of(nodes);
@@ -59,24 +57,23 @@ struct ServiceId<'a> {
     node: &'a str,
 }
 
-/// All waits, and the services at which they wait.
+/// The wait-for graph: all waits, and their target services.
 struct WaitGraph<'a> {
     /// The node of the handler, and the call that it waits for.
     waits: Vec<(&'a str, &'a Waiting)>,
-    /// How many calls a service takes, and whether a `&mut self` call waits there for `&self` calls
-    /// to end.
+    /// Each service's capacity, and whether a `&mut self` call is waiting there for `&self` calls to finish.
     limits: HashMap<ServiceId<'a>, (u64, bool)>,
 }
 
-/// The stuck handlers that hold up others.
+/// The stuck handlers that block other calls.
 #[derive(Default)]
 struct Holders<'a> {
     places: HashMap<ServiceId<'a>, Holder>,
-    /// The handlers that serve the call of a trace and method.
+    /// The handler that is serving each call, by service, trace and method.
     serving: HashMap<(ServiceId<'a>, &'a str, &'a str), usize>,
 }
 
-/// The handler that holds up all others at a service.
+/// The handler that blocks all other calls at a service.
 #[derive(Default)]
 struct Holder {
     /// The first stuck handler of the service, and its first stuck `&mut self` handler.
@@ -121,7 +118,7 @@ impl<'a> WaitGraph<'a> {
         holders
     }
 
-    /// The wait that blocks a call, or `None` if the call can continue.
+    /// Returns the wait that blocks a call, or `None` if the call can make progress.
     fn holder(&self, wait: usize, holders: &Holders<'a>) -> Option<usize> {
         let call = self.waits[wait].1;
         let place = ServiceId { service: call.service.as_str(), node: call.node.as_str() };
@@ -134,9 +131,9 @@ impl<'a> WaitGraph<'a> {
         holder.exclusive.or_else(|| call.trace.as_ref().and_then(serves))
     }
 
-    /// Each circle once, with the other calls that wait for it.
+    /// Returns each cycle once, with the number of other calls that it blocks.
     fn circles(&self, stuck: &BTreeSet<usize>, holders: &Holders<'a>) -> Vec<Deadlock> {
-        // The circle that each stuck call leads to. Every stuck call leads to one.
+        // The cycle that each stuck call leads to. Every stuck call leads to a cycle.
         let mut comes_to: HashMap<usize, usize> = HashMap::new();
         let mut circles: Vec<(Vec<usize>, u64)> = Vec::new();
         for start in stuck.iter().copied() {

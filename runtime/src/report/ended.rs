@@ -1,20 +1,21 @@
-//! The end of a service, or of one instance, as it is told to whoever monitors it.
+//! The notification that a monitor receives when a service or an instance stops.
 
 use std::fmt;
 
-/// The end of what was monitored: see [`ServiceClient::monitor`](crate::ServiceClient::monitor).
+/// A notification that a monitored target has stopped. See
+/// [`ServiceClient::monitor`](crate::ServiceClient::monitor).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ended {
-    /// What has ended.
+    /// The target that stopped.
     pub what: Monitored,
-    /// Why.
+    /// The reason.
     pub why: EndReason,
-    /// Whether the end is certain.
+    /// Whether the target has certainly stopped.
     pub certainty: Certainty,
 }
 
-/// What is monitored.
+/// The target of a monitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Monitored {
@@ -26,36 +27,35 @@ pub struct Monitored {
     pub key: Option<String>,
 }
 
-/// Why a service or an instance has ended.
+/// The reason why a service or an instance stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EndReason {
-    /// The service failed, and its state is lost, for the reason in this text. It may have restarted
-    /// with a new state by now.
+    /// The service failed with this message, and lost its state. It may since have restarted with new state.
     Failed(String),
-    /// The entity has run its last job, and was put away: nobody called it for long enough, or its
-    /// key belongs to another instance now. The next call makes it anew.
+    /// The entity was passivated after its `stopping` hook, because it was idle or its key moved to another
+    /// instance. The next call activates it again.
     PutAway,
-    /// The node left the mesh in order.
+    /// The node left the mesh gracefully.
     Left,
-    /// The node has restarted: a later run of the node has replaced the one that was monitored.
+    /// The node restarted: a later incarnation replaced the monitored one.
     Replaced,
-    /// The node fell silent. It was killed, or cannot be heard.
+    /// The node was declared dead. It was killed, or is unreachable.
     Silent,
-    /// The node offers the service no longer.
+    /// The node no longer offers the service.
     Withdrawn,
-    /// There was nothing to monitor.
+    /// The target did not exist.
     NotThere,
-    /// The node that monitored has ended, and hears of no end any more.
+    /// The monitoring node itself stopped, and can no longer observe the target.
     Unwatched,
 }
 
-/// How certain an end is.
+/// Whether a stop is confirmed or only presumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Certainty {
-    /// The node that runs the service said so, or a later run of that node did.
+    /// Confirmed by the service's node, or by a later incarnation of that node.
     Proven,
-    /// It follows from silence: the service may still run, and its node may return.
+    /// Inferred by the failure detector. The service may still be running, and its node may return.
     Presumed,
 }
 
@@ -95,10 +95,10 @@ impl fmt::Display for EndReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Failed(why) => return write!(f, "it failed and lost its state: {why}"),
-            Self::PutAway => "it was put away after its last job",
+            Self::PutAway => "it was passivated",
             Self::Left => "its node left the mesh",
             Self::Replaced => "its node has restarted",
-            Self::Silent => "its node fell silent",
+            Self::Silent => "its node stopped responding",
             Self::Withdrawn => "its node no longer offers it",
             Self::NotThere => "it was not there",
             Self::Unwatched => "the node that monitored it has ended",

@@ -1,4 +1,4 @@
-//! Finds what is wrong from the reports of all nodes. Pure: no clock, no network.
+//! Derives findings from the reports of all nodes. Pure: no clock, no network.
 
 mod calls;
 mod certificates;
@@ -15,15 +15,15 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::mailboxes::MailboxReport;
 use crate::{events::Severity, report::About, time::duration::HumanDuration};
 
-/// What is wrong with a mesh, as `qmesh doctor` reports it.
+/// The result of diagnosing a mesh, as `qmesh doctor` reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnosis {
     /// The findings, errors first. Empty if nothing is wrong.
     pub findings: Vec<Finding>,
-    /// The reports of the nodes that answered, by name.
+    /// The reports of the nodes that responded, by name.
     pub nodes: BTreeMap<String, About>,
-    /// Why the mailboxes could not be checked, if so.
+    /// The reason why the mailboxes could not be checked, if any.
     pub mailboxes_unchecked: Option<String>,
 }
 
@@ -31,9 +31,9 @@ pub struct Diagnosis {
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) abouts: BTreeMap<String, About>,
-    /// The nodes that gave no answer, and why.
+    /// The nodes that did not respond, with the reasons.
     pub(crate) silent: BTreeMap<String, String>,
-    /// How long it took to collect the reports. Clocks may seem to differ by as much.
+    /// The time taken to collect the reports. Clocks may appear to differ by this much.
     pub(crate) took_ms: u64,
     /// The reports of the nodes that serve mailboxes.
     pub(crate) mailboxes: Vec<MailboxReport>,
@@ -41,12 +41,12 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Whether a node drains. Its sessions end, which is no fault.
+    /// Whether a node is draining, in which case its closed sessions are not a fault.
     fn is_draining(&self, name: &str) -> bool {
         self.abouts.values().flat_map(|about| &about.draining).any(|other| other == name)
     }
 
-    /// Counts only the rejected records that came after the `earlier` reports.
+    /// Counts only the records rejected since the `earlier` reports.
     pub(crate) fn since(mut self, earlier: &Self) -> Self {
         for (node, about) in &mut self.abouts {
             let Some(before) = earlier.abouts.get(node) else { continue };
@@ -59,26 +59,26 @@ impl Seen {
     }
 }
 
-/// A finding: something that is wrong.
+/// A problem found in a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
     /// A warning, or an error.
     pub severity: Severity,
-    /// Its kind, for programs: `failing_calls`, `ejected`, `no_path`, `gone` and others.
+    /// The machine-readable kind: `failing_calls`, `ejected`, `no_path`, `gone` and others.
     pub kind: &'static str,
-    /// The node, service or address that it is about.
+    /// The affected node, service or address.
     pub about: String,
-    /// What was seen.
+    /// A description of the problem.
     pub what: String,
-    /// What to do.
+    /// The suggested fix.
     pub advice: String,
 }
 
 /// Maximum callers or peers listed in a finding. The rest are counted.
 const NAMED_MAX: usize = 8;
 
-/// Finds all that is wrong, errors first.
+/// Returns all findings, errors first.
 pub(crate) fn find(seen: &Seen) -> Vec<Finding> {
     let parts: &[fn(&Seen) -> Vec<Finding>] = &[
         calls::failing,
@@ -111,15 +111,15 @@ pub(crate) fn find(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-/// Keeps the findings of the second look that the first look had as well.
+/// Keeps the findings of the second round that were also present in the first.
 pub(crate) fn lasting(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
-    // A node that was just killed or cut off shows each of these in turn.
+    // A node that was just killed or partitioned passes through each of these kinds.
     let is_away =
         |finding: &Finding| matches!(finding.kind, "no_answer" | "no_path" | "unreachable" | "gone");
     let same = |one: &Finding, other: &Finding| {
         one.about == other.about && (one.kind == other.kind || (is_away(one) && is_away(other)))
     };
-    // These count failures that have happened, so they need no confirmation.
+    // These kinds count past failures, so they need no confirmation.
     let is_proven = |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop");
     let lasts = |later: &Finding| is_proven(later) || first.iter().any(|earlier| same(earlier, later));
     second.into_iter().filter(lasts).collect()
@@ -132,12 +132,12 @@ fn warning(
     advice: impl Into<String>,
 ) -> Finding {
     let severity = Severity::Warning;
-    // The text of a failure may quote a request, and must not steer a terminal.
+    // A failure message may quote a request, and must not inject terminal control characters.
     let what = what.into().replace(char::is_control, " ");
     Finding { severity, kind, about: about.into(), what, advice: advice.into() }
 }
 
-/// Names with commas between them. A long list ends with a count.
+/// Joins names with commas. A long list is truncated, and ends with a count.
 fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");

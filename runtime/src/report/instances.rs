@@ -1,9 +1,9 @@
-//! What a node has experienced as a caller: the instances that it has ejected, and its failing calls.
+//! A node's view as a caller: the instances that it has ejected, and its failing calls.
 
 use serde::{Deserialize, Serialize};
 
-/// An instance that a caller has ejected, because it fails calls while other instances answer them. It gets only
-/// probes from that caller.
+/// An instance that a caller has ejected, because it fails calls while other instances succeed. It receives
+/// only probes from that caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Ejection {
@@ -11,13 +11,13 @@ pub struct Ejection {
     pub service: String,
     /// The name of the instance's node.
     pub node: String,
-    /// The last failure, for people.
+    /// The last failure, in human-readable form.
     pub reason: String,
-    /// For how many milliseconds the caller has avoided the instance.
+    /// Milliseconds since the instance was ejected.
     pub since_ms: u64,
 }
 
-/// Calls that failed lately for a reason inside the mesh, or with the code `Internal`, `Unavailable` or `DataLoss`.
+/// Calls that recently failed in the mesh, or returned the code `Internal`, `Unavailable` or `DataLoss`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FailingCalls {
@@ -25,10 +25,10 @@ pub struct FailingCalls {
     pub service: String,
     /// The name of the node that was tried last, if the failure names one.
     pub node: Option<String>,
-    /// How many calls have failed without a gap of 30 seconds.
+    /// The number of failed calls since the last 30 seconds without a failure.
     pub failed: u64,
-    /// The last failure, for people.
+    /// The last failure, in human-readable form.
     pub reason: String,
-    /// How many milliseconds ago the last one failed.
+    /// Milliseconds since the last failure.
     pub last_ms: u64,
 }

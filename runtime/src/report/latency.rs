@@ -1,7 +1,7 @@
-//! Latencies as counts per bucket. All nodes and all readers use the same buckets.
+//! Latency histograms. All nodes and all readers use the same buckets.
 
-/// The buckets of latencies. There are eight for each doubling, so that the upper end of a bucket
-/// is at most an eighth above the values in it.
+/// The bucket layout of latency histograms. There are eight buckets per doubling, so a bucket's upper bound
+/// is at most an eighth above any value in it.
 ///
 /// A bucket `b` below 8 holds latencies from `b` µs up to `b + 1` µs. For any other bucket let `p =
 /// b / 8 - 1` (rounded down): it holds latencies below `(9 + b % 8) * 2^p` µs that do not fit into
@@ -10,13 +10,13 @@
 #[non_exhaustive]
 pub struct Latency;
 
-/// The number of buckets. The last one ends at 71 minutes.
+/// The number of buckets. The last bucket ends at 71 minutes.
 pub(crate) const BUCKETS: u16 = 240;
-/// The number of buckets per doubling, as a power of two.
+/// The base-2 logarithm of the number of buckets per doubling.
 const PER_DOUBLING: u32 = 3;
 
 impl Latency {
-    /// The bucket for a number of microseconds.
+    /// Returns the bucket for a latency in microseconds.
     #[must_use]
     pub fn bucket(us: u64) -> u16 {
         let power = us.max(1).ilog2().saturating_sub(PER_DOUBLING);
@@ -24,7 +24,7 @@ impl Latency {
         u16::try_from(bucket).unwrap_or(BUCKETS).min(BUCKETS - 1)
     }
 
-    /// The upper end of a bucket in microseconds.
+    /// Returns the upper bound of a bucket in microseconds.
     #[must_use]
     pub fn upper_us(bucket: u16) -> u64 {
         let bucket = u64::from(bucket.min(BUCKETS - 1));
@@ -32,8 +32,8 @@ impl Latency {
         if doublings == 0 { bucket + 1 } else { (within + (1 << PER_DOUBLING) + 1) << (doublings - 1) }
     }
 
-    /// A quantile: the upper end of the bucket in which the given share of the calls (0 to 1) is
-    /// reached. `None` if there are no calls.
+    /// Returns a quantile (`share` is 0 to 1) as the upper bound of the bucket that contains it. `None` if
+    /// there are no calls.
     #[must_use]
     pub fn quantile_us(counts: &[(u16, u64)], share: f64) -> Option<u64> {
         let all = counts.iter().fold(0_u64, |all, (_, count)| all.saturating_add(*count));
@@ -46,7 +46,7 @@ impl Latency {
         reached.map(|(bucket, _)| Self::upper_us(*bucket))
     }
 
-    /// Adds two lists of counts.
+    /// Adds the histogram `more` to `counts`.
     pub fn add(counts: &mut Vec<(u16, u64)>, more: &[(u16, u64)]) {
         for (bucket, count) in more {
             match counts.binary_search_by_key(bucket, |(bucket, _)| *bucket) {
@@ -56,7 +56,7 @@ impl Latency {
         }
     }
 
-    /// The difference between these counts and those of `earlier`.
+    /// Subtracts the histogram `earlier` from `counts`.
     #[must_use]
     pub fn difference(counts: &[(u16, u64)], earlier: &[(u16, u64)]) -> Vec<(u16, u64)> {
         let before = |bucket: &u16| {

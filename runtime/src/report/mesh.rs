@@ -8,38 +8,37 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeInfo {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its id.
+    /// The node's id.
     pub id: String,
     /// `starting`, `ready`, `draining` or `gone`.
     pub state: String,
     /// The addresses at which other nodes reach it.
     pub addresses: Vec<String>,
-    /// Further addresses from which its packets come, such as that of its NAT.
+    /// Other source addresses observed for the node, such as its NAT's address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub observed: Vec<String>,
     /// The services that it offers.
     pub services: Vec<String>,
     /// Its placement label.
     pub zone: Option<String>,
-    /// Its incarnation, which grows with each start.
+    /// The node's incarnation, which increases with each start.
     pub incarnation: u64,
     /// Whether the reporting node has a session with it. Always true for the reporting node itself.
     pub connected: bool,
     /// The path of that session: `unix`, `quic`, `tcp`, `ws`, `wss`, `relay`, `stdio` or `memory`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The node that carries that session, if it is relayed.
+    /// The relay node, if that session is relayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<String>,
-    /// Why the session takes no cheaper path: the paths that were tried last without success, with the
-    /// reasons.
+    /// The better paths that were last tried for the session without success, with the reasons.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub blocked: BTreeMap<String, String>,
     /// The round-trip time to it in microseconds, if measured.
     pub round_trip_us: Option<u64>,
-    /// How long it has been silent, in milliseconds, if it is gone.
+    /// Milliseconds since the node stopped responding, if it is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gone_ms: Option<u64>,
 }
@@ -48,14 +47,14 @@ pub struct NodeInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServiceInfo {
-    /// Its name.
+    /// The service's name.
     pub name: String,
     /// The nodes that offer it, by name.
     pub nodes: Vec<String>,
-    /// The versions that the nodes announce, each once, without empty ones.
+    /// The distinct non-empty versions that the nodes announce.
     pub versions: Vec<String>,
-    /// The names of the nodes on which it warms up. Such nodes are not in the directory, so the
-    /// reporting node knows only of itself.
+    /// The names of the nodes on which the service is warming up. Warming instances are not in the directory,
+    /// so the reporting node can list only itself.
     #[serde(default)]
     pub warming: Vec<String>,
 }
@@ -66,11 +65,12 @@ pub struct ServiceInfo {
 pub struct MethodInfo {
     /// The service's name.
     pub service: String,
-    /// Its name.
+    /// The method's name.
     pub name: String,
-    /// The signature: name, parameters and return type. Caller and service compare it.
+    /// The signature: name, parameters and return type. The caller and the service compare it for
+    /// compatibility.
     pub signature: String,
-    /// Whether it is a one-way method, which has no answer.
+    /// Whether the method is one-way, with no reply.
     pub one_way: bool,
     /// Whether the runtime may retry a call whose outcome is unknown.
     pub idempotent: bool,

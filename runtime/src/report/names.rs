@@ -1,22 +1,22 @@
-//! Finds out which of the known names a person means.
+//! Fuzzy matching of a name that a user typed against the known names.
 
 #![cfg_attr(
     not(feature = "run"),
     expect(unreachable_pub, reason = "`run` exports these for the command line")
 )]
 
-/// How a typed name matches the known ones.
+/// The result of matching a typed name against the known names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Match<'a> {
-    /// It is this name. At most letter case, spaces, `-` and `_` differ.
+    /// The name matches, ignoring letter case, spaces, `-` and `_`.
     Same(&'a str),
-    /// It is not a known name, but similar to this one.
+    /// The name is unknown, but similar to this known name.
     Close(&'a str),
-    /// Nobody knows a similar name.
+    /// No known name is similar.
     None,
 }
 
-/// Looks for a typed name among the known ones.
+/// Matches a typed name against the known names.
 pub fn find<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Match<'a> {
     let known: Vec<_> = known.into_iter().collect();
     if let Some(same) = known.iter().find(|name| **name == typed) {
@@ -41,8 +41,8 @@ pub fn find<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Match<
     near.min().map_or(Match::None, |(_, name)| Match::Close(name))
 }
 
-/// Removes differences that people do not see or mean: letter case, spaces, `-` and `_`. A
-/// separator between two numbers stays: `v1-1` is not `v11`.
+/// Normalizes a name by removing letter case, spaces, `-` and `_`. A separator between two numbers is kept:
+/// `v1-1` is not `v11`.
 fn fold(name: &str) -> String {
     let mut folded = String::with_capacity(name.len());
     for part in name.split(|c: char| c.is_whitespace() || matches!(c, '-' | '_')) {
@@ -62,7 +62,7 @@ fn are_different(one: &str, other: &str) -> bool {
     letters(one) == letters(other) || one.len().min(other.len()) < 4
 }
 
-/// `; did you mean NAME?`, if there is a similar name.
+/// Returns `; did you mean NAME?` if there is a similar name.
 pub fn did_you_mean(meant: Match<'_>) -> String {
     match meant {
         Match::Same(name) | Match::Close(name) => format!("; did you mean {name}?"),

@@ -1,7 +1,7 @@
-//! The calls of a mesh in rates, which `qmesh top` and the console show: `qmesh::rates`.
+//! The call rates of a mesh, as shown by `qmesh top` and the console. Exported as `qmesh::rates`.
 //!
-//! A [`Window`] keeps the answers of all nodes for a few seconds, and sums up what came between the
-//! first answer and the last one as [`MeshRates`].
+//! A [`Window`] holds a few seconds of traffic reports from all nodes, and computes [`MeshRates`] from the
+//! difference between the oldest and the newest.
 
 mod rows;
 mod sums;

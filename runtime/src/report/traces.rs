@@ -1,19 +1,19 @@
-//! The traces that a node keeps, as it reports them.
+//! Reports of the traces that a node retains.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A call that a node keeps: the first call of its trace on that node.
+/// A retained call: the first call of its trace on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TraceInfo {
     /// The id of its trace: 32 hexadecimal digits.
     pub trace: String,
-    /// The start time in microseconds of the Unix epoch, by the clock of its node.
+    /// The start, as Unix time in microseconds by the reporting node's clock.
     pub unix_us: u64,
-    /// The duration.
+    /// The duration, in microseconds.
     pub duration_us: u64,
     /// The service that was called.
     pub service: String,
@@ -24,7 +24,7 @@ pub struct TraceInfo {
     pub kind: String,
     /// `ok`, `service_error`, or the reason of the failure.
     pub status: String,
-    /// What is known of its execution if it failed: `not_sent`, `not_executed` or `unknown`.
+    /// The outcome, if the call failed: `not_sent`, `not_executed` or `unknown`.
     #[serde(default)]
     pub outcome: Option<String>,
     /// The explanation of the failure.
@@ -37,43 +37,42 @@ pub struct TraceInfo {
     pub peer: Option<String>,
 }
 
-/// A trace as lists show it: once, whichever nodes report it.
+/// One row of a trace list, merged from the reports of all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct TraceRow {
-    /// The call, as the node reports it that made it; if that node has not kept the call, as a node
-    /// reports it that served it.
+    /// The call as reported by the calling node or, if that node did not retain it, by a serving node.
     #[serde(flatten)]
     pub call: TraceInfo,
-    /// All nodes that took part, as far as the reports name them.
+    /// All participating nodes that the reports mention.
     pub nodes: Vec<String>,
     /// The other reports of the same trace.
     #[serde(skip)]
     pub others: Vec<TraceInfo>,
 }
 
-/// A span that a node keeps.
+/// A span that a node has retained.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SpanInfo {
     /// The id of its trace: 32 hexadecimal digits.
     pub trace: String,
-    /// Its id: 16 hexadecimal digits.
+    /// The span id: 16 hexadecimal digits.
     pub span: String,
     /// The parent span, which may be on another node. `None` for a root span.
     pub parent: Option<String>,
-    /// The node that keeps it.
+    /// The node that retained the span.
     pub node: String,
     /// The method that is called, `queue` or `handler`.
     pub name: String,
     /// `client`, `server`, `producer`, `consumer` or `internal`.
     pub kind: String,
-    /// The start time in microseconds of the Unix epoch, by the clock of its node.
+    /// The start, as Unix time in microseconds by the reporting node's clock.
     pub unix_us: u64,
-    /// The duration.
+    /// The duration, in microseconds.
     pub duration_us: u64,
-    /// How its call ended: `ok`, `service_error`, or the reason of the failure. Empty if the span
-    /// is not that of a call.
+    /// The call's status: `ok`, `service_error`, or the failure reason. Empty if the span does not represent
+    /// a call.
     pub status: String,
     /// The explanation of the failure.
     #[serde(default)]
@@ -83,7 +82,7 @@ pub struct SpanInfo {
     pub attributes: BTreeMap<String, Value>,
 }
 
-/// Selects traces.
+/// A filter for listing traces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TraceFilter {
@@ -101,7 +100,7 @@ pub struct TraceFilter {
     pub max: u32,
 }
 
-/// A call that took longer is slow.
+/// Latency above which a call is listed as slow.
 const SLOW_MS: u64 = 100;
 
 // === impl TraceInfo, TraceRow ===
@@ -121,13 +120,13 @@ impl TraceInfo {
 }
 
 impl TraceRow {
-    /// The traces that nodes report, the latest first.
+    /// Merges the nodes' reports into one row per trace, newest first.
     #[must_use]
     pub fn merge(reports: impl IntoIterator<Item = TraceInfo>) -> Vec<Self> {
         let mut traces: BTreeMap<String, Vec<TraceInfo>> = BTreeMap::new();
         for report in reports {
             let known = traces.entry(report.trace.clone()).or_default();
-            // A failed call that was slow answers two questions.
+            // A call that is both failed and slow is returned by two queries.
             if !known.contains(&report) {
                 known.push(report);
             }
@@ -155,16 +154,15 @@ impl TraceRow {
 // === impl TraceFilter ===
 
 impl TraceFilter {
-    /// Two filters that together select the calls that failed or were slow. Each has its own
-    /// maximum, so that many slow calls do not push the failed ones out.
+    /// Returns two filters that together select the failed and the slow calls. Each has its own limit, so
+    /// that slow calls cannot crowd out failed calls.
     #[must_use]
     pub fn failed_or_slow(self) -> [Self; 2] {
         let min_ms = if self.min_ms == 0 { SLOW_MS } else { self.min_ms };
         [Self { outcome: Some("failed".to_owned()), ..self.clone() }, Self { min_ms, ..self }]
     }
 
-    /// The valid values of [`outcome`](Self::outcome): every way in which a call can end, and
-    /// `failed` for all failures.
+    /// The valid values of [`outcome`](Self::outcome): every call status, and `failed` for all failures.
     pub const OUTCOMES: &'static [&'static str] = &[
         "ok",
         "failed",
@@ -195,7 +193,7 @@ impl TraceFilter {
 }
 
 impl Default for TraceFilter {
-    /// The latest hundred calls.
+    /// Selects the latest 100 calls.
     fn default() -> Self {
         Self { service: None, outcome: None, min_ms: 0, max: 100 }
     }
@@ -218,12 +216,12 @@ mod tests {
     #[test]
     fn a_trace_is_listed_once_as_its_caller_saw_it() {
         let rows = TraceRow::merge([
-            // An attempt that the runtime has made up for.
+            // A failed attempt that the runtime retried successfully.
             report(7, "server", ["c", "a"], "panicked"),
             report(7, "client", ["a", "b"], "ok"),
             report(7, "server", ["b", "a"], "ok"),
             report(7, "client", ["a", "b"], "ok"),
-            // Its caller has not kept it.
+            // The caller did not retain this trace.
             report(8, "server", ["b", "d"], "ok"),
         ]);
         let shown: Vec<_> =

@@ -1,5 +1,4 @@
-//! The traffic of a node as it reports it: who calls whom, how fast, what waits, and single calls
-//! as they pass.
+//! A node's traffic report: call counts, latencies, queues, and individual tapped calls.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,27 +7,26 @@ use serde_json::Value;
 
 use crate::report::Latency;
 
-/// The traffic of one node since it began to measure.
+/// The traffic of one node since it started measuring.
 ///
-/// A node measures while it is asked, and for ten seconds after each question. All counts grow from
-/// `since_us` on. To get a rate, divide the difference between two answers with the same `since_us`
-/// by the difference of their `clock_us`.
+/// A node measures until ten seconds after the last query. All counts are cumulative from `since_us`. To get
+/// a rate, take two reports with the same `since_us`, and divide the difference of their counts by the
+/// difference of their `clock_us`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Traffic {
     /// The node.
     pub node: String,
-    /// The wall-clock time of the node, in milliseconds since 1970.
+    /// The node's wall clock, as Unix time in milliseconds.
     pub unix_ms: u64,
     /// The monotonic clock of the node, in microseconds.
     pub clock_us: u64,
-    /// The value of that clock when the node began to measure.
+    /// The value of the monotonic clock when the node started measuring.
     pub since_us: u64,
-    /// Calls and sends that the node makes, as the caller sees them: all attempts together,
-    /// assigned to the node of the last attempt.
+    /// The node's outgoing calls and sends. All attempts of a call count as one, attributed to the node of
+    /// the last attempt.
     pub flows: Vec<Flow>,
-    /// Calls and sends that its services serve, by calling node, from their arrival to their
-    /// answer.
+    /// The calls and sends that the node's services handle, by calling node, measured from arrival to reply.
     pub served: Vec<Flow>,
     /// Its services, by name.
     pub services: Vec<ServiceLoad>,
@@ -37,22 +35,22 @@ pub struct Traffic {
     /// The instances that it has ejected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejections: Vec<super::Ejection>,
-    /// Calls that its handlers wait for and that began since the node began to measure.
+    /// The calls that the node's handlers are waiting for, if they started after the measurement did.
     pub waiting: Vec<Waiting>,
-    /// How many more waiting calls there were than the node could record.
+    /// The number of further waiting calls that the node could not record.
     #[serde(default)]
     pub waiting_left_out: u64,
 }
 
-/// The calls of one method between two nodes. Above about a thousand calls per second a node
-/// measures a random sample, and counts each measured call for all that it represents.
+/// The calls to one method between two nodes. Above about 1000 calls per second, a node measures a random
+/// sample and scales the counts accordingly.
 ///
-/// The flow without a service holds the calls for which there was no room for a further flow.
+/// The flow with an empty service name collects the calls that exceed the limit on flows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Flow {
-    /// The service whose handler calls. `client/NAME` for a command line, and empty for the program
-    /// itself. For calls that the node serves, only command lines are known.
+    /// The calling service, `client/NAME` for a control client, or empty for a call from outside a handler.
+    /// For served calls, only control clients are identified.
     pub from: String,
     /// The other node. Empty if no attempt reached a node.
     pub node: String,
@@ -60,15 +58,14 @@ pub struct Flow {
     pub service: String,
     /// Its method.
     pub method: String,
-    /// Calls that have ended, successful or not.
+    /// The number of completed calls, successful or not.
     pub calls: u64,
-    /// The unsuccessful ones of them by status: `service_error` for the service's own error, else
-    /// the reason of the failure.
+    /// The number of unsuccessful calls, by status: `service_error` for the service's own error, or else the
+    /// failure reason.
     pub failed: BTreeMap<String, u64>,
-    /// Calls under way.
+    /// The number of calls in flight.
     pub in_flight: u64,
-    /// The latencies of ended calls: number and count of each bucket of [`Latency`] that is not
-    /// empty.
+    /// The latency histogram of completed calls: the index and count of each non-empty [`Latency`] bucket.
     pub latency: Vec<(u16, u64)>,
 }
 
@@ -77,25 +74,25 @@ pub struct Flow {
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServiceLoad {
-    /// Its name.
+    /// The service's name.
     pub service: String,
-    /// Whether it takes calls.
+    /// Whether the service accepts calls.
     pub ready: bool,
-    /// Calls that wait or run.
+    /// The number of queued and running calls.
     pub depth: u64,
-    /// How many calls may wait or run.
+    /// The maximum number of queued and running calls.
     pub capacity: u64,
-    /// How long the oldest waiting call has waited, in milliseconds.
+    /// The age of the oldest queued call, in milliseconds.
     pub oldest_ms: u64,
-    /// The `&mut self` method that is running and itself waits for a call. All other calls of the
-    /// service wait for it.
+    /// The running `&mut self` method, if it is waiting for a nested call. It blocks all other calls to the
+    /// service.
     pub running: Option<String>,
-    /// How long it has been running, in milliseconds.
+    /// How long that method has been running, in milliseconds.
     pub running_ms: u64,
-    /// The `&mut self` method that waits for running `&self` methods to end. All later calls wait
-    /// for it.
+    /// The `&mut self` method that is waiting for running `&self` methods to finish. It blocks all later
+    /// calls.
     pub held_up: Option<String>,
-    /// How often the service was restarted.
+    /// The number of restarts.
     pub restarts: u64,
 }
 
@@ -108,20 +105,19 @@ pub struct SessionLoad {
     pub peer: String,
     /// The path: `unix`, `quic`, `tcp`, `ws`, `wss`, `stdio` or `memory`.
     pub path: String,
-    /// Why the session takes no cheaper path: the paths that were tried last without success, with the
-    /// reasons.
+    /// The better paths that were last tried for the session without success, with the reasons.
     pub blocked: BTreeMap<String, String>,
     /// The round-trip time in microseconds, if measured.
     pub round_trip_us: Option<u64>,
-    /// Whether this node dialled the other one.
+    /// Whether this node dialled the peer.
     pub dialled: bool,
     /// How long the session has been up, in milliseconds.
     pub up_ms: u64,
-    /// The call channels of the session, in both directions.
+    /// The number of call channels in the session, in both directions.
     pub channels: u64,
 }
 
-/// A call that a handler waits for.
+/// A call that a handler is waiting for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Waiting {
@@ -129,15 +125,15 @@ pub struct Waiting {
     pub from: String,
     /// The handler's method.
     pub handler: String,
-    /// A number that tells the handlers of a node apart.
+    /// The handler's id, unique within its node.
     pub handler_id: u64,
-    /// Whether the handler takes `&mut self`, so that its service serves no other call meanwhile.
+    /// Whether the handler takes `&mut self`, which blocks all other calls to its service.
     pub exclusive: bool,
     /// The service that is called.
     pub service: String,
     /// Its method.
     pub method: String,
-    /// The node that was asked. Empty if there is none yet.
+    /// The target node. Empty if none has been selected yet.
     pub node: String,
     /// How long the handler has waited, in milliseconds.
     pub for_ms: u64,
@@ -145,26 +141,26 @@ pub struct Waiting {
     pub trace: Option<String>,
 }
 
-/// Calls that passed while somebody watched.
+/// A batch of calls captured by a tap.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Tap {
-    /// The calls, in the order in which they ended.
+    /// The calls, in order of completion.
     pub calls: Vec<Tapped>,
-    /// How many further calls passed since `after`. They came too fast, or newer ones replaced
-    /// them.
+    /// The number of calls since `after` that are missing, because they arrived too fast or were evicted by
+    /// newer calls.
     pub missed: u64,
-    /// The value of `after` for the next question.
+    /// The value of `after` for the next query.
     pub next: u64,
 }
 
-/// A call that has passed, as the calling node saw it.
+/// A tapped call, as the calling node saw it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Tapped {
-    /// Its number among the calls of this node. Numbers grow.
+    /// The call's sequence number on this node, which increases.
     pub seq: u64,
-    /// When it ended, in milliseconds since 1970.
+    /// The completion time, as Unix time in milliseconds.
     pub unix_ms: u64,
     /// The service that was called.
     pub service: String,
@@ -172,8 +168,7 @@ pub struct Tapped {
     pub method: String,
     /// The node that called.
     pub caller: String,
-    /// The service whose handler called. `client/NAME` for a command line, and empty for the
-    /// program itself.
+    /// The calling service, `client/NAME` for a control client, or empty for a call from outside a handler.
     pub from: String,
     /// The node of the last attempt. Empty if no attempt reached a node.
     pub node: String,
@@ -185,21 +180,21 @@ pub struct Tapped {
     pub duration_us: u64,
     /// The trace of the call, if it has one.
     pub trace: Option<String>,
-    /// The arguments as JSON, if they were asked for and can be shown.
+    /// The arguments as JSON, if they were requested and are available.
     pub payload: Option<Value>,
-    /// Why the arguments cannot be shown, if they were asked for.
+    /// The reason why the requested arguments are unavailable.
     #[serde(default)]
     pub payload_missing: Option<String>,
 }
 
 impl Flow {
-    /// How many calls were unsuccessful.
+    /// Returns the number of unsuccessful calls.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.failed.values().fold(0, |all, count| all.saturating_add(*count))
     }
 
-    /// The difference to an earlier answer. Everything if there is no earlier one.
+    /// Returns the increase since an earlier report, or the full counts if there is none.
     #[must_use]
     pub fn since(&self, earlier: Option<&Self>) -> Self {
         let Some(earlier) = earlier else { return self.clone() };
@@ -216,7 +211,7 @@ impl Flow {
         }
     }
 
-    /// Whether both are the same flow in different answers.
+    /// Returns whether `other` is the same flow, possibly from another report.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         (&self.from, &self.node, &self.service, &self.method)
@@ -229,28 +224,28 @@ impl Flow {
 pub struct TapRequest {
     /// The service. Empty for all services, which is the default.
     pub service: String,
-    /// [`Tap::next`] of the last answer, or 0 for all calls that the node still has (default).
+    /// [`Tap::next`] from the last response, or 0 for all calls that the node still has (default).
     pub after: u64,
-    /// The maximum number of calls in the answer (default 100).
+    /// The maximum number of calls to return (default 100).
     pub max: u32,
-    /// Whether to return the arguments (default no). The node's configuration has to allow it.
+    /// Whether to return the arguments (default `false`). The node's configuration must allow it.
     pub payload: bool,
     /// How long to wait if there is no call yet (default 1 s, at most 5 s).
     pub wait: Duration,
 }
 
-/// Selects the calls to watch.
+/// The query for a tap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TapQuestion {
     /// Empty for all services.
     pub(crate) service: String,
-    /// The value of `next` in the last answer.
+    /// The value of `next` from the last response.
     #[serde(default)]
     pub(crate) after: u64,
-    /// The same by node name, for a question to several nodes.
+    /// `after` by node name, for a query to several nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) after_of: BTreeMap<String, u64>,
-    /// The maximum number of calls per answer.
+    /// The maximum number of calls per response.
     pub(crate) max: u32,
     /// How long the node may wait for a call.
     #[serde(default)]

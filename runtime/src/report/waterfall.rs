@@ -1,4 +1,4 @@
-//! A trace in the order and at the times in which terminals and browsers draw it.
+//! Lays out a trace as a waterfall, for the CLI and the console.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,38 +13,36 @@ const DEPTH_MAX: usize = 64;
 
 /// The spans of one trace as rows, each below its parent.
 ///
-/// Clocks of nodes differ. A span that another node dates before its parent began, or after its
-/// parent ended, is moved into its parent, with all spans below it.
+/// Node clocks can be skewed. If a span from another node appears to start before its parent starts or after
+/// it ends, the span and its descendants are shifted into the parent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Waterfall {
-    /// The spans. The first one is the call that the trace began with.
+    /// The spans. The first is the call that started the trace.
     pub rows: Vec<WaterfallRow>,
-    /// How long that call took, in microseconds: until its caller had the answer or gave up. For a
-    /// one-way call, the longest of its spans.
+    /// The duration of that call in microseconds, until its caller received the reply or abandoned it. For a
+    /// one-way send, the duration of the longest span.
     pub took_us: u64,
-    /// Whether the clocks of the nodes differ so much that a call seems to be served before it is
-    /// made.
+    /// Whether clock skew was detected: a call appeared to be served before it was made.
     pub clocks_differ: bool,
-    /// How many spans are not shown: those after the first 4096, those below 64 others, and those
-    /// that came twice.
+    /// The number of omitted spans: beyond the first 4096, nested deeper than 64, or duplicated.
     pub left_out: u64,
 }
 
-/// A span in its place.
+/// A span and its position in the waterfall.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WaterfallRow {
     /// The span.
     #[serde(flatten)]
     pub span: SpanInfo,
-    /// How many spans are above it.
+    /// The number of ancestors.
     pub depth: usize,
-    /// When it begins, in microseconds since the trace began.
+    /// The start, in microseconds since the start of the trace.
     pub from_us: u64,
 }
 
-/// A span in its place. Times are in microseconds, by the clock of the first node.
+/// A positioned span. Times are in microseconds, by the first node's clock.
 #[derive(Clone, Copy)]
 struct Placed<'a> {
     span: &'a SpanInfo,
@@ -53,17 +51,17 @@ struct Placed<'a> {
 }
 
 struct Tree<'a> {
-    /// The spans by their parent; `None` where no node has kept the parent.
+    /// The spans by parent. The key is `None` if no node retained the parent.
     below: BTreeMap<Option<&'a str>, Vec<&'a SpanInfo>>,
     placed: Vec<Placed<'a>>,
     clocks_differ: bool,
 }
 
 impl Waterfall {
-    /// The waterfall of the spans of one trace, in any order.
+    /// Builds the waterfall from the spans of one trace, given in any order.
     #[must_use]
     pub fn new(spans: &[SpanInfo]) -> Self {
-        // Each id once, so that no span is below itself.
+        // Deduplicate ids, so that no span can be its own ancestor.
         let mut known = HashSet::new();
         let shown: Vec<_> = spans.iter().filter(|span| known.insert(&*span.span)).take(SPANS_MAX).collect();
         let known: HashSet<_> = shown.iter().map(|span| &*span.span).collect();
@@ -73,7 +71,8 @@ impl Waterfall {
             tree.below.entry(parent).or_default().push(span);
         }
         for children in tree.below.values_mut() {
-            // Where spans are lost, the first call of the trace is the one without a parent.
+            // If spans were lost, there are several roots. The first call of the trace is the root without a
+            // parent.
             children.sort_by_key(|span| (span.parent.is_some(), span.unix_us));
         }
         for root in tree.children(None) {
@@ -88,8 +87,8 @@ impl<'a> Tree<'a> {
         self.below.get(&parent).cloned().unwrap_or_default()
     }
 
-    /// Places a span and all below it. `shift` is how far the clock of its node is behind that of
-    /// the first node.
+    /// Positions a span and its descendants. `shift` is how far its node's clock is behind the first node's
+    /// clock.
     fn place(&mut self, span: &'a SpanInfo, above: Option<Placed<'a>>, mut shift: i64) {
         let depth = above.map_or(0, |above| above.depth + 1);
         if depth > DEPTH_MAX {
@@ -136,21 +135,20 @@ impl Placed<'_> {
         self.from.saturating_add(signed(self.span.duration_us))
     }
 
-    /// Whether the caller waited for the answer. The callers of one-way calls did not, nor those
-    /// that gave up.
+    /// Whether the caller waited for the reply. False for one-way sends and abandoned calls.
     fn is_answered(&self) -> bool {
         self.span.kind == "client" && matches!(&*self.span.status, "ok" | "service_error")
     }
 
-    /// Whether a span below this one cannot begin at that time: a call is served after it is made,
-    /// and before its caller has the answer.
+    /// Whether a child span cannot start at `from`. A call is served after it is made and before its reply
+    /// arrives.
     fn excludes(&self, from: i64) -> bool {
         from < self.from || (self.is_answered() && from > self.end())
     }
 
-    /// When a span of another node begins by the clock of this one: in the middle of this span
-    /// where the clocks must differ. A span that seems to end after the caller had its answer is
-    /// moved to end with it.
+    /// Returns the start of another node's span by this span's clock. If the clocks must be skewed, the span
+    /// is centred in this span. A span that appears to end after the reply arrived is shifted to end with
+    /// this span.
     fn place_of(&self, span: &SpanInfo, from: i64) -> i64 {
         let room = signed(self.span.duration_us).saturating_sub(signed(span.duration_us)).max(0);
         if self.excludes(from) {
@@ -163,7 +161,7 @@ impl Placed<'_> {
     }
 }
 
-/// Other nodes may send any time. An eighth of the range leaves room for sums.
+/// Timestamps from other nodes are untrusted. Clamping to an eighth of the range keeps sums from overflowing.
 const fn signed(time: u64) -> i64 {
     const MOST: u64 = u64::MAX >> 3;
     (if time < MOST { time } else { MOST }).cast_signed()
@@ -215,7 +213,7 @@ mod tests {
             assert_eq!(places(&waterfall), places(&straight), "{ahead}");
             assert!(waterfall.clocks_differ, "{ahead}");
         }
-        // A clock that is only a little ahead cannot be told from time on the way.
+        // A small clock skew is indistinguishable from network delay.
         for (ahead, from) in [(5, 25), (17, 30)] {
             let waterfall = Waterfall::new(&a_call(ahead));
             assert_eq!((waterfall.rows[2].from_us, waterfall.clocks_differ), (from, false), "{ahead}");
@@ -231,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_nodes_say_has_an_end() {
+    fn a_waterfall_is_bounded_for_any_input() {
         let circle = [
             span("1", Some("2"), "a", "server", (u64::MAX, u64::MAX)),
             span("2", Some("1"), "b", "server", (0, u64::MAX)),

@@ -149,7 +149,7 @@ async fn a_dead_node_is_remembered_through_a_rolling_restart_until_it_is_back_or
     }
     let node = mesh.node(0);
     let dead = found(&node, "gone").await;
-    assert!(matches!(&dead[..], [one] if one.what.starts_with("node-3 fell silent 2m")), "{dead:?}");
+    assert!(matches!(&dead[..], [one] if one.what.starts_with("node-3 stopped responding 2m")), "{dead:?}");
     mesh.restart(3).await;
     sleep(secs(10)).await;
     assert!(!node.forget("node-3").await, "it lives");

@@ -1,5 +1,5 @@
-// The page of a node's actors: the supervision tree, restarts and their causes, and calls that
-// handlers wait for.
+// The actors page of a node: the supervision tree, restarts and their causes, and the calls that
+// handlers are waiting for.
 
 import { get, of, tree as treeOf, unlessUnanswered } from "./ask.js";
 import { alarms } from "./alarms.js";
@@ -12,9 +12,9 @@ import { ActorTree } from "./tree.js";
 /** @import { Opened, Page } from "./main.js" */
 /** @typedef {Waiting & { at: string }} Wait */
 
-/** Restarts that are asked for at a time, and kept. */
+/** Maximum restarts to fetch per query, and to retain. */
 const RESTARTS_MAX = 100;
-/** A call that has waited longer is worth a look. */
+/** Waits longer than this are highlighted. */
 const LONG_MS = 1000;
 
 /**
@@ -68,7 +68,7 @@ function waitTable() {
     { label: "Handler", cell: (wait) => `${wait.from}/${wait.handler} on ${wait.at}` },
     { label: "Waits for", cell: (wait) => `${wait.service}/${wait.method}${wait.node ? ` on ${wait.node}` : ""}` },
     { label: "For", value: (wait) => wait.for_ms, cell: (wait) => [wait.for_text, wait.for_ms > LONG_MS ? "warn" : null], number: true },
-    { label: "Meanwhile", cell: (wait) => (wait.exclusive ? "its service does nothing else" : ["its service handles other calls", "muted"]) },
+    { label: "Meanwhile", cell: (wait) => (wait.exclusive ? "its service is blocked" : ["its service handles other calls", "muted"]) },
   ], {
     key: (/** @type {Wait} */ wait) => [wait.at, wait.from, wait.handler_id, wait.service, wait.method].join("\n"),
     sort: [[2, true]], empty: "No handler waits for a call.",

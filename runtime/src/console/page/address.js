@@ -1,13 +1,13 @@
-// The part of the address behind `#`: which page is open, of what, and its filters, as in
+// The URL fragment, which holds the open page, its subject and its filters:
 // `#/traces?service=echo.Echo`.
 
-/** The parts of the path. A part that is not encoded properly is taken as it stands. */
+/** The path segments. A segment with invalid encoding is used as is. */
 export function parts() {
   return split()[0].replace(/^#\/?/, "").split("/").map(decoded);
 }
 
 /**
- * The value of a filter; empty where the address has none.
+ * Returns the value of a filter, or an empty string if the URL has none.
  * @param {string} name
  */
 export function filter(name) {
@@ -15,7 +15,7 @@ export function filter(name) {
 }
 
 /**
- * Sets a filter. A chosen value is a step that the browser's "back" undoes; typed text is not.
+ * Sets a filter. A selected value adds a history entry; typed text does not.
  * @param {string} name
  * @param {string} value
  * @param {{ isStep: boolean }} how
@@ -31,7 +31,7 @@ export function narrow(name, value, { isStep }) {
   else history.replaceState(null, "", address);
 }
 
-/** Returns the token that came with the address, which no server sees there, and removes it. */
+/** Removes the token from the URL fragment, which servers never see, and returns it. */
 export function takeToken() {
   const found = /^#token=(.+)$/.exec(location.hash);
   if (!found) return null;
@@ -39,7 +39,7 @@ export function takeToken() {
   return decoded(found[1]);
 }
 
-/** The path, and the filters behind its first question mark. */
+/** Splits the fragment into path and filters at the first question mark. */
 function split() {
   const [path, ...rest] = location.hash.split("?");
   return [path, rest.join("?")];

@@ -1,4 +1,4 @@
-// Deadlocks, shown on top of several pages: handlers that wait for each other in a circle.
+// The deadlock alerts at the top of several pages: cycles of handlers that wait for each other.
 
 import { cached, fill, h, text } from "./dom.js";
 import { things } from "./format.js";
@@ -29,7 +29,7 @@ function alarm(circle) {
   return h("section", { class: "alarm", role: "alert" },
     h("h2", {}, `Deadlock: ${title}, `, h("span", { class: "since" })),
     h("p", { class: "cycle" }, steps, handler(first.from, node, first.handler)),
-    h("p", { class: "muted" }, "Each handler blocks its service while it waits, so none of them ends before its deadline. ",
+    h("p", { class: "muted" }, "Each handler blocks its service while it waits, so none of them finishes before its deadline. ",
       h("a", { href: `#/actors/${encodeURIComponent(node)}` }, "Actors of this node")));
 }
 

@@ -1,6 +1,6 @@
-// What the node that serves these pages answers, as JSON. The types are those of the control API in
-// Rust, which says more about each field. Beside each duration, rate and share there is its text:
-// `p99_text` beside `p99_us`. Browsers never load this file.
+// The types of the node's JSON responses. They mirror the Rust control API, which documents each field.
+// Each duration, rate and fraction has a formatted companion: `p99_text` for `p99_us`. Browsers never
+// load this file.
 
 export interface NodeInfo {
   name: string;
@@ -32,7 +32,7 @@ export interface MethodInfo {
   download: boolean;
 }
 
-/** An actor in the order of the tree: `name` is its path below its parent, `doing` its state for people. */
+/** An actor in tree order: `name` is its path relative to its parent, `doing` its human-readable state. */
 export interface ActorRow {
   path: string;
   name: string;
@@ -76,7 +76,7 @@ export interface Happened {
   why?: string;
 }
 
-/** Calls of one kind: rates are per second, `errors` is the share that failed. */
+/** Call statistics: rates are per second, `errors` is the fraction that failed. */
 export interface Calls {
   rate: number;
   rate_text: string;
@@ -90,7 +90,7 @@ export interface Calls {
   in_flight: number;
 }
 
-/** What the mesh does. `seconds` is 0 while there are no rates yet, of all nodes or of one. */
+/** The rates of the mesh. `seconds` is 0 until there are rates, for the mesh or for one node. */
 export interface MeshRates {
   asked: string;
   seconds: number;
@@ -101,7 +101,7 @@ export interface MeshRates {
   deadlocks: Deadlock[];
 }
 
-/** `called` is what callers see of the calls. */
+/** `called` is the callers' view of the calls. */
 export interface ServiceRow {
   service: string;
   called: Calls;
@@ -208,12 +208,12 @@ export interface TraceInfo {
   peer: string | null;
 }
 
-/** A trace in a list: the call with which it began, and all nodes that took part. */
+/** A row of a trace list: the trace's first call, and all participating nodes. */
 export interface TraceRow extends TraceInfo {
   nodes: string[];
 }
 
-/** The traces of a list. Nodes may keep more. */
+/** A list of traces. Nodes may have retained more. */
 export interface TraceList {
   traces: TraceRow[];
   has_more: boolean;
@@ -234,7 +234,7 @@ export interface SpanInfo {
   attributes: Record<string, unknown>;
 }
 
-/** A span in its place: `depth` spans are above it, and it begins `from_us` after the trace. */
+/** A positioned span: it has `depth` ancestors, and starts `from_us` after the trace. */
 export interface WaterfallRow extends SpanInfo {
   depth: number;
   from_us: number;
@@ -248,7 +248,7 @@ export interface Waterfall {
   left_out: number;
 }
 
-/** What a node of `mailbox.Mailbox` reports. `full` says why it refuses all sends. */
+/** The report of a `mailbox.Mailbox` node. `full` is the reason why it rejects all sends. */
 export interface MailboxReport {
   node: string;
   silent: string | null;
@@ -259,7 +259,7 @@ export interface MailboxReport {
   has_lost_store?: boolean;
 }
 
-/** `stuck` messages wait for room among the dead letters. */
+/** `stuck` messages are waiting for capacity in the dead-letter queue. */
 export interface MailboxRow {
   name: string;
   messages: number;
@@ -276,7 +276,7 @@ export interface MailboxRow {
   full?: string | null;
 }
 
-/** What a node of `topics.Topics` reports. It may have more `subscriptions` than it lists. */
+/** The report of a `topics.Topics` node. It may have more `subscriptions` than it lists. */
 export interface TopicsReport {
   node: string;
   silent: string | null;
@@ -319,7 +319,7 @@ export interface TopicMessage {
   payload: { text?: string; base64?: string };
 }
 
-/** What a subscription gets: one of these fields. */
+/** A subscription event, with exactly one of these fields. */
 export interface TopicEvent {
   subscribed?: { unconfirmed: string[] };
   message?: TopicMessage;
@@ -344,7 +344,7 @@ export interface Failure {
   detail: string;
 }
 
-/** An answer has one of these fields, by the kind of the question. */
+/** A response has one of these fields, depending on the query. */
 export interface Answer {
   nodes: NodeInfo[];
   services: ServiceInfo[];

@@ -1,22 +1,22 @@
-// Asks the node that serves these pages.
+// The API client for the node that serves these pages.
 
 import { only, withRaw } from "./json.js";
 
 /** @import { ActorRow, Answer, Finding, MeshRates, TraceList, Waterfall } from "./answers.d.ts" */
 
-/** The node does not answer. */
+/** The node does not respond. */
 export class Gone extends Error {}
-/** The node wants a token, or another one. */
+/** The token is missing or wrong. */
 export class Locked extends Error {}
-/** The node refused the question, or could not answer it. */
+/** The node rejected the query, or failed to handle it. */
 export class Unanswered extends Error {}
 
 const KEY = "qmesh-token";
 const TIMEOUT_MS = 15_000;
 
 /**
- * Keeps the token for this tab, without the spaces, line breaks and invisible characters that come
- * along when it is copied: no token has any of them.
+ * Stores the token for this tab. Strips the whitespace and invisible characters that copying can add,
+ * since no token contains them.
  * @param {string} token
  */
 export function setToken(token) {
@@ -24,9 +24,9 @@ export function setToken(token) {
 }
 
 /**
- * Calls a method with arguments that are JSON already. Returns the kind of the answer, its content,
- * the content as JSON, and the id of the call's trace. A failed call is an answer, too.
- * Calls with the same `poll` go to the same endpoint, and their traces are not kept.
+ * Calls a method with arguments that are already JSON. Returns the kind of the response, its content,
+ * the content as JSON, and the call's trace id. A failed call is also returned as a response. Calls
+ * with the same `poll` go to the same endpoint, and their traces are not retained.
  * @param {{ service: string, method: string, timeout_ms: number, poll?: string }} query
  * @param {string} given
  * @param {number} timeoutMs
@@ -40,7 +40,7 @@ export async function call(query, given, timeoutMs, signal) {
 }
 
 /**
- * What the mesh does.
+ * Fetches the rates of the mesh.
  * @param {AbortSignal | null} [signal]
  * @returns {Promise<MeshRates>}
  */
@@ -50,7 +50,7 @@ export async function rates(signal) {
 }
 
 /**
- * What is wrong with the mesh, errors first.
+ * Fetches the findings of the mesh, errors first.
  * @returns {Promise<Finding[]>}
  */
 export async function findings() {
@@ -59,8 +59,8 @@ export async function findings() {
 }
 
 /**
- * The traces that nodes keep, each once. Without `outcome`, calls may have ended in any way;
- * `is_notable` selects those that failed or were slow.
+ * Fetches the retained traces, one row each. Without `outcome`, all outcomes match. `is_notable`
+ * selects the calls that failed or were slow.
  * @param {{ service: string | null, outcome: string | null, min_ms: number, is_notable: boolean }} filter
  * @param {AbortSignal | null} [signal]
  * @returns {Promise<TraceList>}
@@ -71,7 +71,7 @@ export async function traces(filter, signal) {
 }
 
 /**
- * The traces whose id begins so, as far as nodes keep them.
+ * Fetches the retained traces with this id prefix.
  * @param {string} id
  * @param {AbortSignal | null} [signal]
  * @returns {Promise<Waterfall[]>}
@@ -82,7 +82,7 @@ export async function waterfalls(id, signal) {
 }
 
 /**
- * The supervision tree of a node: each actor below its parent.
+ * Fetches the supervision tree of a node, with each actor after its parent.
  * @param {string} node
  * @param {AbortSignal | null} [signal]
  * @returns {Promise<ActorRow[]>}
@@ -121,7 +121,7 @@ async function post(path, body, signal, timeoutMs = TIMEOUT_MS) {
 }
 
 /**
- * The content of an answer of that kind.
+ * Extracts the content of a response of the given kind.
  * @template {keyof Answer} Kind
  * @param {Kind} kind
  * @param {unknown} query
@@ -142,11 +142,11 @@ export async function get(kind, query, signal) {
 function content(kind, answer) {
   const found = answer[kind];
   if (found !== undefined) return /** @type {Answer[Kind]} */ (found);
-  throw new Unanswered(answer.failed?.detail ?? answer.unknown ?? "The node answered another question.");
+  throw new Unanswered(answer.failed?.detail ?? answer.unknown ?? "The node sent an unexpected response.");
 }
 
 /**
- * The answer of one node.
+ * Queries one node.
  * @template {keyof Answer} Kind
  * @param {string} node
  * @param {Kind} kind
@@ -158,8 +158,8 @@ export function of(node, kind, query, signal) {
 }
 
 /**
- * Returns null for a question without an answer: a node that is gone answers nothing, and its page
- * shows what others know of it.
+ * Returns null if a query gets no response. The page of a dead node then shows what other nodes know
+ * about it.
  * @param {unknown} error
  */
 export function unlessUnanswered(error) {

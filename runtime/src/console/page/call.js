@@ -8,7 +8,7 @@ import { Waterfall } from "./waterfall.js";
 
 /** @import { MethodInfo } from "./answers.d.ts" */
 
-/** How much longer than the call's time limit the page waits for the answer. */
+/** Extra time that the page waits for a response, beyond the call's timeout. */
 const GRACE_MS = 3000;
 
 export class CallForm {
@@ -37,8 +37,7 @@ export class CallForm {
   }
 
   /**
-   * Offers the methods of the service. Methods with streams are left out: programs and `qmesh call`
-   * can call them.
+   * Lists the service's methods. Streaming methods are omitted: use a program or `qmesh call` for them.
    * @param {MethodInfo[]} methods
    */
   learn(methods) {
@@ -51,7 +50,7 @@ export class CallForm {
     this.#suggest();
   }
 
-  /** Writes an example of the arguments, unless somebody has typed some. */
+  /** Fills in example arguments, unless the user has typed some. */
   #suggest() {
     if (this.input.value !== this.example) return;
     const method = this.methods.find((method) => method.name === this.method.value);
@@ -90,13 +89,13 @@ export class CallForm {
   }
 
   /**
-   * Shows the trace of the call, as far as nodes have kept it by now.
+   * Shows the spans of the call's trace that nodes have retained so far.
    * @param {string} trace
    */
   async #follow(trace) {
     const [found] = await waterfalls(trace);
     if (!found) return;
-    // The time that the page waited would include the way to the browser.
+    // Timing the request here would include the trip between the node and the browser.
     text(this.took, `after ${found.took_text}`);
     const fall = new Waterfall();
     fall.show(found);
@@ -141,7 +140,7 @@ function example(signature) {
 }
 
 /**
- * Splits a list at the commas that are in no brackets.
+ * Splits a list at the commas outside brackets.
  * @param {string} list
  */
 function split(list) {

@@ -1,4 +1,4 @@
-// Creates elements, and updates them without touching what stays the same.
+// Creates DOM elements, and updates only the parts that changed.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -9,7 +9,7 @@ const SVG = "http://www.w3.org/2000/svg";
  */
 /** @typedef {Node | string | null | undefined} Child */
 /**
- * Lists are flattened; null and undefined are left out.
+ * Lists are flattened; null and undefined are skipped.
  * @typedef {Child | Child[] | Child[][]} Children
  */
 /** @typedef {string | number | boolean | null | undefined} Value */
@@ -95,7 +95,7 @@ export function fill(element, ...children) {
 const made = new WeakMap();
 
 /**
- * Returns the content that was made for an element, and makes it again only when its key changes.
+ * Returns the cached content of an element, and rebuilds it only when its key changes.
  * @template {Element} Content
  * @param {Element} holder
  * @param {string} key
@@ -111,7 +111,7 @@ export function cached(holder, key, make) {
 }
 
 /**
- * Shows a list as the children of an element: each item keeps its own element while it is listed.
+ * Renders a list as the children of an element. Each item keeps its element while it is in the list.
  * @template Item
  * @template {Element} E
  */
@@ -156,7 +156,7 @@ export class Keyed {
 }
 
 /**
- * A titled box. `aside` stands at the right of the title: a note, or controls.
+ * A titled panel. `aside` is a note or controls to the right of the title.
  * @param {string} title
  * @param {string | Node | null} aside
  * @param {...Child} body

@@ -1,4 +1,4 @@
-// The page of events: what happens on all nodes, live.
+// The events page: a live log of the events on all nodes.
 
 import { get } from "./ask.js";
 import { h, text } from "./dom.js";
@@ -10,7 +10,7 @@ import { Rows } from "./steady.js";
 /** @import { Page } from "./main.js" */
 /** @typedef {Happened & { words: string }} Event `words` is what the filter looks at. */
 
-/** Events that the page keeps, shows, and asks each node for at a time. */
+/** Maximum events to retain, to show, and to fetch from each node per query. */
 const KEPT_MAX = 2000;
 const SHOWN_MAX = 300;
 const ASKED_MAX = 200;
@@ -19,7 +19,7 @@ const ASKED_MAX = 200;
 export function eventsPage() {
   /** @type {Map<string, Event>} */
   const all = new Map();
-  /** The number of the last event that was read of each node. @type {Map<string, number>} */
+  /** The sequence number of the last event read from each node. @type {Map<string, number>} */
   const after = new Map();
   let missed = 0;
   const filter = search("Filter by any word", () => show());
@@ -27,7 +27,7 @@ export function eventsPage() {
   const kind = new Choice("kind", { "aria-label": "Kind" }, () => show());
   const total = h("span", { class: "muted" });
   const list = new Rows(h("ol", { class: "events" }), (/** @type {Event} */ event) => keyOf(event), line, () => {});
-  const none = h("p", { class: "empty", hidden: true }, "No such event has happened.");
+  const none = h("p", { class: "empty", hidden: true }, "No matching events.");
   const show = () => {
     const wanted = filter.value.trim().toLowerCase();
     const fits = (/** @type {Event} */ event) => (!node.value || event.node === node.value) && (!kind.value || event.event === kind.value)
@@ -45,8 +45,8 @@ export function eventsPage() {
   const refresh = async (signal) => {
     const query = { events: { after: 0, after_of: Object.fromEntries(after), max: ASKED_MAX, wait_ms: 0 } };
     const answers = await get("everywhere", { everywhere: { query } }, signal);
-    // `after` is by the names in this answer. A name that is missing here may be another node's
-    // next time, which counts its events from the start.
+    // Keep only the names in this response. A missing name may later belong to another node, with its
+    // own sequence numbers.
     for (const name of [...after.keys()]) if (!Object.hasOwn(answers, name)) after.delete(name);
     for (const [name, { events: told }] of Object.entries(answers)) {
       if (!told) continue;
@@ -65,7 +65,7 @@ export function eventsPage() {
 }
 
 /**
- * An event that is received twice, as after a node of the same name joined, has the same key.
+ * Duplicates of an event, as after a node with the same name joins, have the same key.
  * @param {Happened} event
  */
 function keyOf(event) {

@@ -1,5 +1,4 @@
-// Controls that filter what a page shows. Their values are in the address, so that they survive a
-// reload, and a filtered page can be sent to somebody.
+// Filter controls. Their values are stored in the URL, so they survive a reload and can be shared.
 
 import { filter, narrow } from "./address.js";
 import { fill, h } from "./dom.js";
@@ -40,7 +39,7 @@ function field(name, props, changed) {
   return input;
 }
 
-/** A choice of one of several options, which may change. */
+/** A drop-down list whose options may change. */
 export class Choice {
   offered = "";
 
@@ -59,7 +58,7 @@ export class Choice {
   }
 
   /**
-   * Sets the options; the default has an empty value. The chosen option stays, even where it is not
+   * Sets the options. The default has an empty value. The selected option is kept even if it is not
    * among them.
    * @param {Option[]} options
    */
@@ -73,14 +72,14 @@ export class Choice {
     this.element.value = chosen;
   }
 
-  /** Before there are options, what the address says. */
+  /** The selected value, or the value from the URL until options are set. */
   get value() {
     return this.offered ? this.element.value : this.wanted;
   }
 }
 
 /**
- * Sorted names as options, each once, below an option for all of them.
+ * Builds options from the sorted, distinct names, preceded by an option for all.
  * @param {string[]} all
  * @param {string} every
  * @returns {Option[]}

@@ -1,4 +1,4 @@
-// What is wrong with the mesh, above every page: the findings of `qmesh doctor`.
+// The findings of `qmesh doctor`, shown above every page.
 
 import { findings, messageOf } from "./ask.js";
 import { attr, h, text } from "./dom.js";
@@ -9,7 +9,7 @@ import { severityTone, things } from "./format.js";
 const PAUSE_MS = 3000;
 
 export class Findings {
-  /** When to ask next. */
+  /** The time of the next query. */
   due = 0;
   summary = h("summary");
   list = h("ul", { tabindex: 0, "aria-label": "Findings" });
@@ -20,7 +20,7 @@ export class Findings {
     element.append(this.summary, this.list);
   }
 
-  /** Asks if it is time. A diagnosis can take seconds, so no page waits for it. */
+  /** Queries the node if a refresh is due. A diagnosis can take seconds, so pages do not wait for it. */
   async refresh() {
     if (performance.now() < this.due) return;
     this.due = Infinity;

@@ -1,5 +1,5 @@
-// Measures text, and shortens what does not fit. It is cut in the middle: similar names differ at
-// their ends.
+// Measures text, and truncates it to fit. It elides the middle, because similar names differ at their
+// ends.
 
 const FAMILY = getComputedStyle(document.documentElement).getPropertyValue("--sans");
 const pen = /** @type {CanvasRenderingContext2D} */ (document.createElement("canvas").getContext("2d"));

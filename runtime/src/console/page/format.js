@@ -1,4 +1,4 @@
-// Writes counts, dates and states for people. Rates, shares and durations come from the node as texts.
+// Formats counts, dates and states. Rates, percentages and durations are formatted by the node.
 
 const NONE = "–";
 
@@ -8,7 +8,7 @@ export function count(value) {
 }
 
 /**
- * A number as the node writes it; a dash where there is none.
+ * A number as formatted by the node, or a dash if there is none.
  * @param {string | null | undefined} text
  */
 export function orNone(text) {
@@ -16,7 +16,7 @@ export function orNone(text) {
 }
 
 /**
- * A rate as the node writes it, with its unit.
+ * A rate as formatted by the node, with its unit.
  * @param {string | null | undefined} text
  */
 export function perSecond(text) {
@@ -40,7 +40,7 @@ export function day(unixSecs) {
 }
 
 /**
- * The path of a session, and why it takes no better one.
+ * The path of a session, and why it does not use a better path.
  * @param {{ path: string, blocked?: Record<string, string> }} session
  */
 export function pathOf({ path, blocked }) {
@@ -48,7 +48,7 @@ export function pathOf({ path, blocked }) {
 }
 
 /**
- * A number of things: `1 node`, `2 nodes`.
+ * A count with its noun: `1 node`, `2 nodes`.
  * @param {number} number
  * @param {string} name
  */

@@ -14,36 +14,35 @@ import { failedText, isFailing } from "./loads.js";
 /** @typedef {{ from: string, to: string, load: Calls }} Call */
 /** @typedef {{ node: string, peer: string, path: string, round_trip_text?: string }} Session */
 /**
- * A call or session as it is drawn. `isNear` says whether the node that is pointed at is at its
- * end.
+ * The line for a call or session. `isNear` is set if it touches the hovered node.
  * @typedef {{ key: string, line: Line, isNear: boolean }} Drawn
  */
 /** @typedef {Call & Drawn & { top: number }} Arrow */
 /** @typedef {Session & Drawn} SessionLine */
 /** @typedef {{ key: string, line: Line, usual: string, failing: string, isSession: boolean, width: number }} Mark */
 
-/** More arrows than this have no labels. */
+/** Above this many arrows, labels are hidden. */
 const LABELLED_MAX = 14;
-/** More arrows than this are faint and have no tips. */
+/** Above this many arrows, they are drawn faint and without heads. */
 const DENSE = 80;
-/** Of more sessions than this, only those of the node that is pointed at are drawn. */
+/** Above this many sessions, only the hovered node's sessions are drawn. */
 const SESSIONS_MAX = 10;
 /**
- * How far the middle of an arrow is from the straight way: the first that leads around all cards.
+ * Candidate offsets of an arrow's middle from a straight line. The first that avoids all cards is used.
  */
 const BENDS = [14, -14, 45, -45, 80, -80, 120, -120, 170, -170];
-/** The same for two arrows between the same nodes: both bend to their left, and so apart. */
+/** The offsets for a pair of opposite arrows. Each bends to its left, which separates them. */
 const BENDS_OF_TWO = [34, 20, 8, 60, 90, 130, 180];
 const NAME = "600 13px";
 const SMALL = "11px";
-/** Pixels around the name on a card, and around its other lines. */
+/** Padding around the name on a card, and around its other lines, in pixels. */
 const BESIDE_NAME = 27 + 14;
 const BESIDE_SMALL = 12 + 10;
-/** Pixels around a dot that lines keep free. */
+/** Clearance between a dot and lines, in pixels. */
 const DOT = 9;
 
 export class Graph {
-  /** The node that is pointed at. @type {string | null} */
+  /** The hovered node. @type {string | null} */
   near = null;
   isDense = false;
   labels = new Labels();
@@ -230,7 +229,7 @@ export class Graph {
       const { middle } = ring;
       return bent(6, one.x * 0.225 + other.x * 0.225 + middle.x * 0.55, one.y * 0.225 + other.y * 0.225 + middle.y * 0.55);
     }
-    // An arrow ends before the cards at its ends, so a good arrow crosses no card at all.
+    // An arrow stops short of the cards that it connects, so a good arrow crosses no card at all.
     const boxes = this.#boxes();
     const bends = (isPaired ? BENDS_OF_TWO : BENDS).map((by) => bent(by));
     return bends.find((line) => !boxes.some((box) => crosses(line, box))) ?? bends[0];
@@ -268,8 +267,8 @@ export class Graph {
   // --- labels ---
 
   /**
-   * The labels of lines. While a node is pointed at, the lines of other nodes are faint and have
-   * none.
+   * Draws the labels of lines. While a node is hovered, the other nodes' lines are faint and
+   * unlabelled.
    * @param {Arrow[]} arrows
    * @param {SessionLine[]} sessions
    */
@@ -357,7 +356,7 @@ function curve({ start, control, end }) {
 }
 
 /**
- * Where a line towards `control` leaves the shape of a node.
+ * Returns the point where a line towards `control` leaves the shape of a node.
  * @param {Point} at
  * @param {Point} control
  * @param {number | null} card
@@ -378,5 +377,5 @@ function usual(load) {
 
 /** @param {Calls} load */
 function describe(load) {
-  return `${perSecond(load.rate_text)}, ${failedText(load)} failed, half answered within ${orNone(load.p50_text)}, 99% within ${orNone(load.p99_text)}`;
+  return `${perSecond(load.rate_text)}, ${failedText(load)} failed, p50 ${orNone(load.p50_text)}, p99 ${orNone(load.p99_text)}`;
 }

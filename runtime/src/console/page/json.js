@@ -1,8 +1,8 @@
-// Handles JSON as text. Parsing turns numbers into doubles, which would round integers of 64 bits,
-// so what is shown or sent on is never parsed.
+// Handles JSON as strings. Parsing converts numbers to doubles, which rounds 64-bit integers, so JSON
+// that is displayed or forwarded is never parsed.
 
 /**
- * Indented, with a line for each value.
+ * Pretty-prints JSON, with one value per line.
  * @param {string} json
  */
 export function pretty(json) {
@@ -46,7 +46,7 @@ function endOfString(json, begin) {
 }
 
 /**
- * Writes an object with one more field, whose value is JSON already.
+ * Serializes an object with one extra field, whose value is already JSON.
  * @param {object} object
  * @param {string} name
  * @param {string} json
@@ -57,7 +57,7 @@ export function withRaw(object, name, json) {
 }
 
 /**
- * The value, as JSON, of an object that has this one field.
+ * Extracts the JSON value from an object that has only this field.
  * @param {string} json
  * @param {string} name
  */

@@ -2,7 +2,7 @@
 
 /** @typedef {{ x: number, y: number }} Point */
 /**
- * The middle of a rectangle, and half of its width and height.
+ * The centre of a rectangle, and half its width and height.
  * @typedef {{ x: number, y: number, across: number, down: number }} Box
  */
 /**
@@ -12,15 +12,15 @@
 /** @typedef {{ key: string, line: Line, width: number }} Label */
 
 /**
- * Pixels between the points of a line; small enough that a line through a label has a point in it.
+ * Sampling step along a line, in pixels. It is small enough to detect any line through a label.
  */
 const STEP = 4;
 /** Pixels around a label. */
 const MARGIN = 3;
 const HEIGHT = 13;
 /**
- * Where a label is tried: close to the line and near its middle first, and on the side to which the
- * line bends before the other.
+ * Candidate label positions, best first: close to the line, near its middle, and on the side that it
+ * bends towards.
  * @type {Spot[]}
  */
 const SPOTS = [4, 11, 19].flatMap((away) => [0.5, 0.42, 0.58, 0.34, 0.66, 0.26, 0.74, 0.18, 0.82].flatMap((along) => [
@@ -71,8 +71,8 @@ export class Labels {
   #known = new Map();
 
   /**
-   * The middles of the labels by key. Earlier labels choose first. A label stays where it was while
-   * there is room; one without room is left out.
+   * Returns the centres of the labels by key. Earlier labels have priority. A label keeps its position
+   * while it fits there, and is omitted if it fits nowhere.
    * @param {Label[]} wanted
    * @param {Line[]} lines
    * @param {Box[]} boxes

@@ -1,5 +1,5 @@
-// Places the nodes of a graph on a ring, sorted by name, so that a node that joins or leaves moves
-// the others little. Few nodes are cards, many are dots.
+// Places the nodes of a graph on a ring, sorted by name, so that a join or leave barely moves the other
+// nodes. Small meshes are drawn as cards, large meshes as dots.
 
 /** @typedef {{ x: number, y: number, angle: number }} Place */
 /**
@@ -7,8 +7,8 @@
  * @typedef {{ width: number, height: number, places: Map<string, Place>, card: number | null, ring: Ring | null }} Layout
  */
 /**
- * How dots are drawn: `middle` of the ring, whether names stand `upright` or along the radius,
- * whether there is room for names at all, the radius of a dot, and the room for a name.
+ * The layout of dots: the `middle` of the ring, whether names are `upright` or radial, whether names
+ * fit at all, the radius of a dot, and the space for a name.
  * @typedef {{ middle: { x: number, y: number }, isUpright: boolean, hasNames: boolean, dot: number, nameWidth: number }} Ring
  */
 
@@ -16,13 +16,13 @@
 export const CARD = { height: 64, least: 130, most: 290 };
 /** Pixels between cards. */
 const GAP = 24;
-/** More nodes than this are dots. */
+/** Above this many nodes, they are drawn as dots. */
 const CARDS_MAX = 9;
-/** The names of more dots than this stand along the radius. */
+/** Above this many dots, names are drawn radially. */
 const UPRIGHT_MAX = 12;
-/** Dots closer than this have no names until one is pointed at. */
+/** Dots closer than this show their names only on hover. */
 const SPACING = 11;
-/** The smallest ring of dots, and the room between names and the edge. */
+/** The smallest ring of dots, and the margin between names and the edge. */
 const RADIUS = 60;
 const EDGE = 18;
 
@@ -75,7 +75,7 @@ function ofCards(names, width, card) {
 }
 
 /**
- * An odd number of nodes on a ring leaves room below.
+ * An odd number of nodes on a ring leaves unused space at the bottom.
  * @param {Map<string, Place>} places
  */
 function withoutMargins(places) {

@@ -1,4 +1,4 @@
-// The columns that all tables of calls have.
+// The columns shared by all tables of calls.
 
 import { attr } from "./dom.js";
 import { count, orNone, perSecond } from "./format.js";
@@ -7,7 +7,7 @@ import { count, orNone, perSecond } from "./format.js";
 /** @import { Column, Order } from "./table.js" */
 /** @typedef {Calls | null | undefined} Load Missing while there are no rates yet. */
 
-/** A larger share of failed calls than this is shown in red. */
+/** Error rates above this are shown in red. */
 const FAILED_SHARE = 0.001;
 
 /** @param {Load} load */
@@ -16,7 +16,7 @@ export function isFailing(load) {
 }
 
 /**
- * The share of calls that failed; null where there were no calls.
+ * The fraction of calls that failed, or null if there were no calls.
  * @param {Load} load
  */
 export function failedShare(load) {
@@ -44,14 +44,14 @@ export function loadColumns(of, { inFlight = false } = {}) {
   return [
     { label: "Rate", value: (row) => of(row)?.rate, cell: (row) => perSecond(of(row)?.rate_text), number: true },
     { label: "Failed", value: (row) => failedShare(of(row)), cell: failed, number: true },
-    { label: "Half within", value: (row) => of(row)?.p50_us, cell: (row) => orNone(of(row)?.p50_text), number: true },
-    { label: "99% within", value: (row) => of(row)?.p99_us, cell: (row) => orNone(of(row)?.p99_text), number: true },
+    { label: "p50", value: (row) => of(row)?.p50_us, cell: (row) => orNone(of(row)?.p50_text), number: true },
+    { label: "p99", value: (row) => of(row)?.p99_us, cell: (row) => orNone(of(row)?.p99_text), number: true },
     ...(inFlight ? [underWay] : []),
   ];
 }
 
 /**
- * The order where these columns begin at column `first`: by the share that failed, then by rate.
+ * The sort order if these columns start at index `first`: by error rate, then by call rate.
  * @param {number} first
  * @returns {Order}
  */

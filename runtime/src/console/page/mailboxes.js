@@ -1,4 +1,4 @@
-// The page of mailboxes: what waits in each, since when, how fast it comes and goes, and dead letters.
+// The mailboxes page: each mailbox's backlog, age, rates and dead letters.
 
 import { Figures, fill, h, text } from "./dom.js";
 import { search } from "./filters.js";
@@ -61,7 +61,7 @@ export function mailboxesPage({ traffic }) {
 }
 
 /**
- * What keeps messages from being sent or delivered, in sentences.
+ * Describes the problems that block sending or delivery.
  * @param {MailboxReport[]} reports
  * @param {Mailbox[]} rows
  */
@@ -83,7 +83,7 @@ function troubles(reports, rows) {
 }
 
 /**
- * Screen readers announce an alert whenever it is filled, so the same sentences stay.
+ * Screen readers announce an alert whenever it is updated, so unchanged sentences are left alone.
  * @param {HTMLElement} alarm
  * @param {string[]} sentences
  */

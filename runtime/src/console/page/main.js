@@ -1,5 +1,5 @@
-// The frame of all pages: opens them, refreshes them every second, and says when the node does not
-// answer.
+// The application shell: opens pages, refreshes them every second, and reports when the node does not
+// respond.
 
 import { get, Gone, Locked, messageOf, setToken } from "./ask.js";
 import { actorsPage } from "./actors.js";
@@ -20,15 +20,15 @@ import { tracesPage } from "./traces.js";
 import { Traffic } from "./traffic.js";
 
 /**
- * What a page gets when it is opened: the traffic of the mesh, which all pages share, the rest of
- * the address, a signal that ends with the page, and a way to refresh at once.
+ * The context passed to a page: the shared traffic of the mesh, the rest of the URL, a signal that
+ * aborts when the page closes, and a function to refresh immediately.
  * @typedef {{ traffic: Traffic, argument: string, signal: AbortSignal, refresh: () => void }} Opened
  */
 /** @typedef {{ title: string, element: HTMLElement, refresh: (signal: AbortSignal) => Promise<void> }} Page */
 /** @typedef {Page & { controller: AbortController }} OpenPage */
 
 const PAUSE_MS = 1000;
-/** Nodes without an answer that a notice names. */
+/** Maximum unresponsive nodes named in a notice. */
 const NAMED_MAX = 5;
 const PAGES = [
   ["mesh", "Mesh"], ["services", "Services"], ["actors", "Actors"], ["mailboxes", "Mailboxes"], ["topics", "Topics"],
@@ -40,7 +40,7 @@ const ROUTES = {
   trace: tracePage, events: eventsPage, mailboxes: mailboxesPage, topics: topicsPage,
 };
 /**
- * The link that is marked while a page without a link of its own is open.
+ * The navigation link to highlight for pages that have no link of their own.
  * @type {Record<string, string>}
  */
 const ABOVE = { node: "mesh", service: "services", trace: "traces" };
@@ -53,12 +53,12 @@ const findings = new Findings(/** @type {HTMLElement} */ (document.getElementByI
 let page = null;
 /** @type {ReturnType<typeof setTimeout> | undefined} */
 let timer;
-/** Whether the node did not answer last time. */
+/** Whether the last request got no response. */
 let isLost = false;
 /** The node that serves the console, once its name is known. @type {string | null} */
 let node = null;
 
-// --- which page is open ---
+// --- routing ---
 
 function open() {
   const token = takeToken();
@@ -69,7 +69,7 @@ function open() {
   page?.controller.abort();
   const controller = new AbortController();
   page = { ...ROUTES[route]({ traffic, argument: rest.join("/"), signal: controller.signal, refresh: refreshNow }), controller };
-  // A page without an answer yet would show zeros that are not true.
+  // Before its first response, a page would show misleading zeros.
   page.element.hidden = true;
   hold(false);
   fill(main, page.element);
@@ -83,7 +83,7 @@ function open() {
   refreshNow();
 }
 
-// --- when it is refreshed ---
+// --- refreshing ---
 
 function refreshNow() {
   clearTimeout(timer);
@@ -91,13 +91,12 @@ function refreshNow() {
 }
 
 /**
- * Refreshes a page, and again after a second, or later where an answer takes long. A hidden page
- * asks nothing.
+ * Refreshes a page every second, or less often if responses are slow. A hidden page sends no queries.
  * @param {OpenPage} asking
  */
 async function refresh(asking) {
   const began = performance.now();
-  // Only pages that ask for traffic or reports have numbers, from which nodes can be missing.
+  // Only pages that fetch traffic or reports show totals that can lack nodes.
   traffic.silent = new Map();
   try {
     await asking.refresh(asking.controller.signal);
@@ -113,7 +112,7 @@ async function refresh(asking) {
   timer = setTimeout(() => refresh(asking), Math.max(PAUSE_MS - took, took));
 }
 
-// --- what is said about the answers ---
+// --- status notices ---
 
 /** @param {Page} asking */
 function answered(asking) {
@@ -127,7 +126,7 @@ function answered(asking) {
 }
 
 /**
- * The nodes that are not in the numbers, and why.
+ * Shows which nodes are missing from the totals, and why.
  * @param {Map<string, string>} silent
  * @returns {[string, string]}
  */
@@ -145,7 +144,7 @@ async function learnName() {
   }
 }
 
-/** The node answers again. It may have restarted, and counts from zero then. */
+/** The node is responding again. It may have restarted, which resets its counters. */
 function found() {
   isLost = false;
   node = null;
@@ -167,10 +166,10 @@ function failed(asking, error) {
     return;
   }
   lock(false);
-  // The page is shown without an answer, since its controls may ask for something else.
+  // Show the page even without a response, since its controls can change the query.
   asking.element.hidden = false;
   say("warn", "no valid answer");
-  notice("warn", "The node could not answer this question.", messageOf(error));
+  notice("warn", "The node could not answer this query.", messageOf(error));
 }
 
 /**

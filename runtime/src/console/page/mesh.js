@@ -1,4 +1,4 @@
-// The page of the whole mesh: its nodes, who calls whom, and how the calls go.
+// The mesh page: its nodes, the calls between them, and their statistics.
 
 import { get } from "./ask.js";
 import { alarms } from "./alarms.js";
@@ -58,7 +58,7 @@ export function meshPage({ traffic }) {
 }
 
 /**
- * The nodes that are listed now, and those that were a moment ago.
+ * The current nodes, and the nodes that disappeared recently.
  * @param {Seen} seen
  * @param {NodeInfo[]} listed
  */
@@ -93,8 +93,8 @@ function summary(nodes, traffic) {
     ["services", count(services.size)],
     ["calls per second", orNone(load?.rate_text)],
     ["failed", failedText(load), "", isFailing(load) ? "bad" : null],
-    ["half answered within", orNone(load?.p50_text)],
-    ["99% answered within", orNone(load?.p99_text)],
+    ["p50 latency", orNone(load?.p50_text)],
+    ["p99 latency", orNone(load?.p99_text)],
   ];
 }
 

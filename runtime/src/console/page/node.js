@@ -1,4 +1,4 @@
-// The page of a node: what it serves, who calls it, whom it calls, and its sessions.
+// The node page: its services, incoming and outgoing calls, and sessions.
 
 import { get, of, unlessUnanswered } from "./ask.js";
 import { cached, Facts, Figures, fill, h, panel, state } from "./dom.js";
@@ -21,18 +21,18 @@ export function nodePage({ traffic, argument: name }) {
   const standing = h("span");
   const facts = new Facts();
   const queues = queueTable("Services", { byNode: false });
-  const served = flowTable("Callers", [{ label: "From", cell: (flow) => [flow.from || flow.node, "muted"] }], "Nobody calls this node now.");
+  const served = flowTable("Callers", [{ label: "From", cell: (flow) => [flow.from || flow.node, "muted"] }], "No incoming calls.");
   const calls = flowTable("Calls", [
     { label: "By", cell: (flow) => [flow.from || "the program itself", "muted"] },
     { label: "At", cell: (flow) => [flow.node || "–", "muted"] },
-  ], "This node calls nobody now.");
+  ], "No outgoing calls.");
   const sessions = sessionTable();
   const link = h("a", { href: `#/actors/${encodeURIComponent(name)}` }, "Actors");
   const element = h("div", { class: "page" },
     h("div", { class: "head" }, h("div", {}, h("p", { class: "crumb" }, h("a", { href: "#/mesh" }, "Mesh"), " / node"), h("h1", {}, name)), standing),
     figures.element,
     panel("Services", link, queues.element),
-    h("div", { class: "columns" }, panel("Who calls this node", "from a call's arrival to its answer", served.element), panel("Whom this node calls", "including the way there and back", calls.element)),
+    h("div", { class: "columns" }, panel("Incoming calls", "from arrival to reply", served.element), panel("Outgoing calls", "including the round trip", calls.element)),
     h("div", { class: "columns" }, panel("Sessions", null, sessions.element), panel("About", null, h("div", { class: "panel-body" }, facts.element))));
 
   /** @type {Page["refresh"]} */
@@ -47,7 +47,7 @@ export function nodePage({ traffic, argument: name }) {
     figures.show([
       ["serves, per second", orNone(load?.rate_text)],
       ["failed", failedText(load), "", isFailing(load) ? "bad" : null],
-      ["99% handled within", orNone(load?.p99_text)],
+      ["p99 latency", orNone(load?.p99_text)],
       ["calls others, per second", orNone(load && row?.makes_text)],
       ["up for", orNone(about?.up_text)],
     ]);

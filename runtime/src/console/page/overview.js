@@ -1,4 +1,4 @@
-// What all nodes of a built-in service report, and what a page says where it gets no reports.
+// Fetches the reports of all nodes of a built-in service, and shows a notice if there are none.
 
 import { call, get, Unanswered } from "./ask.js";
 import { fill, h } from "./dom.js";
@@ -28,8 +28,8 @@ export class Overview {
   }
 
   /**
-   * The reports of the nodes that answered; the frame names the others. Null where no node serves
-   * the service, or the console may not ask.
+   * Returns the reports of the nodes that responded; the shell lists the rest. Null if no node serves
+   * the service, or the console is not authorized.
    * @param {AbortSignal} signal
    * @returns {Promise<Report[] | null>}
    */
@@ -62,7 +62,7 @@ export class Overview {
   #explain(title, advice, code) {
     this.content.hidden = true;
     this.absent.hidden = false;
-    // New elements would end the selection of somebody who copies the command.
+    // Replacing the elements would clear the selection of a user who is copying the command.
     if (this.said !== title + code) fill(this.absent, h("h2", {}, title), h("p", {}, advice, " ", h("code", {}, code)));
     this.said = title + code;
     return null;

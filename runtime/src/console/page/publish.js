@@ -9,7 +9,7 @@ import { things, words } from "./format.js";
 export const SERVICE = "topics.Topics";
 /** A publisher waits ten seconds for a slow subscriber. */
 const TIMEOUT_MS = 15_000;
-/** How much longer the page waits for the answer. */
+/** Extra time that the page waits for the response. */
 const GRACE_MS = 3000;
 
 export class PublishForm {
@@ -35,7 +35,8 @@ export class PublishForm {
   async #submit(event) {
     event.preventDefault();
     const given = JSON.stringify({ topic: this.topic.value.trim(), payload: { text: this.payload.value }, headers: null, retain: this.retain.checked });
-    // With `poll`, one node publishes all messages of consoles: they keep their order, and a last value replaces the one before.
+    // With `poll`, all console messages are published through one node, so they stay in order and each
+    // last value replaces the previous one.
     const query = { service: SERVICE, method: "publish", timeout_ms: TIMEOUT_MS, poll: "console" };
     this.button.disabled = true;
     this.#say("muted", "Publishing…", "");
@@ -67,7 +68,7 @@ function reach({ nodes, subscribers }) {
 }
 
 /**
- * Why a call of the service has no value.
+ * Explains why a call to the service returned no value.
  * @param {{ kind: string, content: any }} answer
  * @returns {string}
  */

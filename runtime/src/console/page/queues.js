@@ -1,4 +1,4 @@
-// The table of queues: calls that wait at the endpoints of services.
+// The table of queues: the calls waiting at each endpoint.
 
 import { attr, cached, h, s, text } from "./dom.js";
 import { count, few } from "./format.js";
@@ -6,7 +6,7 @@ import { Table } from "./table.js";
 
 /** @import { EndpointRow } from "./answers.d.ts" */
 
-/** A call that waits or runs longer is worth a look. */
+/** Calls that wait or run longer than this are highlighted. */
 const LONG_MS = 1000;
 
 /**
@@ -48,7 +48,7 @@ function running(queue) {
 }
 
 /**
- * A bar of how full a queue is, and the numbers.
+ * A bar that shows how full a queue is, with the numbers.
  * @param {HTMLTableCellElement} td
  * @param {EndpointRow} queue
  */

@@ -1,5 +1,5 @@
-// A box that scrolls sideways where its content is wider. It shows on which side there is more, and
-// can be scrolled by keyboard.
+// A box that scrolls horizontally if its content overflows. It indicates which side has more content,
+// and supports keyboard scrolling.
 
 import { attr, h } from "./dom.js";
 

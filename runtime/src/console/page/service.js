@@ -13,7 +13,7 @@ import { Table } from "./table.js";
 /** @import { Load } from "./loads.js" */
 /** @typedef {MethodInfo & { load: Load }} Method */
 
-/** Methods are asked for this seldom: they change only with the version of a service. */
+/** Refresh interval for methods, which change only with the version of a service. */
 const METHODS_MS = 10_000;
 
 /**
@@ -36,7 +36,7 @@ export function servicePage({ traffic, argument: name }) {
     panel("Callers", null, callers.element), panel("Endpoints", null, queues.element),
     panel("Call", null, h("div", { class: "panel-body" }, form.element)));
 
-  // An endpoint describes the methods. While there is none, the page keeps what it knew.
+  // The methods come from an endpoint. While there is none, the page keeps the last list.
   const learn = async (/** @type {AbortSignal} */ signal) => {
     if (performance.now() - asked < METHODS_MS) return;
     asked = performance.now();
@@ -55,8 +55,8 @@ export function servicePage({ traffic, argument: name }) {
     figures.show([
       ["calls per second", orNone(load?.rate_text)],
       ["failed", failedText(load), "", isFailing(load) ? "bad" : null],
-      ["half answered within", orNone(load?.p50_text)],
-      ["99% answered within", orNone(load?.p99_text)],
+      ["p50 latency", orNone(load?.p50_text)],
+      ["p99 latency", orNone(load?.p99_text)],
       ["in flight", String(row?.called.in_flight ?? 0)],
     ]);
     const called = new Map(row?.methods.map((method) => [method.method, method.called]));
@@ -83,11 +83,11 @@ function described({ signature, one_way, idempotent, upload, download }) {
   return h("div", {}, h("code", {}, signature.replace("->", "→")), h("div", { class: "chips" }, chips));
 }
 
-/** Command lines are listed with the node that they ask. */
+/** Control clients are listed with the node that they are connected to. */
 function callerTable() {
   return new Table("Callers", [
     { label: "Caller", value: (caller) => caller.from || caller.node, cell: (caller) => caller.from || "the program itself" },
     { label: "Node", cell: (caller) => [caller.node || "–", "muted"] },
     ...loadColumns((/** @type {CallerRow} */ caller) => caller),
-  ], { key: (/** @type {CallerRow} */ caller) => `${caller.from}\n${caller.node}`, sort: gravest(2), empty: "Nobody calls this service now." });
+  ], { key: (/** @type {CallerRow} */ caller) => `${caller.from}\n${caller.node}`, sort: gravest(2), empty: "No calls to this service." });
 }

@@ -1,4 +1,4 @@
-// The page of all services: who offers them, and how their calls go.
+// The services page: each service's nodes and call statistics.
 
 import { get } from "./ask.js";
 import { alarms } from "./alarms.js";
@@ -15,7 +15,7 @@ import { Table } from "./table.js";
 /** @import { Traffic } from "./traffic.js" */
 /** @typedef {ServiceInfo & { load: Load, depth: number, oldest: number, oldest_text?: string }} Service */
 
-/** A call that has waited longer is worth a look. */
+/** Waits longer than this are highlighted. */
 const LONG_MS = 1000;
 
 /**
@@ -70,7 +70,7 @@ function endpoints({ nodes, warming }) {
   return few(nodes, 3) + (warming.length > 0 ? `, ${warming.length} warming` : "");
 }
 
-/** The line of each cell. @type {WeakMap<Element, Spark>} */
+/** The sparkline of each cell. @type {WeakMap<Element, Spark>} */
 const sparks = new WeakMap();
 
 /**

@@ -1,4 +1,4 @@
-// A small line that shows how a rate went in the last two minutes.
+// A sparkline of a rate over the last two minutes.
 
 import { attr, s } from "./dom.js";
 

@@ -1,5 +1,5 @@
-// Lists that hold still while somebody uses them, so that a click finds the row it was meant for.
-// The button "Hold" freezes all lists.
+// Lists that keep their order while in use, so that a click hits the intended row. The "Hold" button
+// freezes all lists.
 
 import { attr, Keyed, text } from "./dom.js";
 
@@ -50,8 +50,8 @@ export class Rows extends Keyed {
 }
 
 /**
- * Whether the pointer or the keyboard's focus is in the list. A clicked button keeps the focus
- * after the pointer has left, which is no use of the list.
+ * Whether the pointer or the keyboard focus is in the list. A clicked button keeps the focus after the
+ * pointer has left, which does not count.
  * @param {Element} list
  */
 function isInUse(list) {

@@ -1,4 +1,4 @@
-// A live subscription to topics: its form, and what it gets, the newest first.
+// A live topic subscription: its form, and the received messages, newest first.
 
 import { call, messageOf } from "./ask.js";
 import { h, text } from "./dom.js";
@@ -10,7 +10,7 @@ import { Rows } from "./steady.js";
 /** @typedef {{ number: number, filter: string, hasBegun: boolean, isAsking: boolean, hasFailed: boolean }} Watch */
 /** @typedef {{ key: number, at: number, content: HTMLElement }} Line */
 
-/** Lines that the page keeps: more than one answer has. */
+/** Maximum lines retained, which is more than one response contains. */
 const KEPT_MAX = 300;
 const TIMEOUT_MS = 5000;
 
@@ -36,10 +36,10 @@ export class Subscription {
     this.element = h("div", {}, form, this.log);
   }
 
-  /** Gets what has arrived since the last time. The node ends a subscription that is not asked for ten seconds. */
+  /** Polls for new messages. The node cancels a subscription that is not polled for ten seconds. */
   async poll() {
     const { watch } = this;
-    // A second call beside the first would subscribe anew.
+    // A concurrent second call would create a new subscription.
     if (watch && !watch.isAsking) {
       watch.isAsking = true;
       await this.#ask(watch);
@@ -50,7 +50,7 @@ export class Subscription {
 
   /** @param {Watch} watch */
   async #ask(watch) {
-    // The subscription is at one node, and `poll` leads each call there.
+    // The subscription is held by one node, and `poll` routes every call there.
     const query = { service: SERVICE, method: "poll", timeout_ms: TIMEOUT_MS, poll: String(watch.number) };
     try {
       const answer = await call(query, JSON.stringify({ watch: watch.number, filter: watch.filter }), 2 * TIMEOUT_MS, this.closed);
@@ -71,7 +71,7 @@ export class Subscription {
   }
 
   /**
-   * An answer that was lost may have had messages.
+   * A lost response may have contained messages.
    * @param {Watch} watch
    * @param {string} why
    */
@@ -84,7 +84,7 @@ export class Subscription {
   #submit(event) {
     event.preventDefault();
     if (this.watch) return this.#set(null);
-    // All pages call under one name, so only the number tells their subscriptions apart.
+    // All pages call under the same name, so only the number distinguishes their subscriptions.
     const number = Math.floor(Math.random() * Number.MAX_SAFE_INTEGER);
     this.lines = [];
     this.choice = String(number);

@@ -5,12 +5,12 @@ import { count } from "./format.js";
 import { scroller } from "./scroll.js";
 import { Rows } from "./steady.js";
 
-/** Rows that are shown at first; a button shows the others. */
+/** Rows shown initially. A button reveals the rest. */
 const SHOWN = 100;
 
 /** @typedef {string | number | null | undefined} Sorted */
 /**
- * A text, an element, or a text and its class.
+ * A string, an element, or a string with its class.
  * @typedef {string | Element | [words: string | null | undefined, tone: string | null | undefined]} Cell
  */
 /**
@@ -25,7 +25,7 @@ const SHOWN = 100;
  * @property {string} [hint]
  */
 /**
- * Columns to sort by, and whether downwards: where rows are equal by the first, the next decides.
+ * The sort columns, each with whether it is descending. Later columns break ties.
  * @typedef {[column: number, isDown: boolean][]} Order
  */
 
@@ -37,7 +37,7 @@ export class Table {
   showsAll = false;
   /** The row of each `tr`. @type {WeakMap<HTMLTableRowElement, Row>} */
   #rowOf = new WeakMap();
-  /** The text of a cell that is only compared comes from a cell that is never shown. */
+  /** A hidden cell, used to get the text of cells for comparison. */
   #spare = h("td");
 
   /**
@@ -62,7 +62,7 @@ export class Table {
     this.none = h("p", { class: "empty" });
     this.rest = h("button", { class: "quiet", type: "button", onclick: () => this.#showAll() });
     this.more = h("div", { class: "more" }, this.rest);
-    // Until the first answer, it is not known whether there are rows.
+    // Whether there are rows is unknown until the first response.
     for (const part of [this.scroll, this.none, this.more]) part.hidden = true;
     this.element = h("div", {}, this.scroll, this.none, this.more);
     /** @type {Rows<Row, HTMLTableRowElement>} */

@@ -1,4 +1,4 @@
-// The page of topics: who publishes, who subscribes, and what is dropped. It publishes and subscribes, too.
+// The topics page: publishers, subscribers and dropped messages, with forms to publish and subscribe.
 
 import { Figures, h, panel, text } from "./dom.js";
 import { search } from "./filters.js";
@@ -14,7 +14,7 @@ import { counted, Table } from "./table.js";
 /** @typedef {TopicRow & { node: string }} Publisher */
 /** @typedef {SubscriberRow & { node: string }} Subscriber */
 
-/** Rows that a table shows at first: the forms stand below the tables. */
+/** Rows shown initially, kept low because the forms are below the tables. */
 const SHOWN = 15;
 
 /**
@@ -48,7 +48,7 @@ export function topicsPage({ traffic, signal: closed }) {
 
   /** @type {Page["refresh"]} */
   const refresh = async (signal) => {
-    // A node that is slow to report does not hold up the messages.
+    // A node that is slow to report must not delay the messages.
     subscription.poll();
     const reports = await overview.ask(signal);
     filter.hidden = total.hidden = !reports;

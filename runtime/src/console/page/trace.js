@@ -1,5 +1,5 @@
-// The page of one trace: a waterfall of its spans on all nodes. Where several ids begin with the
-// given one, the page lists them.
+// The trace page: a waterfall of one trace's spans on all nodes. If the id is a prefix of several
+// traces, the page lists them.
 
 import { waterfalls } from "./ask.js";
 import { Figures, h, panel, text } from "./dom.js";
@@ -43,7 +43,7 @@ export function tracePage({ argument }) {
     if (traces.length === 0) return;
     const [{ rows, took_text: took, left_out: leftOut }] = traces;
     const [first] = rows;
-    // Keeps the whole id, in case other traces begin alike later.
+    // Store the full id, in case later traces share the prefix.
     if (id !== first.trace) history.replaceState(null, "", `#/trace/${first.trace}`);
     id = first.trace;
     text(crumb, id);

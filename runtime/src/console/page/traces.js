@@ -1,4 +1,4 @@
-// The page of traces: calls that all nodes keep, such as those that failed or were slow.
+// The traces page: the calls that nodes have retained, such as failed or slow calls.
 
 import { get, traces } from "./ask.js";
 import { h, text } from "./dom.js";
@@ -47,7 +47,7 @@ export function tracesPage({ argument, refresh: now }) {
   return { title: "Traces", element, refresh };
 }
 
-/** The table of traces: the failed ones first, then the newest. */
+/** The table of traces: failed calls first, then the newest. */
 export function traceTable() {
   return new Table("Traces", [
     { label: "Method", cell: (trace) => `${trace.service}/${trace.method}` },

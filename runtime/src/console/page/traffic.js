@@ -1,17 +1,17 @@
-// The traffic of the mesh, which all pages share: the rates that the node answers with, and how they
-// went in the last two minutes.
+// The traffic of the mesh, shared by all pages: the current rates, and their history over the last two
+// minutes.
 
 import { rates } from "./ask.js";
 
 /** @import { Calls, Deadlock, EndpointRow, MeshRates, NodeRow, ServiceRow, SessionLoad } from "./answers.d.ts" */
 
-/** Rates that are remembered, one for each refresh. */
+/** Length of the rate history, with one sample per refresh. */
 const HISTORY = 120;
 /** @type {Calls} */
 const NO_CALLS = { rate: 0, rate_text: "0", errors: 0, errors_text: "0%", p50_us: null, p99_us: null, in_flight: 0 };
 
 export class Traffic {
-  /** Nodes without numbers, and why. @type {Map<string, string>} */
+  /** The nodes without rates, with the reasons. @type {Map<string, string>} */
   silent = new Map();
   /** @type {MeshRates | null} */
   #rates = null;
@@ -35,7 +35,7 @@ export class Traffic {
     this.#histories.clear();
   }
 
-  /** Whether there are rates yet. Nodes measure only while they are asked. */
+  /** Whether there are rates yet. Nodes measure only while they are being queried. */
   get isKnown() {
     return (this.#rates?.seconds ?? 0) > 0;
   }
@@ -76,7 +76,7 @@ export class Traffic {
     return this.#rates?.services.find(({ service }) => service === name);
   }
 
-  /** Which node calls which. */
+  /** The calls between nodes. */
   get pairs() {
     return this.#rates?.pairs ?? [];
   }
@@ -95,7 +95,7 @@ export class Traffic {
     return (this.#rates?.services ?? []).flatMap(({ endpoints }) => endpoints.filter((endpoint) => endpoint.node === node));
   }
 
-  /** Every session once: both of its nodes tell of it. */
+  /** All sessions, deduplicated because both ends report them. */
   get sessions() {
     /** @type {Map<string, SessionLoad & { node: string }>} */
     const pairs = new Map();

@@ -1,4 +1,4 @@
-// The supervision tree of a node: parents above their children, which can be folded away.
+// The supervision tree of a node, with collapsible branches.
 
 import { attr, h, level, text } from "./dom.js";
 import { search } from "./filters.js";
@@ -8,7 +8,7 @@ import { Rows } from "./steady.js";
 
 /** @import { ActorRow, EndpointRow, Waiting } from "./answers.d.ts" */
 /**
- * An actor and its children. A branch without an actor gathers several actors of one kind.
+ * An actor and its children. A branch without an actor groups several actors of one kind.
  * @typedef {{ path: string, name: string, actor?: ActorRow, children: Branch[] }} Branch
  */
 /**
@@ -23,10 +23,10 @@ import { Rows } from "./steady.js";
  * @property {EndpointRow} [queue]
  */
 
-/** More children of one kind than this, without children of their own, are gathered in one row. */
+/** Above this many leaf children of one kind, they are grouped in one row. */
 const ALIKE_MAX = 5;
 const ROWS_MAX = 400;
-/** A call that has waited longer is worth a look. */
+/** Waits longer than this are highlighted. */
 const LONG_MS = 1000;
 /** @type {[label: string, name?: string][]} */
 const COLUMNS = [
@@ -34,7 +34,7 @@ const COLUMNS = [
 ];
 
 export class ActorTree {
-  /** What somebody folded or unfolded, by path. @type {Map<string, boolean>} */
+  /** The branches that the user collapsed or expanded, by path. @type {Map<string, boolean>} */
   folded = new Map();
   /** @type {[ActorRow[], Waiting[], Map<string, EndpointRow>]} */
   #last = [[], [], new Map()];
@@ -70,7 +70,7 @@ export class ActorTree {
   }
 
   /**
-   * The visible rows: all below unfolded parents; or what the filter finds, with its parents.
+   * The visible rows: the children of expanded parents, or the filter's matches with their ancestors.
    * @param {ActorRow[]} actors
    */
   #rows(actors) {
@@ -146,7 +146,7 @@ function waitsFor({ waits, queue }) {
 }
 
 /**
- * The roots of the tree. Actors come in its order: each below its parent.
+ * Builds the roots of the tree. Actors arrive in tree order, each after its parent.
  * @param {ActorRow[]} actors
  */
 function branches(actors) {
@@ -165,7 +165,7 @@ function branches(actors) {
 }
 
 /**
- * The actors that have a text in their path, with those above them.
+ * The actors whose path contains the text, with their ancestors.
  * @param {Branch} branch
  * @param {string} wanted
  * @returns {Branch | null}
@@ -176,7 +176,7 @@ function matching(branch, wanted) {
 }
 
 /**
- * Moves many children of one kind below a branch of their own.
+ * Groups many children of one kind under their own branch.
  * @param {Branch} branch
  * @returns {Branch}
  */

@@ -1,5 +1,4 @@
-// Draws a trace as bars over time, one for each span, in the order and at the times that the node
-// answers with.
+// Draws a trace as one bar per span on a timeline, using the layout computed by the node.
 
 import { attr, fill, h, level, s } from "./dom.js";
 import { things, words } from "./format.js";
@@ -63,7 +62,7 @@ export class Waterfall {
 }
 
 /**
- * A bar with its duration: behind it, before it or inside it, where there is room.
+ * A bar with its duration label, placed after, before or inside it, wherever it fits.
  * @param {WaterfallRow} row
  * @param {number} end
  * @param {string} colour
@@ -87,7 +86,7 @@ function kindOf({ kind, node, attributes }) {
   if (kind === "internal") return `on ${node}`;
   const attempt = attributes["qmesh.attempt"];
   if (attempt === undefined) return `${kind} on ${node}`;
-  // The span of an attempt is the caller's. Its peer is the node that was asked.
+  // An attempt's span belongs to the caller. Its peer is the target node.
   const peer = attributes["qmesh.peer"];
   return peer === undefined ? `attempt ${attempt}` : `attempt ${attempt} at ${peer}`;
 }

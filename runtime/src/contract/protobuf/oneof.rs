@@ -1,5 +1,5 @@
-//! Reads a `oneof` in the codecs that name fields. As in Protobuf, a choice that only a newer peer
-//! knows is skipped, and the `oneof` is then not set.
+//! Deserializes a `oneof` in codecs with named fields. As in Protobuf, an unknown choice from a newer peer is
+//! skipped, which leaves the `oneof` unset.
 
 use std::{fmt, marker::PhantomData};
 
@@ -14,7 +14,7 @@ use serde::{
 /// Visits the option, and then the enum `T` in it.
 struct Oneof<T>(PhantomData<T>);
 
-/// How the codec names a choice.
+/// The identifier of a choice, as the codec encodes it.
 enum ChoiceName {
     Text(String),
     Number(u64),
@@ -22,16 +22,16 @@ enum ChoiceName {
 
 struct ChoiceNameVisitor;
 
-/// A choice whose name is read. Its value stays here if the enum does not know the name.
+/// A choice whose name has been read. Its value remains here if the enum has no such variant.
 struct Choice<'a, V> {
     name: ChoiceName,
     value: &'a mut Option<V>,
 }
 
-/// Reads the field of a `oneof`.
+/// Deserializes a `oneof` field.
 ///
 /// # Errors
-/// The input is no enum, or the value of a known choice does not fit.
+/// The input is not an enum, or the value of a known choice has the wrong type.
 pub fn read_oneof<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {

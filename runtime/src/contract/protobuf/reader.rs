@@ -1,5 +1,5 @@
-//! The deserializer of the codec `protobuf`. It hands its bytes to a message, by itself or as the
-//! only argument of a call.
+//! The deserializer of the `protobuf` codec. It passes its bytes to a message, which is either the whole
+//! value or the only argument of a call.
 
 use serde::{
     Deserializer,
@@ -13,7 +13,7 @@ use super::ProtobufError;
 #[derive(Debug)]
 pub(crate) struct Reader<'de>(pub(crate) &'de [u8]);
 
-/// The arguments of a call: the request, until it is read.
+/// The arguments of a call. Holds the request until it is read.
 struct Arguments<'de>(Option<Reader<'de>>);
 
 // === impl Reader ===

@@ -1,4 +1,4 @@
-//! The form of a [`Status`](crate::Status) in the codec `protobuf`.
+//! The encoding of a [`Status`](crate::Status) in the `protobuf` codec.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
-//! The serializer of the codec `protobuf`. It takes an encoded message, by itself or as the only
-//! argument of a call, and `()`, which has no bytes.
+//! The serializer of the `protobuf` codec. It accepts an encoded message, either as the whole value or as the
+//! only argument of a call, and `()`, which encodes as zero bytes.
 
 use serde::{
     Serialize, Serializer,
@@ -15,7 +15,7 @@ type Refused = Impossible<(), ProtobufError>;
 #[derive(Debug)]
 pub(crate) struct Writer<'a>(pub(crate) &'a mut Vec<u8>);
 
-/// Methods of a serializer for values that are no messages.
+/// Generates serializer methods that reject values other than messages.
 macro_rules! refuse {
     ($($method:ident $(<$value:ident>)? ($($parameter:ty),*) -> $returned:ty;)*) => {$(
         fn $method $(<$value: Serialize + ?Sized>)? (self, $(_: $parameter),*) -> Result<$returned, ProtobufError> {

@@ -1,4 +1,4 @@
-//! Questions that show what happened in a mesh, and what is wrong with it.
+//! Control queries for the events, diagnostics and revocations of a mesh.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,19 +17,19 @@ use crate::{
     time::duration::millis,
 };
 
-/// Events of a node.
+/// A batch of events from one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EventsAnswer {
-    /// The oldest first.
+    /// The events, oldest first.
     pub events: Vec<Happened>,
-    /// How many events there were between the last one that was read and these. A node keeps the
-    /// newest 1024 events.
+    /// The number of events lost between the last event read and this batch. A node retains the newest 1024
+    /// events.
     pub missed: u64,
 }
 
 impl ControlClient {
-    /// Finds what is wrong with the mesh, as [`Node::diagnose`](crate::Node::diagnose) does.
+    /// Diagnoses the mesh, like [`Node::diagnose`](crate::Node::diagnose).
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -37,11 +37,11 @@ impl ControlClient {
         diagnosis::diagnose(self).await
     }
 
-    /// Makes all nodes forget the dead node of this name. Returns for each node whether it remembered one,
-    /// or why it gave no answer.
+    /// Removes the named dead node from every node's list of dead nodes. Returns, for each node, whether it
+    /// had such an entry, or its failure.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], also from a node of a version that forgets dead nodes by itself.
+    /// [`ControlError::NoAnswer`], also from an older node that forgets dead nodes automatically.
     pub async fn forget(
         &mut self,
         name: &str,
@@ -53,16 +53,16 @@ impl ControlClient {
         self.everywhere(Query::Forget { node: name.to_owned() }, ANSWER_MAX, forgotten).await
     }
 
-    /// What the node says of itself, for finding out what is wrong with a mesh.
+    /// Returns the node's status report, which is used to diagnose a mesh.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn about(&mut self) -> Result<About, ControlError> {
         let answer = self.ask(&Query::About, ANSWER_MAX).await?;
-        self.told(answer, about)?.map_err(|failure| self.failed(&failure))
+        self.extract(answer, about)?.map_err(|failure| self.failed(&failure))
     }
 
-    /// What all nodes of the mesh say of themselves by name, or why a node gave no answer.
+    /// Returns each node's status report or failure, by node name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -70,9 +70,8 @@ impl ControlClient {
         self.everywhere(Query::About, ANSWER_MAX, about).await
     }
 
-    /// The events that the node saw after the event with that number, the oldest first, at most
-    /// `max`. 0 returns all events that the node keeps. If there is none yet, the answer waits for
-    /// up to `reply_timeout`, at most 30 s.
+    /// Returns up to `max` of the node's events after the given sequence number, oldest first. 0 selects all
+    /// retained events. If there is none yet, waits for up to `reply_timeout`, capped at 30 s.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -80,17 +79,17 @@ impl ControlClient {
         &mut self,
         after: u64,
         max: u32,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<EventsAnswer, ControlError> {
         let after_of = BTreeMap::new();
-        let query = Query::Events { after, after_of, max, wait_ms: millis(patience) };
-        let answer = self.ask(&query, patience.saturating_add(ANSWER_MAX)).await?;
-        self.told(answer, events)?.map_err(|failure| self.failed(&failure))
+        let query = Query::Events { after, after_of, max, wait_ms: millis(reply_timeout) };
+        let answer = self.ask(&query, reply_timeout.saturating_add(ANSWER_MAX)).await?;
+        self.extract(answer, events)?.map_err(|failure| self.failed(&failure))
     }
 
-    /// The events that each node of the mesh saw, by node name, or why a node gave no answer. Of
-    /// each node at most `max` events after the number in `after`, or all that it keeps. This
-    /// question does not wait for new events.
+    /// Returns each node's events or failure, by node name. A node returns up to `max` events after its
+    /// sequence number in `after`, or from its oldest retained event if it has no entry. This query does not
+    /// wait for new events.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -103,23 +102,23 @@ impl ControlClient {
         self.everywhere(query, ANSWER_MAX, events).await
     }
 
-    /// The lists of revoked certificates that the node has, as text. Nothing proves them yet:
-    /// [`Authority::read_revocations`](crate::Authority::read_revocations) does.
+    /// Returns the node's certificate revocation lists as strings. They are unverified: verify them with
+    /// [`Authority::read_revocations`](crate::Authority::read_revocations).
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], also from a node of a version that knows no such lists.
+    /// [`ControlError::NoAnswer`], also from an older node without support for revocation lists.
     pub async fn revocations(&mut self) -> Result<Vec<String>, ControlError> {
         let answer = self.ask(&Query::Revocations, ANSWER_MAX).await?;
-        self.told(answer, revocations)?.map_err(|failure| self.failed(&failure))
+        self.extract(answer, revocations)?.map_err(|failure| self.failed(&failure))
     }
 
-    /// Gives the node a new list of revoked certificates. The node verifies it and tells the mesh.
+    /// Sends the node a new certificate revocation list. The node verifies it and distributes it to the mesh.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], also from a node of a version that knows no such lists.
+    /// [`ControlError::NoAnswer`], also from an older node without support for revocation lists.
     pub async fn revoke(&mut self, list: &RevocationList) -> Result<(), ControlError> {
         let answer = self.ask(&Query::Revoke { list: list.text().to_owned() }, ANSWER_MAX).await?;
-        self.told(answer, revocations)?.map(drop).map_err(|failure| self.failed(&failure))
+        self.extract(answer, revocations)?.map(drop).map_err(|failure| self.failed(&failure))
     }
 
     fn failed(&self, failure: &Failure) -> ControlError {

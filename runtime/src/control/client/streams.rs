@@ -1,5 +1,5 @@
-//! Calls with streams from a command line. Each has a channel of its own on the session with the
-//! node, which connects it to a channel of the endpoint.
+//! Streaming calls from a control client. Each call has its own channel on the session with the node, which
+//! forwards it to a channel of the endpoint.
 
 use std::{
     task::{Poll, ready},
@@ -31,30 +31,29 @@ use crate::{
     },
 };
 
-/// The time limits of a call with streams.
+/// The timeouts of a streaming call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamTimes {
-    /// How long the service may take to answer. If the caller sends a stream, the time begins at
-    /// the end of that stream.
+    /// Timeout for the service's reply. If the caller sends a stream, the timer starts when that stream ends.
     pub answer: Duration,
-    /// How long the streams may be idle, as in
-    /// [`StreamCall::idle_timeout`](crate::StreamCall::idle_timeout). `None` for no limit.
+    /// Idle timeout for the streams, as in [`StreamCall::idle_timeout`](crate::StreamCall::idle_timeout).
+    /// `None` for no limit.
     pub idle: Option<Duration>,
 }
 
 impl ControlClient {
-    /// Calls a method with streams of any service of the mesh through this node: arguments by parameter name without
-    /// the stream, and the stream if the method takes one.
+    /// Calls a streaming method of any service through the connected node. The arguments are keyed by
+    /// parameter name and exclude the stream, which is passed separately if the method takes one.
     ///
-    /// It resolves when the service has answered. No task runs beside it: the caller's stream goes on while the call
-    /// or the stream in its answer is polled, and that stream ends when both are over. Where its streams have an idle limit, it
-    /// counts while the caller waits for an item.
+    /// The future resolves when the service has replied. No background task is spawned: the upload makes
+    /// progress only while the future or the reply's stream is polled, and the reply's stream ends when both
+    /// directions are finished. The idle timeout, if any, runs while the caller waits for an item.
     ///
     /// # Errors
-    /// Why the call failed, or the service's own error. Its streams are cut.
+    /// The call's failure, or the service's own error. The call's streams are aborted.
     ///
     /// # Cancel safety
-    /// Dropping it, or the stream in its answer, cancels the call and cuts its streams.
+    /// Dropping the future or the reply's stream cancels the call and aborts its streams.
     pub async fn call_with_streams(
         &self,
         method: &MethodInfo,
@@ -65,13 +64,14 @@ impl ControlClient {
         self.call_with_streams_of(method, arguments, upload, times).await
     }
 
-    /// As [`call_with_streams`](Self::call_with_streams), with JSON as text: numbers arrive and come back digit for digit.
+    /// Like [`call_with_streams`](Self::call_with_streams), but with JSON strings, so that numbers lose no
+    /// precision.
     ///
     /// # Errors
-    /// As [`call_with_streams`](Self::call_with_streams).
+    /// See [`call_with_streams`](Self::call_with_streams).
     ///
     /// # Cancel safety
-    /// As [`call_with_streams`](Self::call_with_streams).
+    /// See [`call_with_streams`](Self::call_with_streams).
     pub async fn call_text_with_streams(
         &self,
         method: &MethodInfo,
@@ -157,7 +157,7 @@ impl ControlClient {
     }
 }
 
-/// Waits for something that `running` brings about.
+/// Awaits `awaited` while polling `running`, which produces its result.
 async fn while_running<T>(running: &mut BoxFuture<'static, ()>, awaited: impl Future<Output = T>) -> T {
     tokio::pin!(awaited);
     tokio::select! {
@@ -165,12 +165,13 @@ async fn while_running<T>(running: &mut BoxFuture<'static, ()>, awaited: impl Fu
         done = &mut awaited => return done,
         () = &mut *running => {}
     }
-    // Whatever it came to, it has said so.
+    // `running` has already delivered its result.
     *running = Box::pin(std::future::ready(()));
     awaited.await
 }
 
-/// The items that come, for as long as the call runs and its streams are not still for too long: polling them drives it.
+/// Returns a stream of the received items that also drives the call when polled. It lasts until the call ends
+/// or the idle timeout expires.
 fn driven<T: Send + 'static>(
     mut running: BoxFuture<'static, ()>,
     mut items: Receiver<T>,
@@ -184,7 +185,7 @@ fn driven<T: Send + 'static>(
         }
         over = over || running.as_mut().poll(cx).is_ready();
         let next = items.poll_recv(cx);
-        // Without a next item, or where the caller's own stream goes on.
+        // No item is ready, or the download has ended while the upload continues.
         if next.is_pending() || (matches!(next, Poll::Ready(Ok(None))) && !over) {
             let Some(still) = &mut still else { return Poll::Pending };
             let failure = ready!(still.as_mut().poll(cx));

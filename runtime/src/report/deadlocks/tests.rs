@@ -1,9 +1,9 @@
-//! Which circles are deadlocks, and which are none.
+//! Tests of which wait cycles are deadlocks.
 
 use super::*;
 use crate::report::ServiceLoad;
 
-/// A node, and what the handlers of its services wait for: `a! > b@node` is a `&mut self` handler of `a` that waits for `b`.
+/// Builds a node's traffic from its waits. `a! > b@node` is a `&mut self` handler of `a` that waits for `b`.
 fn node(name: &str, waits: &[&str]) -> Traffic {
     let waiting = waits.iter().zip(1..).map(|(wait, handler_id)| {
         let (from, to) = wait.split_once(" > ").unwrap();
@@ -28,7 +28,7 @@ fn load(service: &str, capacity: u64, held_up: bool) -> ServiceLoad {
     ServiceLoad { service: service.to_owned(), capacity, held_up, ..ServiceLoad::default() }
 }
 
-/// Each circle as `a@n > b@m`, and how many calls it holds up.
+/// Returns each cycle as `a@n > b@m`, with the number of calls that it blocks.
 fn found(nodes: &[Traffic]) -> Vec<(String, u64)> {
     let told = deadlocks(nodes).into_iter().map(|deadlock| {
         let places: Vec<_> =
@@ -90,7 +90,7 @@ fn a_handler_that_serves_the_very_call_need_not_be_exclusive() {
 }
 
 #[test]
-fn a_full_service_lets_nobody_in_once_all_its_handlers_wait() {
+fn a_full_service_blocks_calls_once_all_its_handlers_wait() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n", "b > a@n"])];
     nodes[1].services = vec![load("b", 2, false)];
     assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 1)]);
@@ -109,7 +109,7 @@ fn shared_handlers_hold_up_all_others_once_an_exclusive_one_waits_for_them() {
 }
 
 #[test]
-fn what_has_just_begun_to_wait_is_left_alone() {
+fn recent_waits_are_ignored() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b! > a@n"])];
     nodes[1].waiting[0].for_ms = WAITED_MS_MIN - 1;
     assert_eq!(found(&nodes), []);

@@ -1,4 +1,4 @@
-//! Findings from what callers experience, whatever the cause: failing calls and ejected instances.
+//! Findings from the callers' point of view, regardless of cause: failing calls and ejected instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 

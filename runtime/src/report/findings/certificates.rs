@@ -1,21 +1,21 @@
-//! Certificates that end soon, and whether the mesh can issue new ones.
+//! Findings about expiring certificates, and whether the mesh can issue new ones.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, Seen, duration_ms, warning};
 
 pub(super) const DAY: u64 = 24 * 60 * 60;
-/// When the end of a certificate is reported. To replace an authority takes longer, since every
-/// node needs a new certificate.
+/// Days before expiry at which a certificate is reported. Replacing a CA takes longer, since every node needs
+/// a new certificate.
 const CERTIFICATE_DAYS: Deadline = Deadline { warning: 14, error: 3 };
 const AUTHORITY_DAYS: Deadline = Deadline { warning: 30, error: 7 };
-/// An authority below the root issues shorter certificates in its last 90 days.
+/// An intermediate CA issues shorter-lived certificates in its last 90 days.
 const ISSUER_DAYS: Deadline = Deadline { warning: 90, error: 14 };
-/// When certificates are reported that nobody in the mesh can renew: they should have been renewed
-/// by then.
+/// Days before expiry at which certificates are reported if no node can renew them. They should have been
+/// renewed by then.
 const RENEWED_DAYS: u64 = 30;
 
-/// How many days before the end a finding is a warning, and an error.
+/// The days before expiry at which a finding becomes a warning, and an error.
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
     warning: u64,
@@ -36,14 +36,14 @@ pub(super) fn certificates(seen: &Seen) -> Vec<Finding> {
     for (expires, (now, mesh)) in authorities {
         let subject = format!("the authority of mesh {mesh}");
         let advice =
-            "make a new authority, and issue new certificates while all nodes trust both authorities";
+            "create a new authority, and issue new certificates while all nodes trust both authorities";
         let expiry = Expiry { about: mesh, now, end: expires, days: AUTHORITY_DAYS };
         found.extend(expiry.finding("authority", &subject, advice));
     }
     found
 }
 
-/// When the certificate of a node or an authority ends, in seconds since 1970.
+/// The expiry of a node's or a CA's certificate, as Unix time in seconds.
 struct Expiry<'a> {
     about: &'a str,
     now: u64,
@@ -52,7 +52,7 @@ struct Expiry<'a> {
 }
 
 impl Expiry<'_> {
-    /// The finding that the end is near, if it is.
+    /// Returns a finding if the expiry is near.
     fn finding(&self, kind: &'static str, subject: &str, advice: &str) -> Option<Finding> {
         let left = self.end.saturating_sub(self.now);
         if left >= self.days.warning * DAY {
@@ -67,12 +67,12 @@ impl Expiry<'_> {
     }
 }
 
-/// Authorities below the root that end soon, and certificates that nobody will renew.
+/// Finds intermediate CAs that expire soon, and certificates that no node can renew.
 pub(super) fn issuers(seen: &Seen) -> Vec<Finding> {
     let (mut found, mut ending, mut nobody_issues) = (Vec::new(), Vec::new(), true);
     for (node, about) in &seen.abouts {
         let now = about.unix_ms / 1000;
-        // An older version does not say whether it can issue certificates.
+        // Older versions do not report whether they can issue certificates.
         nobody_issues &= about.issues_until.is_some_and(|end| end <= now);
         if about.certificate_expires < now + RENEWED_DAYS * DAY {
             ending.push(node.as_str());
@@ -80,8 +80,8 @@ pub(super) fn issuers(seen: &Seen) -> Vec<Finding> {
         if let Some(end) = about.issues_until.filter(|end| *end > 0 && *end < about.authority_expires) {
             let subject = format!("the authority with which {node} issues certificates");
             let advice = format!(
-                "certificates that it issues end with it: run a node with the mesh's own authority for an hour or two, which \
-                 extends it, or make a new one there: qmesh ca delegate {node}"
+                "certificates that it issues expire with it: run a node with the mesh's own authority for an hour or two, which \
+                 extends it, or create a new one there: qmesh ca delegate {node}"
             );
             let expiry = Expiry { about: node, now, end, days: ISSUER_DAYS };
             found.extend(expiry.finding("issuer", &subject, &advice));
@@ -89,7 +89,7 @@ pub(super) fn issuers(seen: &Seen) -> Vec<Finding> {
     }
     if nobody_issues && !ending.is_empty() {
         let what = format!(
-            "no node of the mesh can issue certificates, and those of {} end within {RENEWED_DAYS} days",
+            "no node of the mesh can issue certificates, and those of {} expire within {RENEWED_DAYS} days",
             ending.join(", ")
         );
         let advice = "start a node whose data directory holds the authority, or give a host an authority of its own: \

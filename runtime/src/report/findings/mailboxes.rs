@@ -1,5 +1,5 @@
-//! Findings about mailboxes: messages that are stuck or damaged, bounds that are reached, and stores that are
-//! away, lost, stalled or not the same.
+//! Findings about mailboxes: stuck or corrupt messages, exceeded limits, and stores that are offline, lost,
+//! stalled or mismatched.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,10 +8,10 @@ use serde::Deserialize;
 use super::{Finding, Seen, count, warning};
 use crate::HumanDuration;
 
-/// A store should not take longer for one operation.
+/// Duration of a store operation after which the store is reported as stalled.
 const STALLED_MS: u64 = 3000;
 
-/// What a node that serves mailboxes answers to `overview`, as far as findings need it.
+/// The fields of a mailbox node's `overview` reply that findings need.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct MailboxReport {
@@ -94,7 +94,7 @@ fn of_instance(report: &MailboxReport) -> Vec<Finding> {
             "most rows are ids of finished messages, which expire by themselves; to keep this rate, raise \
              --rows-max or shorten --deduplication"
         } else {
-            "receive or purge messages, or make room on the disk; if the log says that the file is deleted, export now"
+            "receive or purge messages, or free disk space; if the log says that the file is deleted, export now"
         };
         let what = format!("the mailboxes of {node} refuse all messages ({why})");
         found.push(warning("mailboxes_full", node, what, advice));

@@ -1,15 +1,15 @@
-//! Findings about the members: who is dead, refused or unknown to others, and their clocks and versions.
+//! Findings about members: dead, rejected or unknown nodes, clock skew, and version differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, Seen, duration_ms, warning};
 use crate::report::{About, NodeInfo, RefusedInfo};
 
-/// Clocks that differ by less are normal.
+/// Minimum clock skew that is reported.
 const SKEW_MS_MIN: u64 = 1000;
-/// From here on the difference is an error: certificates tolerate five minutes.
+/// Clock skew that is reported as an error. Certificate checks tolerate five minutes.
 const SKEW_MS_BAD: u64 = 60_000;
-/// The reason for rejecting a record of a node for which the directory has no room.
+/// The rejection reason for a node's record when the directory is full.
 const NO_ROOM: &str = "no_room_for_another_node";
 
 pub(super) fn silent(seen: &Seen) -> Vec<Finding> {
@@ -21,7 +21,7 @@ pub(super) fn silent(seen: &Seen) -> Vec<Finding> {
     seen.silent.iter().filter(|(node, _)| !seen.is_draining(node)).map(finding).collect()
 }
 
-/// Nodes that fell silent, and that no other node has heard of since.
+/// Finds dead nodes that no other node has seen since.
 pub(super) fn gone(seen: &Seen) -> Vec<Finding> {
     let living: BTreeSet<_> = seen.abouts.values().flat_map(|about| &about.knows).collect();
     let mut missed: BTreeMap<&str, &NodeInfo> = BTreeMap::new();
@@ -33,7 +33,7 @@ pub(super) fn gone(seen: &Seen) -> Vec<Finding> {
             }
         }
     }
-    // A node behind a partition may have missed that another one left or was forgotten.
+    // A partitioned node may have missed that another node left or was forgotten.
     for departure in seen.abouts.values().flat_map(|about| &about.departures) {
         if missed.get(&*departure.name).is_some_and(|node| node.incarnation <= departure.incarnation) {
             missed.remove(&*departure.name);
@@ -43,7 +43,7 @@ pub(super) fn gone(seen: &Seen) -> Vec<Finding> {
         let served = node.services.join(", ");
         let served = if served.is_empty() { served } else { format!("; it served {served}") };
         let since = duration_ms(node.gone_ms.unwrap_or_default());
-        let what = format!("{name} fell silent {since} ago and is not back{served}");
+        let what = format!("{name} stopped responding {since} ago and is not back{served}");
         let advice = format!(
             "check its process, its host and the network, and restart or replace it; \
                       if it is gone for good: `qmesh doctor --forget {name}`"
@@ -53,7 +53,7 @@ pub(super) fn gone(seen: &Seen) -> Vec<Finding> {
     missed.into_iter().map(finding).collect()
 }
 
-/// Nodes that belong to a mesh of several hosts, and see no other one.
+/// Finds nodes that belong to a multi-host mesh but see no other host.
 pub(super) fn alone(seen: &Seen) -> Vec<Finding> {
     let finding = |(node, about): (&String, &About)| {
         let time = duration_ms(about.alone_ms.filter(|_| about.reason_shut_out().is_none())?);
@@ -68,7 +68,7 @@ pub(super) fn alone(seen: &Seen) -> Vec<Finding> {
     seen.abouts.iter().filter_map(finding).collect()
 }
 
-/// Nodes that are shut out of the mesh, and know why.
+/// Finds nodes that are excluded from the mesh for a known reason.
 pub(super) fn shut_out(seen: &Seen) -> Vec<Finding> {
     let finding = |(node, about): (&String, &About)| {
         let what = format!("{node} is shut out: {}", about.reason_shut_out()?);
@@ -78,7 +78,7 @@ pub(super) fn shut_out(seen: &Seen) -> Vec<Finding> {
     seen.abouts.iter().filter_map(finding).collect()
 }
 
-/// Nodes that are refused again and again, each with all nodes that refuse it.
+/// Finds nodes that are rejected repeatedly, each with all nodes that reject it.
 pub(super) fn refused(seen: &Seen) -> Vec<Finding> {
     let mut all: BTreeMap<&str, (BTreeSet<&str>, &RefusedInfo)> = BTreeMap::new();
     for (node, about) in &seen.abouts {
@@ -122,7 +122,7 @@ pub(super) fn clocks(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-/// Nodes that some nodes know and others do not.
+/// Finds nodes that are missing from some directories.
 pub(super) fn directories(seen: &Seen) -> Vec<Finding> {
     let known: BTreeSet<_> = seen.abouts.values().flat_map(|about| &about.knows).collect();
     let mut found = Vec::new();
@@ -168,7 +168,7 @@ pub(super) fn versions(seen: &Seen) -> Vec<Finding> {
         "versions",
         "versions",
         what,
-        "upgrade all nodes to one version, unless an upgrade is under way",
+        "upgrade all nodes to one version, unless an upgrade is in progress",
     )]
 }
 
@@ -178,9 +178,9 @@ pub(super) fn rejections(seen: &Seen) -> Vec<Finding> {
         let reasons = about.rejected.iter().map(|(reason, count)| format!("{count} times {reason}"));
         let reasons: Vec<_> = reasons.collect();
         let what = format!("{node} has rejected gossip of other nodes: {}", reasons.join(", "));
-        // A full directory is no fault of the other nodes.
+        // A full directory is not the other nodes' fault.
         let advice = if about.rejected.keys().all(|reason| reason == NO_ROOM) {
-            "the mesh has as many nodes as gossip can hold (1,100): end nodes that are not needed, or make a second mesh"
+            "the mesh has as many nodes as gossip can hold (1,100): stop nodes that are not needed, or create a second mesh"
         } else {
             "`qmesh events --kind record_rejected` names the other node: it has another version, or sends false data"
         };

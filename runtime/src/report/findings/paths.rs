@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Finding, Seen, list, warning};
 use crate::report::UnreachableInfo;
 
-/// How many addresses a finding names.
+/// Maximum addresses listed in a finding.
 const DIALLED_MAX: usize = 4;
-/// What to do about two live nodes that do not reach each other.
+/// The advice for two live nodes that cannot reach each other.
 const NO_PATH: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
                        advertises; or start a node that both sides reach with --relay";
 
-/// Live nodes from which others hear nothing, before a dial has failed and tells why.
+/// Finds live nodes that do not respond to pings, before a failed dial provides a reason.
 pub(super) fn unresponsive(seen: &Seen) -> Vec<Finding> {
     let mut targets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, about) in seen.abouts.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
@@ -28,8 +28,8 @@ pub(super) fn unresponsive(seen: &Seen) -> Vec<Finding> {
     targets.into_iter().map(finding).collect()
 }
 
-/// Whether a dial fails only because of an orderly restart: the node drains, has just left, or is back
-/// and was not dialled since.
+/// Whether a dial fails only because of a graceful restart: the node is draining, has just left, or is back
+/// but has not been redialled.
 fn is_restarting(seen: &Seen, target: &UnreachableInfo) -> bool {
     if let Some(peer) = &target.peer {
         return seen.is_draining(peer);
@@ -39,7 +39,7 @@ fn is_restarting(seen: &Seen, target: &UnreachableInfo) -> bool {
     target.refused != Some(true) && addresses.any(|address| target.addresses.contains(address))
 }
 
-/// Nodes and seeds that cannot be reached, each with all nodes that tried.
+/// Finds unreachable nodes and seeds, each with all nodes that dialled it.
 pub(super) fn unreachable(seen: &Seen) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut targets: BTreeMap<String, (BTreeSet<&str>, &UnreachableInfo)> = BTreeMap::new();
@@ -67,7 +67,7 @@ pub(super) fn unreachable(seen: &Seen) -> Vec<Finding> {
             let target = one.peer.clone().unwrap_or_else(|| format!("the seed {}", one.addresses.join(", ")));
             let by = targets.entry(target).or_insert_with(|| (BTreeSet::new(), one));
             by.0.insert(node);
-            // A refusal at one address says more than silence at another.
+            // A refusal at one address is more informative than silence at another.
             if by.1.silent {
                 by.1 = one;
             }
@@ -90,7 +90,7 @@ pub(super) fn unreachable(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-/// Sessions that only one side has.
+/// Finds sessions that exist on only one side.
 pub(super) fn one_way(seen: &Seen) -> Vec<Finding> {
     let mut found = Vec::new();
     for (node, about) in &seen.abouts {
@@ -107,13 +107,13 @@ pub(super) fn one_way(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-/// Sessions that take a worse path than the two nodes offer.
+/// Finds sessions that use a worse path than both nodes offer.
 pub(super) fn blocked_paths(seen: &Seen) -> Vec<Finding> {
     let mut found = Vec::new();
     for (node, about) in &seen.abouts {
-        // An operator has started the relay for nodes that have no direct path.
+        // Relayed sessions are intended: an operator started the relay for nodes without a direct path.
         for session in about.sessions.iter().filter(|session| session.path != "relay") {
-            // Nodes of different users have no Unix socket in common, which is as it should be.
+            // Nodes of different users cannot share a Unix socket, which is expected.
             for (path, why) in session.blocked.iter().filter(|(path, _)| *path != "unix") {
                 let (about, peer) = (format!("{node} {}", session.peer), &session.peer);
                 let what =

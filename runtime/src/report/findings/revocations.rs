@@ -1,10 +1,10 @@
-//! Findings about revoked certificates: who has one, and who still accepts them.
+//! Findings about revoked certificates: the nodes that use one, and the nodes that still accept them.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, Seen, warning};
 
-/// Nodes whose certificates were revoked, and nodes that do not know what was revoked.
+/// Finds nodes whose certificates were revoked, and nodes with missing or outdated revocation lists.
 pub(super) fn find(seen: &Seen) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
@@ -25,7 +25,7 @@ pub(super) fn find(seen: &Seen) -> Vec<Finding> {
             }
             continue;
         };
-        // An authority that a node does not trust does not concern it.
+        // A node needs no list from a CA that it does not trust.
         let is_older = |(authority, number): (&String, &u64)| newest.get(&**authority) > Some(number);
         if lists.iter().any(is_older) || (lists.is_empty() && !newest.is_empty()) {
             let what = format!("{node} has an older list of revoked certificates than other nodes");

@@ -1,13 +1,13 @@
-//! Findings about services: restart loops, full queues, unsaved entities, and services that nobody serves.
+//! Findings about services: restart loops, full queues, unsaved entities, and services without an endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, Seen, duration_ms, warning};
 use crate::report::{About, RestartLoop, ServiceLoad, UnsavedEntities, names};
 
-/// A queue is nearly full from this percentage on.
+/// Percentage of its capacity at which a queue is reported as nearly full.
 const QUEUE_FULL: u64 = 80;
-/// A call should not wait for longer.
+/// Queueing delay at which a queue is reported.
 const OLDEST_MS: u64 = 1000;
 
 pub(super) fn restart_loops(seen: &Seen) -> Vec<Finding> {
@@ -49,12 +49,12 @@ pub(super) fn instances(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-/// What to do about a busy service.
+/// Returns the advice for a busy service.
 fn advice_if_busy(queue: &ServiceLoad) -> String {
     match &queue.running {
         Some(method) if queue.running_ms >= OLDEST_MS => format!(
             "all calls wait for `{method}`, which takes `&mut self` and has run for {}: `qmesh top` shows what it waits for; \
-             services that call each other in a circle wait for ever, even on different nodes",
+             services that call each other in a cycle wait for ever, even on different nodes",
             duration_ms(queue.running_ms)
         ),
         _ => "it gets more calls than it can handle: serve it on more nodes, or find out what its handlers wait for"
@@ -62,7 +62,7 @@ fn advice_if_busy(queue: &ServiceLoad) -> String {
     }
 }
 
-/// Entities whose state is in memory alone, since it could not be saved.
+/// Finds entities whose state exists only in memory, because saving it failed.
 pub(super) fn unsaved(seen: &Seen) -> Vec<Finding> {
     let all = seen.abouts.iter().flat_map(|(node, about)| about.unsaved.iter().map(move |one| (node, one)));
     let finding = |(node, (service, unsaved)): (&String, (&String, &UnsavedEntities))| {
@@ -71,14 +71,14 @@ pub(super) fn unsaved(seen: &Seen) -> Vec<Finding> {
             "{} {entities} of {service} on {node} could not be saved: {}",
             unsaved.count, unsaved.why
         );
-        let advice = "mend the store where they save their state: they keep it and try again, \
-                      but it is lost if the node ends, or after 5 min if another node needs them";
+        let advice = "repair the store where they save their state: they keep it and try again, \
+                      but it is lost if the node stops, or after 5 min if another node needs them";
         warning("unsaved", format!("{service} on {node}"), what, advice)
     };
     all.map(finding).collect()
 }
 
-/// Services that are called, but that no node serves.
+/// Finds services that are called, but that no node serves.
 pub(super) fn unserved(seen: &Seen) -> Vec<Finding> {
     let mut callers: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (node, about) in &seen.abouts {
@@ -100,7 +100,7 @@ pub(super) fn unserved(seen: &Seen) -> Vec<Finding> {
     callers.into_iter().map(finding).collect()
 }
 
-/// Who called a service on this node: its services, or else the program itself.
+/// Returns the callers of a service on this node: local services, or else the program itself.
 fn callers_on(node: &str, service: &str, about: &About) -> Vec<String> {
     let callers = about.unserved_callers.get(service).filter(|callers| !callers.is_empty());
     callers.map_or_else(

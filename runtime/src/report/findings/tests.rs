@@ -1,4 +1,4 @@
-//! Which reports of nodes lead to which findings.
+//! Tests of the findings that node reports produce.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use super::{certificates::DAY, *};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
-/// The report of a healthy node with a session with each other node.
+/// Builds the report of a healthy node that has a session with every other node.
 fn well(node: &str, all: &[&str]) -> Value {
     let sessions = all
         .iter()
@@ -22,7 +22,7 @@ fn well(node: &str, all: &[&str]) -> Value {
     })
 }
 
-/// The reports of three healthy nodes, after `change` changed them.
+/// Builds the reports of three healthy nodes, and applies `change` to them.
 fn seen(change: impl FnOnce(&mut BTreeMap<&str, Value>)) -> Seen {
     let all = ["attic", "cellar", "hall"];
     let mut abouts: BTreeMap<_, _> = all.iter().map(|node| (*node, well(node, &all))).collect();
@@ -31,7 +31,7 @@ fn seen(change: impl FnOnce(&mut BTreeMap<&str, Value>)) -> Seen {
     Seen { abouts: abouts.into_iter().map(parse).collect(), took_ms: 100, ..Seen::default() }
 }
 
-/// Checks the findings: the kind of each, whether it is an error, and what it is about.
+/// Checks each finding's kind, whether it is an error, and its subject.
 #[track_caller]
 fn check(seen: &Seen, wanted: &[(&str, bool, &str)]) -> Vec<Finding> {
     let found = find(seen);
@@ -42,7 +42,7 @@ fn check(seen: &Seen, wanted: &[(&str, bool, &str)]) -> Vec<Finding> {
 }
 
 #[test]
-fn a_mesh_that_is_well_has_no_findings() {
+fn a_healthy_mesh_has_no_findings() {
     check(&seen(|_| {}), &[]);
     check(&Seen::default(), &[]);
 }
@@ -60,7 +60,7 @@ fn nodes_that_accept_revoked_certificates_are_named() {
 }
 
 #[test]
-fn a_clock_is_judged_by_those_of_most_and_by_the_time_that_the_answers_took() {
+fn clock_skew_is_relative_to_the_majority_and_allows_for_query_time() {
     let skewed = |by: i64| {
         seen(|all| all.get_mut("hall").unwrap()["unix_ms"] = json!(NOW_MS.checked_add_signed(by).unwrap()))
     };
@@ -72,7 +72,7 @@ fn a_clock_is_judged_by_those_of_most_and_by_the_time_that_the_answers_took() {
 }
 
 #[test]
-fn what_cannot_be_reached_is_told_once_with_all_who_try() {
+fn an_unreachable_target_is_reported_once_with_all_diallers() {
     let in_vain =
         json!([{"peer": "hall", "addresses": ["quic://10.0.0.3:4433"], "why": "no answer", "silent": true}]);
     let seed =
@@ -90,7 +90,7 @@ fn what_cannot_be_reached_is_told_once_with_all_who_try() {
 }
 
 #[test]
-fn a_node_that_hears_nothing_at_all_dials_nobody_or_is_behind_a_firewall() {
+fn no_response_at_all_suggests_a_missing_node_or_a_firewall() {
     let alone = |is_silent: bool| {
         let mut about = well("attic", &["attic"]);
         about["unreachable"] =
@@ -116,7 +116,7 @@ fn a_session_that_would_take_a_better_path_says_why_it_does_not() {
 }
 
 #[test]
-fn who_is_refused_by_all_is_shut_out_and_who_refuses_it_says_so() {
+fn a_node_that_all_peers_reject_is_reported_by_both_sides() {
     let refusal = json!([
         {"peer": null, "addresses": ["quic://10.0.0.9:1"], "why": "no answer", "silent": true, "refused": false},
         {"peer": null, "addresses": ["quic://10.0.0.1:1"], "why": "our certificate is expired there", "silent": false,
@@ -148,7 +148,7 @@ fn who_is_refused_by_all_is_shut_out_and_who_refuses_it_says_so() {
 }
 
 #[test]
-fn who_fell_silent_is_missed_until_somebody_sees_it() {
+fn a_dead_node_is_reported_until_any_node_sees_it() {
     let gone = |name: &str, ms: u64| {
         json!({"name": name, "id": "id", "state": "gone", "addresses": [], "services": ["clock.Clock"], "zone": null,
                "incarnation": 1, "connected": false, "round_trip_us": null, "gone_ms": ms})
@@ -158,7 +158,7 @@ fn who_fell_silent_is_missed_until_somebody_sees_it() {
         all.get_mut("hall").unwrap()["gone"] = json!([gone("gamma", 15_000)]);
     });
     let found = check(&missed, &[("gone", false, "gamma")]);
-    assert!(found[0].what.starts_with("gamma fell silent 15"), "{}", found[0].what);
+    assert!(found[0].what.starts_with("gamma stopped responding 15"), "{}", found[0].what);
     assert!(found[0].what.ends_with(" ago and is not back; it served clock.Clock"), "{}", found[0].what);
 }
 
@@ -195,14 +195,14 @@ fn entities_that_could_not_be_saved_are_named_with_the_reason() {
 }
 
 #[test]
-fn a_mesh_without_room_blames_nobody() {
+fn a_full_directory_does_not_blame_other_nodes() {
     let full = seen(|all| all.get_mut("hall").unwrap()["rejected"] = json!({"no_room_for_another_node": 7}));
     let found = check(&full, &[("rejected", false, "hall")]);
     assert!(!found[0].advice.contains("lies"), "{}", found[0].advice);
 }
 
 #[test]
-fn a_session_that_one_side_has_alone_is_a_cut_in_one_direction() {
+fn a_one_sided_session_indicates_a_one_way_partition() {
     let drop_first = |about: &mut Value| drop(about["sessions"].as_array_mut().unwrap().remove(0));
     let cut = seen(|all| drop_first(all.get_mut("hall").unwrap()));
     let found = check(&cut, &[("one_way", false, "attic hall")]);
@@ -215,14 +215,14 @@ fn a_session_that_one_side_has_alone_is_a_cut_in_one_direction() {
 }
 
 #[test]
-fn directories_that_differ_are_told_of() {
+fn directories_that_differ_are_reported() {
     let split = seen(|all| all.get_mut("hall").unwrap()["knows"] = json!(["cellar", "hall"]));
     let found = check(&split, &[("split", false, "attic")]);
     assert_eq!(found[0].what, "attic is missing in the directory of hall; other nodes know it");
 }
 
 #[test]
-fn ends_of_certificates_are_told_in_time() {
+fn expiring_certificates_are_reported_in_time() {
     let left = |days: u64, of: &'static str| {
         seen(|all| {
             for about in all.values_mut() {
@@ -240,7 +240,7 @@ fn ends_of_certificates_are_told_in_time() {
 }
 
 #[test]
-fn a_mesh_without_an_authority_is_told_before_its_certificates_end() {
+fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
     let issuing = |until: u64, days: u64| {
         seen(|all| {
             for about in all.values_mut() {
@@ -260,7 +260,7 @@ fn a_mesh_without_an_authority_is_told_before_its_certificates_end() {
 }
 
 #[test]
-fn versions_queues_services_liars_and_the_silent_are_told_of() {
+fn versions_queues_services_bad_gossip_and_silent_nodes_are_reported() {
     let mut sick = seen(|all| {
         let hall = all.get_mut("hall").unwrap();
         hall["version"] = json!("0.2.0");
@@ -311,7 +311,7 @@ fn a_handler_that_all_others_wait_for_is_named() {
 }
 
 #[test]
-fn what_is_over_at_a_second_look_was_nothing() {
+fn transient_findings_are_dropped() {
     let (passing, staying) =
         (warning("split", "attic", "", ""), warning("queue", "echo.Echo on hall", "1", ""));
     let later = Finding { what: "2".to_owned(), ..staying.clone() };
@@ -320,7 +320,7 @@ fn what_is_over_at_a_second_look_was_nothing() {
 }
 
 #[test]
-fn a_node_that_dies_between_two_looks_is_found() {
+fn a_node_that_dies_between_two_rounds_is_found() {
     let (silent, gone) = (warning("no_answer", "attic", "", ""), warning("gone", "attic", "", ""));
     let other = warning("gone", "hall", "", "");
     assert_eq!(lasting(&[silent], vec![gone.clone(), other]), [gone]);
@@ -343,7 +343,7 @@ fn a_dead_node_is_no_finding_if_any_node_knows_that_this_run_was_replaced() {
 }
 
 #[test]
-fn each_trouble_of_mailboxes_is_named_once() {
+fn each_mailbox_problem_is_reported_once() {
     let with = |reports: Value| Seen { mailboxes: serde_json::from_value(reports).unwrap(), ..seen(|_| {}) };
     let shared = |node: &str, store: &str| json!({"node": node, "is_shared": true, "store": store, "store_wait_ms": 9});
     check(&with(json!([shared("attic", "1"), shared("hall", "1")])), &[]);

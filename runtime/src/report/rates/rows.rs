@@ -1,4 +1,4 @@
-//! The rows of the tables that terminals and browsers show.
+//! The table rows that the CLI and the console show.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::{Deadlock, ServiceLoad, SessionLoad, Waiting};
 
-/// The calls of a whole mesh.
+/// The call rates and latencies of a whole mesh.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MeshRates {
-    /// The node that was asked.
+    /// The node that was queried.
     pub asked: String,
-    /// The time that the rates are taken over, in seconds. 0 while no node has measured long
-    /// enough.
+    /// The length of the measurement window, in seconds. 0 until some node has measured for long enough.
     #[serde(default)]
     pub seconds: f64,
     /// Calls per second that services handle.
     pub rate: f64,
-    /// The share of these calls that failed, from 0 to 1.
+    /// The fraction of these calls that failed, from 0 to 1.
     pub errors: f64,
     /// All calls, as their callers see them.
     #[serde(default)]
@@ -27,32 +26,32 @@ pub struct MeshRates {
     pub services: Vec<ServiceRow>,
     /// The nodes, by name.
     pub nodes: Vec<NodeRow>,
-    /// Which service calls which, and where.
+    /// The calls between services, with their nodes.
     pub edges: Vec<EdgeRow>,
-    /// Which node calls which.
+    /// The calls between nodes.
     #[serde(default)]
     pub pairs: Vec<PairRow>,
-    /// Handlers that wait for each other in a circle.
+    /// The cycles of handlers that wait for each other.
     pub deadlocks: Vec<Deadlock>,
 }
 
-/// Calls of one kind.
+/// The statistics for a group of calls.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Calls {
-    /// Calls per second that ended.
+    /// Completed calls per second.
     pub rate: f64,
-    /// The share of these calls that failed, from 0 to 1.
+    /// The fraction of these calls that failed, from 0 to 1.
     pub errors: f64,
-    /// Failed calls per second, by status: `service_error` for the service's own, else the reason
-    /// of the failure.
+    /// Failed calls per second, by status: `service_error` for the service's own error, or else the failure
+    /// reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed: BTreeMap<String, f64>,
-    /// The time within which half of the calls ended, in microseconds.
+    /// The p50 latency, in microseconds.
     pub p50_us: Option<u64>,
-    /// The time within which 99 of 100 calls ended, in microseconds.
+    /// The p99 latency, in microseconds.
     pub p99_us: Option<u64>,
-    /// Calls that have begun and not ended.
+    /// The number of calls in flight.
     pub in_flight: u64,
 }
 
@@ -60,19 +59,19 @@ pub struct Calls {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServiceRow {
-    /// Its name.
+    /// The service's name.
     pub service: String,
-    /// The calls as the service sees them: from their arrival to their answer.
+    /// The calls as the service sees them, from arrival to reply.
     #[serde(flatten)]
     pub served: Calls,
-    /// The calls as their callers see them, with those that reached no endpoint.
+    /// The calls as their callers see them, including calls that reached no endpoint.
     #[serde(default)]
     pub called: Calls,
-    /// Calls that wait or run, at all endpoints.
+    /// The number of queued and running calls, across all endpoints.
     pub depth: u64,
-    /// How long the oldest call that waits has waited, in milliseconds.
+    /// The age of the oldest queued call, in milliseconds.
     pub oldest_ms: u64,
-    /// How often its endpoints were restarted.
+    /// The number of restarts, across all endpoints.
     pub restarts: u64,
     /// The nodes that serve it.
     pub endpoints: Vec<EndpointRow>,
@@ -88,7 +87,7 @@ pub struct ServiceRow {
 pub struct EndpointRow {
     /// The node.
     pub node: String,
-    /// Its queue.
+    /// The endpoint's queue.
     #[serde(flatten)]
     pub load: ServiceLoad,
     /// The nodes that have ejected it.
@@ -100,9 +99,9 @@ pub struct EndpointRow {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MethodRow {
-    /// Its name.
+    /// The method's name.
     pub method: String,
-    /// The calls as the service sees them: from their arrival to their answer.
+    /// The calls as the service sees them, from arrival to reply.
     #[serde(flatten)]
     pub served: Calls,
     /// The calls as their callers see them.
@@ -114,10 +113,9 @@ pub struct MethodRow {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CallerRow {
-    /// The service whose handler calls, `client/NAME` for a command line, and empty for the program
-    /// itself.
+    /// The calling service, `client/NAME` for a control client, or empty for a call from outside a handler.
     pub from: String,
-    /// Its node.
+    /// The caller's node.
     pub node: String,
     /// The calls.
     #[serde(flatten)]
@@ -128,84 +126,81 @@ pub struct CallerRow {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeRow {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// `starting`, `ready`, `draining` or `gone`; empty where the node that was asked does not know
-    /// it.
+    /// `starting`, `ready`, `draining` or `gone`. Empty if the queried node does not know this node.
     pub state: String,
-    /// The time that its rates are taken over, in seconds. 0 while it has not measured long enough.
+    /// The length of the node's measurement window, in seconds. 0 until it has measured for long enough.
     #[serde(default)]
     pub seconds: f64,
     /// Calls per second that its services handle.
     pub serves: f64,
-    /// Calls per second that it makes.
+    /// Outgoing calls per second.
     pub makes: f64,
-    /// How many services it offers.
+    /// The number of services that the node offers.
     pub services: u64,
-    /// The slowest round trip of its sessions, in microseconds.
+    /// The longest round-trip time among the node's sessions, in microseconds.
     pub round_trip_us: Option<u64>,
     /// Its sessions, by peer.
     pub sessions: Vec<SessionLoad>,
-    /// All calls that its services handle, from their arrival to their answer.
+    /// All calls that the node's services handle, from arrival to reply.
     #[serde(default)]
     pub served: Calls,
-    /// These calls by method and caller.
+    /// The handled calls, by method and caller.
     #[serde(default)]
     pub served_flows: Vec<FlowRow>,
-    /// The calls that it makes, by caller, method and the node that was asked.
+    /// The outgoing calls, by caller, method and target node.
     #[serde(default)]
     pub made_flows: Vec<FlowRow>,
-    /// Calls that its handlers wait for.
+    /// The calls that the node's handlers are waiting for.
     #[serde(default)]
     pub waiting: Vec<Waiting>,
-    /// Why the node has no rates, if it did not answer.
+    /// The reason why the node has no rates, if it did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent: Option<String>,
 }
 
-/// The calls of a method between this node and another one.
+/// The calls to one method between this node and another node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FlowRow {
-    /// The service whose handler calls, `client/NAME` for a command line, and empty for the program
-    /// itself.
+    /// The calling service, `client/NAME` for a control client, or empty for a call from outside a handler.
     pub from: String,
-    /// The other node; empty where the call came to none.
+    /// The other node. Empty if the calls reached no node.
     pub node: String,
     /// The service that is called.
     pub service: String,
-    /// Its method.
+    /// The method that is called.
     pub method: String,
     /// The calls.
     #[serde(flatten)]
     pub calls: Calls,
 }
 
-/// Who calls which service.
+/// The calls from one caller to one service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EdgeRow {
-    /// The service whose handler calls, `client/NAME` for a command line, and empty for the program
-    /// itself.
+    /// The calling service, `client/NAME` for a control client, or empty for a call from outside a handler.
     pub from: String,
-    /// Its node.
+    /// The caller's node.
     pub from_node: String,
     /// The service that is called.
     pub service: String,
-    /// The node that was asked; empty where the call came to none.
+    /// The target node. Empty if the calls reached no node.
     pub node: String,
     /// The calls.
     #[serde(flatten)]
     pub calls: Calls,
 }
 
-/// Calls from one node to another, of all services.
+/// The calls from one node to another, across all services.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PairRow {
-    /// The node that calls.
+    /// The calling node.
     pub from_node: String,
-    /// The node that was asked; empty where the call came to none.
+    /// The target node. Empty if the calls reached no node.
     pub node: String,
     /// The calls.
     #[serde(flatten)]

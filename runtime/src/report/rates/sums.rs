@@ -1,4 +1,4 @@
-//! Sums up what nodes measured: by service, node and caller.
+//! Aggregates the nodes' measurements by service, node and caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +9,22 @@ use crate::report::{
     },
 };
 
-/// What a node measured within the window.
+/// A node's measurements within the window.
 pub(super) struct Measured<'a> {
     pub(super) node: &'a str,
     pub(super) newest: &'a Traffic,
-    /// 0 where the node has not measured long enough.
+    /// 0 if the node has not measured for long enough.
     pub(super) seconds: f64,
-    /// Whether `newest` answers the last question.
+    /// Whether `newest` is the response to the latest query.
     pub(super) has_answered: bool,
     /// The calls that the node made.
-    pub(super) made: Vec<Grown<'a>>,
+    pub(super) made: Vec<FlowDelta<'a>>,
     /// The calls that the node's services served.
-    pub(super) served: Vec<Grown<'a>>,
+    pub(super) served: Vec<FlowDelta<'a>>,
 }
 
-/// A flow, and the calls that were added to it within the window.
-pub(super) struct Grown<'a> {
+/// A flow, and its increase within the window.
+pub(super) struct FlowDelta<'a> {
     pub(super) flow: &'a Flow,
     pub(super) by: Flow,
 }
@@ -38,16 +38,17 @@ struct Sum {
     in_flight: u64,
 }
 
-/// Calls as their services see them, and as their callers do.
+/// The same calls from the service's and the callers' point of view.
 #[derive(Debug, Default)]
 struct BothSides {
     served: Sum,
     called: Sum,
 }
 
-/// The rates of a mesh.
+/// Computes the rates of a mesh.
 ///
-/// `known` are the nodes that the asked node lists, `silent` those without rates, and why.
+/// `known` lists the nodes in the queried node's directory. `silent` lists the nodes without rates, with the
+/// reasons.
 pub(super) fn rates(
     asked: String,
     known: &[NodeInfo],
@@ -60,7 +61,7 @@ pub(super) fn rates(
         node.made.iter().for_each(|grown| all.called.add(grown, node.seconds));
     }
     let served = all.served.calls();
-    // An earlier answer may list calls that have ended since.
+    // An older response may list calls that have since finished.
     let current = measured.iter().filter(|node| node.has_answered).map(|node| node.newest);
     MeshRates {
         asked,
@@ -125,7 +126,7 @@ fn services(measured: &[Measured<'_>]) -> Vec<ServiceRow> {
     rows.into_iter().map(|(service, row)| ServiceRow { service: service.to_owned(), ..row }).collect()
 }
 
-/// A row for each node that is listed, has answered, or is silent.
+/// Builds a row for each node that is listed, has responded, or has failed to respond.
 fn nodes(known: &[NodeInfo], measured: &[Measured<'_>], silent: &BTreeMap<String, String>) -> Vec<NodeRow> {
     let known: BTreeMap<_, _> = known.iter().map(|node| (&*node.name, node)).collect();
     let measured: BTreeMap<_, _> = measured.iter().map(|node| (node.node, node)).collect();
@@ -142,12 +143,12 @@ fn nodes(known: &[NodeInfo], measured: &[Measured<'_>], silent: &BTreeMap<String
 
 fn node(measured: &Measured<'_>) -> NodeRow {
     let Measured { newest, seconds, made, served, .. } = measured;
-    let sum = |flows: &[Grown<'_>]| {
+    let sum = |flows: &[FlowDelta<'_>]| {
         let mut sum = Sum::default();
         flows.iter().for_each(|grown| sum.add(grown, *seconds));
         sum.calls()
     };
-    let row = |grown: &Grown<'_>| {
+    let row = |grown: &FlowDelta<'_>| {
         let (flow, mut sum) = (grown.flow, Sum::default());
         sum.add(grown, *seconds);
         FlowRow {
@@ -211,7 +212,7 @@ fn pairs(measured: &[Measured<'_>]) -> Vec<PairRow> {
 // === impl Sum ===
 
 impl Sum {
-    fn add(&mut self, Grown { by, .. }: &Grown<'_>, seconds: f64) {
+    fn add(&mut self, FlowDelta { by, .. }: &FlowDelta<'_>, seconds: f64) {
         self.in_flight += by.in_flight;
         if seconds == 0.0 {
             return;

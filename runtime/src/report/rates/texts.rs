@@ -1,8 +1,8 @@
-//! Rates and shares as people read them.
+//! Human-readable formatting of rates and percentages.
 
 use std::{collections::BTreeMap, fmt};
 
-/// Calls per second as people read them.
+/// Formats calls per second for display.
 ///
 /// ```
 /// # use qmesh::rates::HumanRate;
@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, fmt};
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct HumanRate(pub f64);
 
-/// A share from 0 to 1 as people read it.
+/// Formats a fraction from 0 to 1 as a percentage.
 ///
 /// ```
 /// # use qmesh::rates::HumanShare;
@@ -22,7 +22,7 @@ pub struct HumanRate(pub f64);
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct HumanShare(pub f64);
 
-/// How calls fail, the most frequent reason first: `unavailable 1.2/s, deadline exceeded 0.3/s`.
+/// Formats failure rates by reason, most frequent first: `unavailable 1.2/s, deadline exceeded 0.3/s`.
 #[must_use]
 pub fn failures(failed: &BTreeMap<String, f64>) -> String {
     let mut failed: Vec<_> = failed.iter().filter(|(_, rate)| **rate > 0.0).collect();

@@ -1,4 +1,4 @@
-//! The answers of all nodes within the last seconds, and what the nodes measured in that time.
+//! A sliding window over the traffic reports of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -8,60 +8,58 @@ use crate::{
         Flow, NodeInfo, Traffic,
         rates::{
             rows::MeshRates,
-            sums::{self, Grown, Measured},
+            sums::{self, FlowDelta, Measured},
         },
     },
 };
 
-/// The time that rates are taken over, in microseconds: long enough for steady numbers, short
-/// enough to follow a change.
+/// Length of the window for rates, in microseconds: long enough for stable numbers, short enough to follow
+/// changes.
 const WINDOW_US: u64 = 5_000_000;
-/// The least time between two answers that are kept, in microseconds, so that a window holds about
-/// ten of them.
+/// Minimum interval between retained samples, in microseconds, so that a window holds about ten.
 const SPACING_US: u64 = 500_000;
-/// A node that has measured for less time, in microseconds, has no rates yet.
+/// Minimum measurement time before a node has rates, in microseconds.
 const MEASURED_US_MIN: u64 = 100_000;
-/// A node that does not answer keeps its rates for this many questions.
+/// Number of missed queries for which an unresponsive node keeps its rates.
 const MISSED_MAX: u32 = 3;
 
-/// The last answers of all nodes, from which rates are computed.
+/// A sliding window of traffic reports from all nodes, from which rates are computed.
 ///
-/// [`ControlClient::rates`](crate::ControlClient::rates) adds an answer of each node. Rates are
-/// taken over the last five seconds, so ask about once a second. A node that does not answer keeps
-/// its rates for three questions.
+/// [`ControlClient::rates`](crate::ControlClient::rates) adds one report per node. Rates cover the last five
+/// seconds, so query about once per second. An unresponsive node keeps its rates for three queries.
 #[derive(Debug, Default)]
 pub struct Window {
     nodes: BTreeMap<String, Samples>,
 }
 
-/// What all nodes answered to one question.
+/// The responses of all nodes to one query.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answers {
-    /// The node that was asked.
+    /// The node that was queried.
     pub(crate) asked: String,
-    /// The nodes of the mesh, as the node that was asked sees them.
+    /// The nodes of the mesh, as the queried node sees them.
     pub(crate) nodes: Vec<NodeInfo>,
     pub(crate) traffic: BTreeMap<String, Result<Traffic, Failure>>,
 }
 
-/// The answers of one node, the newest last.
+/// The responses of one node, newest last.
 #[derive(Debug, Default)]
 struct Samples {
     answers: VecDeque<Traffic>,
-    /// How many questions in a row had no answer.
+    /// The number of consecutive queries without a response.
     missed: u32,
 }
 
 // === impl Window ===
 
 impl Window {
-    /// A window without answers.
+    /// Creates an empty window.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the answers to one question, and returns the rates.
+    /// Adds the responses to one query, and returns the rates.
     pub(crate) fn add(&mut self, answers: Answers) -> MeshRates {
         let Answers { asked, nodes: known, traffic } = answers;
         self.nodes.retain(|name, _| traffic.contains_key(name));
@@ -98,7 +96,7 @@ impl Samples {
             self.answers.clear();
         }
         let clock_us = traffic.clock_us;
-        // The answers to two questions at a time may come in any order.
+        // Responses to concurrent queries may arrive out of order.
         if self.answers.back().is_some_and(|newest| newest.clock_us >= clock_us) {
             return;
         }
@@ -114,7 +112,7 @@ impl Samples {
         }
     }
 
-    /// Notes that an answer did not come. Returns whether the earlier answers still count.
+    /// Records a missed response. Returns whether the earlier responses are still usable.
     const fn miss(&mut self) -> bool {
         self.missed += 1;
         self.missed <= MISSED_MAX
@@ -124,7 +122,7 @@ impl Samples {
         let newest = self.answers.back()?;
         let first = self.answers.front().filter(|_| self.answers.len() > 1);
         let us = newest.clock_us.saturating_sub(first.map_or(newest.since_us, |first| first.clock_us));
-        // The first answer alone has rates where the node has just begun to count.
+        // A single response yields rates only if the node started measuring recently.
         let is_enough = us >= MEASURED_US_MIN && (first.is_some() || us <= WINDOW_US);
         let seconds = if is_enough { us as f64 / 1_000_000.0 } else { 0.0 };
         Some(Measured {
@@ -138,11 +136,11 @@ impl Samples {
     }
 }
 
-/// The flows of an answer, each with what it has more than in an earlier answer.
-fn grown<'a>(then: Option<&'a [Flow]>, now: &'a [Flow]) -> Vec<Grown<'a>> {
+/// Returns each flow of a response with its increase since an earlier response.
+fn grown<'a>(then: Option<&'a [Flow]>, now: &'a [Flow]) -> Vec<FlowDelta<'a>> {
     let key = |flow: &'a Flow| (&*flow.from, &*flow.node, &*flow.service, &*flow.method);
     let then: HashMap<_, _> = then.unwrap_or_default().iter().map(|flow| (key(flow), flow)).collect();
-    now.iter().map(|flow| Grown { flow, by: flow.since(then.get(&key(flow)).copied()) }).collect()
+    now.iter().map(|flow| FlowDelta { flow, by: flow.since(then.get(&key(flow)).copied()) }).collect()
 }
 
 #[cfg(test)]

@@ -278,16 +278,10 @@ mod tests {
         let (at, rest) = told.split_at(local_time::date_and_time(died.unix_ms).len());
         assert_eq!(
             (at, rest),
-            (
-                &*local_time::date_and_time(died.unix_ms),
-                "  cellar      attic died: it does not answer any more"
-            )
+            (&*local_time::date_and_time(died.unix_ms), "  cellar      attic died: it stopped responding")
         );
         died.left_out = 3;
         assert!(line(&died, &columns, false).ends_with(" (and 3 more of this kind before)"));
-        assert!(
-            line(&died, &columns, true)
-                .contains("\u{1b}[33mattic died: it does not answer any more\u{1b}[0m")
-        );
+        assert!(line(&died, &columns, true).contains("\u{1b}[33mattic died: it stopped responding\u{1b}[0m"));
     }
 }

@@ -373,7 +373,7 @@ const HELP: [(&str, &str); 21] = [
     ("", ""),
     ("CALLS/S", "calls per second, over the last five seconds"),
     ("ERRORS", "the share of calls with a failure or service error"),
-    ("P50, P99", "half of the calls, and 99% of them, took no longer"),
+    ("P50, P99", "the median and the 99th percentile of call latency"),
     ("OPEN", "calls that wait or run"),
     ("OLDEST", "how long the oldest call in a queue waits"),
     ("RTT", "the slowest round trip to another node"),

@@ -1,4 +1,4 @@
-//! Rates of a few answers.
+//! Tests of rate computation.
 
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ fn load(service: &str, depth: u64, oldest_ms: u64) -> Value {
     })
 }
 
-/// The rates after two answers.
+/// Returns the rates after two responses.
 fn between(before: &Answers, after: &Answers) -> MeshRates {
     let mut window = Window::new();
     window.add(before.clone());
@@ -102,7 +102,7 @@ fn rates_are_what_came_between_two_answers() {
 }
 
 #[test]
-fn a_node_that_began_anew_has_no_negative_rate() {
+fn a_restarted_measurement_has_no_negative_rate() {
     let before = answers(&[traffic("a", 5_000_000, &[flow(("", "b"), "s/m", (100, 0), 1)], &[])]);
     let mut restarted = traffic("a", 3_000_000, &[flow(("", "b"), "s/m", (10, 0), 1)], &[]);
     restarted["since_us"] = json!(2_000_000);
@@ -111,7 +111,7 @@ fn a_node_that_began_anew_has_no_negative_rate() {
 }
 
 #[test]
-fn a_node_that_says_nothing_is_there_with_why() {
+fn an_unresponsive_node_is_listed_with_the_reason() {
     let mut after = answers(&[traffic("a", 5_000_000, &[], &[])]);
     let why = Failure::unknown(Reason::DeadlineExceeded, "no answer in time");
     after.traffic.insert("b".to_owned(), Err(why));
@@ -120,7 +120,7 @@ fn a_node_that_says_nothing_is_there_with_why() {
     assert!(seen.nodes[1].silent.as_ref().unwrap().contains("no answer in time"));
 }
 
-/// An answer of `a`, which has made this many calls.
+/// Builds a response from node `a` after it has made `calls` calls.
 fn caller(clock_us: u64, calls: u64) -> Answers {
     answers(&[traffic("a", clock_us, &[flow(("", "b"), "s/m", (calls, 0), 1)], &[])])
 }
@@ -139,7 +139,7 @@ fn rates_are_over_the_last_five_seconds() {
 #[test]
 fn frequent_questions_change_no_rate_and_keep_few_answers() {
     let mut window = Window::new();
-    // Ten calls a second, asked for forty times a second.
+    // Ten calls per second, queried forty times per second.
     let rates = (0..800).map(|at| window.add(caller(10_000_000 + at * 25_000, at / 4)).calls.rate);
     let rates: Vec<_> = rates.skip(200).collect();
     assert!(rates.iter().all(|rate| (9.5..10.5).contains(rate)), "{rates:?}");
