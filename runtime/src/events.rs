@@ -177,7 +177,7 @@ mesh_events! {
     INFO "joined" Joined {
         /// The node.
         peer: String,
-        /// Its id.
+        /// The node's id.
         id: String,
         /// The addresses at which other nodes reach it, at most eight.
         addresses: Vec<String>,
@@ -402,7 +402,7 @@ mesh_events! {
 
     /// An internal actor of the node failed and was restarted.
     WARN "actor_restarted" ActorRestarted {
-        /// Its path in the supervision tree.
+        /// The actor's path in the supervision tree.
         actor: String,
         /// The number of restarts, including this one.
         restarts: u64,
@@ -412,7 +412,7 @@ mesh_events! {
 
     /// An internal actor of the node failed too often, and was stopped.
     ERROR "actor_stopped" ActorStopped {
-        /// Its path in the supervision tree.
+        /// The actor's path in the supervision tree.
         actor: String,
         /// The last failure.
         why: String,

@@ -21,7 +21,7 @@ pub struct NodeInfo {
     pub observed: Vec<String>,
     /// The services that it offers.
     pub services: Vec<String>,
-    /// Its placement label.
+    /// The placement label.
     pub zone: Option<String>,
     /// The node's incarnation, which increases with each start.
     pub incarnation: u64,

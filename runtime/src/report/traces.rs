@@ -17,7 +17,7 @@ pub struct TraceInfo {
     pub duration_us: u64,
     /// The service that was called.
     pub service: String,
-    /// Its method.
+    /// The method that is called.
     pub method: String,
     /// `client` or `producer` if the node made the call or send, `server` or `consumer` if the node
     /// served it.

@@ -28,9 +28,9 @@ pub struct Traffic {
     pub flows: Vec<Flow>,
     /// The calls and sends that the node's services handle, by calling node, measured from arrival to reply.
     pub served: Vec<Flow>,
-    /// Its services, by name.
+    /// The node's services, by name.
     pub services: Vec<ServiceLoad>,
-    /// Its sessions with other nodes, by peer.
+    /// The node's sessions with other nodes, by peer.
     pub sessions: Vec<SessionLoad>,
     /// The instances that it has ejected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -56,7 +56,7 @@ pub struct Flow {
     pub node: String,
     /// The service that is called.
     pub service: String,
-    /// Its method.
+    /// The method that is called.
     pub method: String,
     /// The number of completed calls, successful or not.
     pub calls: u64,
@@ -131,7 +131,7 @@ pub struct Waiting {
     pub exclusive: bool,
     /// The service that is called.
     pub service: String,
-    /// Its method.
+    /// The method that is called.
     pub method: String,
     /// The target node. Empty if none has been selected yet.
     pub node: String,
@@ -164,7 +164,7 @@ pub struct Tapped {
     pub unix_ms: u64,
     /// The service that was called.
     pub service: String,
-    /// Its method.
+    /// The method that is called.
     pub method: String,
     /// The node that called.
     pub caller: String,

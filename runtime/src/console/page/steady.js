@@ -31,8 +31,8 @@ export class Rows extends Keyed {
 
   /**
    * @param {Item[]} items
-   * @param {string} choice What the rows were filtered and sorted by. After another choice, the rows
-   * change at once.
+   * @param {string} choice The filter and sort order of the rows. When they change, the rows
+   * are updated at once.
    */
   show(items, choice = "") {
     const stays = this.items.length > 0 && choice === this.choice;

@@ -71,7 +71,7 @@ export class Table {
 
   /**
    * @param {Row[]} rows
-   * @param {string} choice What the rows were filtered by. After another choice, a table changes at
+   * @param {string} choice The filter of the rows. When it changes, the table is updated at
    * once, even while it is held.
    */
   show(rows, choice = "") {

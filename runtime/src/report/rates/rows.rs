@@ -141,7 +141,7 @@ pub struct NodeRow {
     pub services: u64,
     /// The longest round-trip time among the node's sessions, in microseconds.
     pub round_trip_us: Option<u64>,
-    /// Its sessions, by peer.
+    /// The node's sessions, by peer.
     pub sessions: Vec<SessionLoad>,
     /// All calls that the node's services handle, from arrival to reply.
     #[serde(default)]
