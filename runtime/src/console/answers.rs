@@ -201,6 +201,6 @@ mod tests {
         assert_eq!(whole.nodes.into_keys().collect::<Vec<_>>(), ["a"]);
         let silent: Vec<_> = whole.silent.iter().map(|(name, why)| (&**name, &**why)).collect();
         assert!(silent[0].0 == "b" && silent[0].1.contains("did not answer in time"), "{silent:?}");
-        assert_eq!(silent[1..], [("c", "left out"), ("d", "it answered another question")]);
+        assert_eq!(silent[1..], [("c", "left out"), ("d", "it sent an unexpected response")]);
     }
 }

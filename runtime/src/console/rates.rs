@@ -75,7 +75,7 @@ pub(super) fn traffic(answer: Answer) -> Result<Traffic, Failure> {
         Answer::Traffic(traffic) => return Ok(traffic),
         Answer::Failed(failure) => return Err(failure),
         Answer::Unknown(why) => why,
-        _ => "it answered another question".to_owned(),
+        _ => "it sent an unexpected response".to_owned(),
     };
     Err(Failure::unknown(Reason::Protocol, why))
 }

@@ -489,7 +489,7 @@ impl ControlClient {
     fn unexpected(&self, answer: &Answer) -> ControlError {
         let why = match answer {
             Answer::Unknown(why) => why.clone(),
-            _ => "it answered another question".to_owned(),
+            _ => "it sent an unexpected response".to_owned(),
         };
         ControlError::NoAnswer(self.node.clone(), why)
     }

@@ -123,7 +123,7 @@ fn why_useless(answer: Answer) -> String {
         Answer::Failed(failure) => failure.to_string(),
         Answer::ServiceError(error) => error.as_str().to_owned(),
         Answer::Unknown(why) => why,
-        _ => "it answered another question".to_owned(),
+        _ => "it sent an unexpected response".to_owned(),
     }
 }
 

@@ -221,7 +221,7 @@ async fn ask(
     }
     let link = node.peer(record.id).link(node, deadline).await?;
     if !link.knows.questions {
-        return Err(Failure::not_sent(Reason::Incompatible, "it is of a version that answers no questions"));
+        return Err(Failure::not_sent(Reason::Incompatible, "it runs a version that supports no queries"));
     }
     ask_on(&link, &query, deadline).await
 }
@@ -231,7 +231,7 @@ pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
     let answer = ask_on(link, &Query::Revocations, Instant::now() + ANSWER_TIME).await?;
     match serde_json::from_slice(&answer) {
         Ok(Answer::Revocations(lists)) => Ok(lists),
-        _ => Err(Failure::unknown(Reason::Protocol, "the peer answered another question")),
+        _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
     }
 }
 

@@ -27,7 +27,7 @@ pub enum ServeError {
     #[error("the node stops")]
     Stopping,
     /// The directory rejected the service, for example because the node's record would be too large.
-    #[error("the directory does not take the service: {0}")]
+    #[error("the directory rejected the service: {0}")]
     Unlisted(String),
     /// A server setting is invalid, or its actor did not start.
     #[error("the service does not start: {0}")]
