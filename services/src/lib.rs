@@ -42,7 +42,6 @@ mod pattern;
 mod port;
 pub mod qight;
 mod rate;
-mod shares;
 mod sorted;
 mod stock;
 pub mod store;

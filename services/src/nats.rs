@@ -18,21 +18,30 @@ pub(crate) mod fuzzing;
 mod output;
 mod request;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    future::{pending, ready},
+    io,
+    net::SocketAddr,
+    sync::Arc,
+};
 
-use qmesh::{NodeRef, outside::PortCertificate};
-use tokio::{net::TcpListener, task::JoinSet, time::sleep};
+use futures_util::StreamExt as _;
+use qmesh::{Caller, Decision, NodeRef, Rules, outside::PortCertificate};
+use qmesh_ingress::accept;
+use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::connection::Accepted;
-use crate::{Port, outside::Callers, shares::Shares, topics::Topics};
+use crate::{
+    Port,
+    outside::{Callers, Shares},
+    topics::Topics,
+};
 
 /// Maximum clients per port, shared fairly among callers. Further clients are disconnected.
 const CLIENTS_MAX: usize = 2048;
 /// Maximum calls in flight per port, shared fairly among callers. Further calls are rejected.
 const PORT_CALLS_MAX: usize = 8192;
-/// The pause after the system has refused to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The settings of a port for clients of NATS.
 #[derive(Clone, Debug)]
@@ -40,6 +49,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct NatsListener {
     callers: Callers,
     certificate: Option<PortCertificate>,
+    rules: Option<Rules>,
 }
 
 /// What the connections of a port share.
@@ -56,7 +66,17 @@ struct Shared {
 impl NatsListener {
     /// A listener that admits these callers. A client gives its token as `auth_token`, or as its password.
     pub const fn new(callers: Callers) -> Self {
-        Self { callers, certificate: None }
+        Self { callers, certificate: None, rules: None }
+    }
+
+    /// Allows only the requests to services that these rules allow, as the gateway's `authorize_by` does. The
+    /// policies of the node and of the service still apply. Publishing and subscribing are not affected.
+    ///
+    /// **If neither the listener nor its node has rules, an admitted client may call every service that has no
+    /// policy.** [`listen`](Self::listen) logs a warning in that case.
+    pub fn authorize_by(mut self, rules: Rules) -> Self {
+        self.rules = Some(rules);
+        self
     }
 
     /// Requires TLS, with this certificate. Only a port on loopback may do without.
@@ -82,6 +102,14 @@ impl NatsListener {
         topics.started().await;
         let (listener, node) = (TcpListener::bind(address).await?, node.into());
         let address = listener.local_addr()?;
+        if self.rules.is_none() && !node.has_rules() {
+            tracing::warn!(
+                target: "qmesh::nats",
+                %address,
+                "NATS clients may call every service that has no policy; restrict them with --nats-allow or \
+                 --authorize (NatsListener::authorize_by)"
+            );
+        }
         let shared = Arc::new(Shared {
             settings: self,
             node: node.clone(),
@@ -90,32 +118,38 @@ impl NatsListener {
             clients: Shares::default(),
             calls: Shares::default(),
         });
-        Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(accept(listener, shared))) })
+        Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(serve(listener, shared))) })
     }
 }
 
-async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    let (mut clients, mut last_id) = (JoinSet::new(), 0);
-    loop {
-        tokio::select! {
-            biased;
-            // The panic hook reports a panic, which ends one connection.
-            Some(_ended) = clients.join_next() => {}
-            accepted = listener.accept() => match accepted {
-                Ok((stream, from)) => {
-                    let ip = from.ip().to_canonical();
-                    let Some(share) = shared.clients.take(&ip.to_string(), 1) else {
-                        tracing::info!(target: "qmesh::nats", %ip, "a client is refused: too many connections");
-                        continue;
-                    };
-                    last_id += 1;
-                    clients.spawn(connection::serve(Arc::clone(&shared), stream, Accepted { id: last_id, ip, share }));
-                }
-                Err(error) => {
-                    tracing::debug!(target: "qmesh::nats", %error, "no connection was accepted");
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            },
+impl Shared {
+    /// Checks a request against the rules of the listener and of its node. The service's node may have no rules.
+    fn check_rules(&self, caller: &Caller, service: &str, method: &str) -> Result<(), String> {
+        let allows = |rules: &Rules| rules.decide(caller, service, method) == Decision::Allow;
+        if !self.settings.rules.as_ref().is_none_or(allows) {
+            return Err(format!("no rule of the NATS listener lets {caller} call {service}/{method}"));
         }
+        if self.node.decide(caller, service, method) != Decision::Allow {
+            return Err(format!("the rules of {} do not let {caller} call this", self.node.name()));
+        }
+        Ok(())
     }
+}
+
+async fn serve(listener: TcpListener, shared: Arc<Shared>) {
+    let accepted = accept::tcp(listener, |error| {
+        tracing::debug!(target: "qmesh::nats", %error, "no connection was accepted");
+    });
+    let mut last_id = 0;
+    let clients = accepted.filter_map(move |(stream, from)| {
+        let ip = from.ip().to_canonical();
+        let Some(share) = shared.clients.take(&ip.to_string(), 1) else {
+            tracing::info!(target: "qmesh::nats", %ip, "a client is refused: too many connections");
+            return ready(None);
+        };
+        last_id += 1;
+        ready(Some(connection::serve(Arc::clone(&shared), stream, Accepted { id: last_id, ip, share })))
+    });
+    // The shares reject clients before the limit is reached.
+    accept::serve(clients, CLIENTS_MAX, pending()).await;
 }

@@ -1,10 +1,12 @@
 //! Patterns for names of callers and mailboxes.
 
-/// Whether one of the patterns matches a name. A pattern is a name, or the beginning of names and a `*`.
+use qmesh::Rules;
+
+/// Whether one of the patterns matches a name. A pattern is a name, or a prefix followed by `*`.
 pub(crate) fn any_matches(patterns: &[String], name: &str) -> bool {
-    patterns
-        .iter()
-        .any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |begin| name.starts_with(begin)))
+    // `Rules` allows a `*` anywhere. Here such a pattern grants nothing, as on older nodes of the same mesh.
+    let is_supported = |pattern: &str| !pattern.strip_suffix('*').unwrap_or(pattern).contains('*');
+    patterns.iter().any(|pattern| is_supported(pattern) && Rules::pattern_matches(pattern, name))
 }
 
 /// Checks a pattern for callers.
@@ -20,4 +22,20 @@ pub(crate) fn check_callers(pattern: &str) -> Result<(), String> {
     Err(format!(
         "{pattern:?} names no callers: write node/NAME or client/NAME, with or without a `*` at the end"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_trailing_star_is_a_wildcard() {
+        let matches = |pattern: &str| any_matches(&[pattern.to_owned()], "jobs/eu/new");
+        for pattern in ["*", "jobs/*", "jobs/eu/new", "jobs/eu/new*"] {
+            assert!(matches(pattern), "{pattern}");
+        }
+        for pattern in ["", "jobs", "mail/*", "*/new", "jobs/*/new", "jobs/*/*", "**"] {
+            assert!(!matches(pattern), "{pattern}");
+        }
+    }
 }

@@ -18,13 +18,14 @@ mod envelope;
 pub(crate) mod fuzzing;
 mod relay;
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{future::pending, io, net::SocketAddr, sync::Arc};
 
+use futures_util::{StreamExt as _, stream};
 use qmesh::{
     NodeRef,
     outside::{PortCertificate, QuicPort},
 };
-use tokio::task::JoinSet;
+use qmesh_ingress::accept;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::relay::Relay;
@@ -66,21 +67,13 @@ impl QightListener {
         let node = node.into();
         let port = QuicPort::bind(address, PROTOCOL, self.certificate.clone(), node.credentials())?;
         let (address, relay) = (port.address()?, Arc::new(Relay::new(self, node.clone())));
-        Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(accept(port, relay))) })
+        Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(serve(port, relay))) })
     }
 }
 
-async fn accept(port: QuicPort, relay: Arc<Relay>) {
-    let mut clients = JoinSet::new();
-    loop {
-        tokio::select! {
-            biased;
-            // The panic hook reports a panic, which ends one connection.
-            Some(_ended) = clients.join_next() => {}
-            arrival = port.accept(), if clients.len() < CLIENTS_MAX => match arrival {
-                Some(arrival) => drop(clients.spawn(Arc::clone(&relay).serve(arrival))),
-                None => return,
-            },
-        }
-    }
+async fn serve(port: QuicPort, relay: Arc<Relay>) {
+    let arrivals =
+        stream::unfold(port, |port| async move { port.accept().await.map(|arrival| (arrival, port)) });
+    let clients = arrivals.map(move |arrival| Arc::clone(&relay).serve(arrival));
+    accept::serve(clients, CLIENTS_MAX, pending()).await;
 }

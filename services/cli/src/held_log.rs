@@ -10,8 +10,6 @@ use std::{
 
 use tokio::time::sleep;
 
-use crate::args::Command;
-
 /// Maximum time that a node on a terminal buffers its log, so that its summary appears first.
 const HELD_FOR_MAX: Duration = Duration::from_secs(5);
 /// Maximum size of the buffered log. Beyond it, the log is printed.
@@ -31,10 +29,10 @@ enum State {
 // === impl HeldLog ===
 
 impl HeldLog {
-    /// The log of this command. Only the log of a node is held back, and only where a person reads
+    /// The log of a command. Only the log of a node is held back, and only where a person reads
     /// it beside the node's summary.
-    pub(crate) fn of(command: &Command) -> Self {
-        let is_held = command.runs_a_node() && io::stderr().is_terminal();
+    pub(crate) fn of(runs_a_node: bool) -> Self {
+        let is_held = runs_a_node && io::stderr().is_terminal();
         let state = if is_held { State::Held(Vec::new()) } else { State::Released };
         Self(Arc::new(Mutex::new(state)))
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use qmesh::{Node, outside::PortCertificate};
-use qmesh_gateway::__cli::{GatewayArgs, parse_address};
+use qmesh_gateway::__cli::{GatewayArgs, parse_address, parse_rules};
 use qmesh_services::{Port, nats::NatsListener, outside::Callers, topics::Topics};
 use serde_json::json;
 
@@ -24,7 +24,11 @@ pub(crate) struct ListenerArgs {
     /// Open a port for clients of NATS: PORT on 127.0.0.1, or IP:PORT.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     nats: Option<SocketAddr>,
-    /// The certificate of that port, as PEM. Clients have to use TLS then. Only a port on loopback may do without.
+    /// Allow only these service calls from NATS clients, written as for --gateway-allow. May be repeated (default:
+    /// all calls that the rules of --authorize allow, or all calls if there are no rules).
+    #[arg(long, value_name = "[CALLERS=]CALLS", requires = "nats", value_delimiter = ',')]
+    nats_allow: Vec<String>,
+    /// The certificate of the NATS port, as PEM. Clients have to use TLS then. Only a port on loopback may do without.
     #[arg(long, value_name = "FILE", requires_all = ["nats", "nats_key"], value_parser = paths::parser())]
     nats_cert: Option<PathBuf>,
     /// The private key of that certificate, as PEM.
@@ -70,7 +74,7 @@ impl ListenerArgs {
     /// Opens the port for NATS, if it is asked for.
     ///
     /// # Errors
-    /// The certificate cannot be read, or the port cannot be opened.
+    /// A rule is invalid, the certificate cannot be read, or the port cannot be opened.
     pub(crate) async fn open_nats(
         &self,
         callers: Callers,
@@ -79,6 +83,10 @@ impl ListenerArgs {
     ) -> Result<Option<OpenPort>, Problem> {
         let Some(address) = self.nats else { return Ok(None) };
         let mut listener = NatsListener::new(callers);
+        if !self.nats_allow.is_empty() {
+            let rules = parse_rules("--nats-allow", &self.nats_allow);
+            listener = listener.authorize_by(rules.map_err(|error| Problem::from(&error))?);
+        }
         if let (Some(chain), Some(key)) = (&self.nats_cert, &self.nats_key) {
             let certificate = PortCertificate::from_pem(&read(chain)?, &read(key)?);
             listener = listener.tls(certificate.map_err(|why| wrong_file(chain, why))?);

@@ -22,7 +22,7 @@ struct AboveBars(MultiProgress);
 /// Installs the log. `RUST_LOG` sets what is logged, and the settings of `qmesh serve` do. The
 /// default is warnings, and for commands that run a node also the events of the mesh.
 pub(crate) fn install(command: &Command) -> Log {
-    let held = HeldLog::of(command);
+    let held = HeldLog::of(command.runs_a_node());
     let bars = command.bars();
     let default = if command.runs_a_node() {
         OF_A_NODE

@@ -10,14 +10,14 @@ use qmesh::{
     __cli::parse::{encoding, paths},
     Node, NodeRef, ProgramError, RuleError, Rules,
 };
+use qmesh_ingress::Callers;
 use qmesh_qtalk::Address;
 use qmesh_schema::Lock;
-use qmesh_services::outside::Callers;
 
 use crate::{
     gateway::Gateway,
     port::{PortAddress, Ports},
-    qtalk::ListenAddress,
+    protocols::qtalk::ListenAddress,
 };
 
 /// The file of field numbers that is read if no other is named.
@@ -140,7 +140,7 @@ impl GatewayArgs {
         self.check_qtalk(trusts_loopback)?;
         let mut gateway = Gateway::new(self.callers.read()?).contracts(self.lock()?);
         if !self.gateway_allow.is_empty() {
-            gateway = gateway.authorize_by(self.rules()?);
+            gateway = gateway.authorize_by(parse_rules("--gateway-allow", &self.gateway_allow)?);
         } else if !trusts_loopback && !node.has_rules() && self.qtalk_publish.is_empty() {
             let hint = "name the calls: --gateway-allow 'shop.Cart/*', or '*' for all\nor give the node rules: --authorize FILE";
             return Err(ProgramError::usage("no rule allows a call through the gateway").hint(hint));
@@ -212,19 +212,23 @@ impl GatewayArgs {
         })
     }
 
-    fn rules(&self) -> Result<Rules, ProgramError> {
-        let rules = self.gateway_allow.iter().try_fold(Rules::new(), |rules, rule| {
-            let (callers, calls) = split_rule(rule);
-            rules.allow([callers], [calls])
-        });
-        rules.map_err(|why| ProgramError::usage(format!("--gateway-allow: {why}")))
-    }
-
     fn lock(&self) -> Result<Lock, ProgramError> {
         let here = || Some(Path::new(LOCK_FILE)).filter(|path| path.exists());
         let Some(path) = self.gateway_contracts.as_deref().or_else(here) else { return Ok(Lock::default()) };
         Lock::parse(&read(path)?).map_err(|why| wrong_file(path, why))
     }
+}
+
+/// Parses the values of `flag`, each `[CALLERS=]CALLS`, as rules that allow these calls.
+///
+/// # Errors
+/// A pattern is invalid.
+pub fn parse_rules(flag: &str, values: &[String]) -> Result<Rules, ProgramError> {
+    let rules = values.iter().try_fold(Rules::new(), |rules, rule| {
+        let (callers, calls) = split_rule(rule);
+        rules.allow([callers], [calls])
+    });
+    rules.map_err(|why| ProgramError::usage(format!("{flag}: {why}")))
 }
 
 /// The two sides of `[CALLERS=]WHAT`. Without callers, the rule is for every caller with a name.

@@ -1,11 +1,11 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
-pub use crate::{
+pub use crate::protocols::{
+    browser::fuzzing::gateway_socket,
     gopherpipe::fuzzing::gateway_gob,
     graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
     qtalk::publish::fuzzing::gateway_publish,
-    socket::fuzzing::gateway_socket,
 };
 
 #[cfg(test)]

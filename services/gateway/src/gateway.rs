@@ -3,23 +3,28 @@
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use qmesh::{NodeRef, RuleError, Rules, outside::PortCertificate};
+use qmesh_ingress::Callers;
 use qmesh_schema::Lock;
-use qmesh_services::outside::Callers;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    access::{ANONYMOUS, Access},
-    catalog::Catalog,
-    certificate::{Certificate, Source},
-    counters::{self, Counters},
-    files::Files,
-    limits::Limits,
-    origins::Origins,
-    port::{Port, PortAddress, Ports},
-    qtalk::publish::Publisher,
-    quota::Shares,
-    shared::Shared,
+    dispatch::{
+        access::{ANONYMOUS, Access},
+        catalog::Catalog,
+        counters::Counters,
+        limits::Limits,
+        metrics,
+        shared::Shared,
+    },
+    http::{
+        certificate::{Certificate, Source},
+        files::Files,
+        origins::Origins,
+    },
+    port::{Frontend, Port, PortAddress, Ports},
+    protocols::qtalk::publish::Publisher,
 };
 
 /// The settings of a port on which programs outside of the mesh call its services.
@@ -146,11 +151,18 @@ impl Gateway {
         addresses: impl IntoIterator<Item = PortAddress>,
     ) -> io::Result<Ports> {
         let addresses = addresses.into_iter().collect();
-        let certificate = Certificate::open(self.certificate.clone()).await?;
-        let shared =
-            self.into_shared(node.into()).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
-        let ports = Box::pin(Ports::open(addresses, &shared, certificate)).await?;
-        counters::export(&shared);
+        let (node, invalid) = (node.into(), |why: String| io::Error::new(io::ErrorKind::InvalidInput, why));
+        let certificate = Arc::new(Certificate::open(self.certificate.clone()).await?);
+        self.files.validate().map_err(invalid)?;
+        let frontend = Frontend {
+            certificate,
+            origins: Arc::new(Origins::new(&self.origins, &self.hosts).map_err(invalid)?),
+            files: self.files.clone(),
+            publisher: Publisher::new(node.clone()),
+        };
+        let shared = self.into_shared(node).map_err(invalid)?;
+        let ports = Box::pin(Ports::open(addresses, &shared, frontend)).await?;
+        metrics::export(&shared);
         shared.catalog.settled().await;
         Ok(ports)
     }
@@ -159,21 +171,17 @@ impl Gateway {
     /// A setting is wrong.
     pub(crate) fn into_shared(mut self, node: NodeRef) -> Result<Arc<Shared>, String> {
         self.limits.validate()?;
-        self.files.validate()?;
         if self.access.trusts_loopback {
             self.callers = self.callers.without_proof(ANONYMOUS).map_err(|why| why.to_string())?;
         }
         Ok(Arc::new(Shared {
-            publisher: Publisher::new(node.clone()),
+            catalog: Catalog::new(node.clone(), self.lock),
             node,
             callers: self.callers,
             access: self.access,
-            catalog: Catalog::new(self.lock),
-            origins: Origins::new(&self.origins, &self.hosts)?,
-            files: self.files,
             limits: self.limits,
             counters: Counters::default(),
-            shares: Shares::default(),
+            shares: Mutex::default(),
             drain_begun: CancellationToken::new(),
             streams_cut: CancellationToken::new(),
             closed: CancellationToken::new(),

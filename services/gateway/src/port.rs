@@ -4,12 +4,9 @@ mod address;
 
 use std::{future::pending, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::{
-    FutureExt as _, StreamExt as _,
-    future::{BoxFuture, join_all},
-    stream::{self, BoxStream, FuturesUnordered},
-};
+use futures_util::{FutureExt as _, StreamExt as _, future::join_all};
 use qmesh::outside::DrainHold;
+use qmesh_ingress::accept;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
@@ -17,10 +14,15 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 pub use self::address::PortAddress;
-use crate::{certificate::Certificate, connection, gopherpipe, qtalk, router::Router, shared::Shared};
+use crate::{
+    dispatch::shared::Shared,
+    http::{certificate::Certificate, connection, files::Files, origins::Origins, router::Router},
+    protocols::{
+        Arrivals, gopherpipe,
+        qtalk::{self, publish::Publisher},
+    },
+};
 
-/// The pause after the system has refused to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often a draining port looks whether its WebSockets have ended.
 const DRAIN_CHECK: Duration = Duration::from_millis(10);
 
@@ -42,8 +44,13 @@ pub struct Ports {
     _serving: AbortOnDropHandle<()>,
 }
 
-/// The connections that come to one port, each as the work that serves it to its end.
-pub(crate) type Arrivals = BoxStream<'static, BoxFuture<'static, ()>>;
+/// The resources that the ports of a gateway share in front of `dispatch`.
+pub(crate) struct Frontend {
+    pub(crate) certificate: Arc<Certificate>,
+    pub(crate) origins: Arc<Origins>,
+    pub(crate) files: Files,
+    pub(crate) publisher: Publisher,
+}
 
 impl Port {
     pub(crate) fn new(ports: Ports) -> Self {
@@ -64,14 +71,14 @@ impl Ports {
     pub(crate) async fn open(
         mut addresses: Vec<PortAddress>,
         shared: &Arc<Shared>,
-        certificate: Certificate,
+        frontend: Frontend,
     ) -> io::Result<Self> {
-        let (certificate, mut ports) = (Arc::new(certificate), Vec::new());
+        let mut ports = Vec::new();
         for address in &mut addresses {
-            let bound = bind(address, Arc::clone(shared), Arc::clone(&certificate)).await;
+            let bound = bind(address, Arc::clone(shared), &frontend).await;
             ports.push(bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?);
         }
-        let serving = serve(ports, Arc::clone(shared), certificate, shared.node.hold_drain());
+        let serving = serve(ports, Arc::clone(shared), frontend.certificate, shared.node.hold_drain());
         Ok(Self {
             addresses,
             input_ended: shared.input_ended.clone(),
@@ -95,15 +102,14 @@ impl Ports {
 }
 
 /// Opens one port, and writes into `address` what the system has chosen.
-async fn bind(
-    address: &mut PortAddress,
-    shared: Arc<Shared>,
-    certificate: Arc<Certificate>,
-) -> io::Result<Arrivals> {
+async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Frontend) -> io::Result<Arrivals> {
+    let (certificate, origins) = (Arc::clone(&frontend.certificate), Arc::clone(&frontend.origins));
     match address {
-        PortAddress::Qtalk(settings) => Box::pin(qtalk::bind(settings, shared, certificate)).await,
+        PortAddress::Qtalk(settings) => {
+            Box::pin(qtalk::bind(settings, shared, certificate, origins, frontend.publisher.clone())).await
+        }
         PortAddress::Http(address) => {
-            let router = Arc::new(Router::new(&shared));
+            let router = Arc::new(Router::new(&shared, origins, frontend.files.clone()));
             let serve = move |stream, remote| {
                 connection::serve(Arc::clone(&router), Arc::clone(&certificate), stream, remote)
             };
@@ -125,16 +131,8 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
 ) -> io::Result<Arrivals> {
     let listener = TcpListener::bind(*address).await?;
     *address = listener.local_addr()?;
-    let accepted = stream::unfold(listener, |listener| async move {
-        loop {
-            match listener.accept().await {
-                Ok(accepted) => return Some((accepted, listener)),
-                Err(error) => {
-                    tracing::debug!(target: "qmesh::gateway", %error, "no connection was accepted");
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
+    let accepted = accept::tcp(listener, |error| {
+        tracing::debug!(target: "qmesh::gateway", %error, "no connection was accepted");
     });
     Ok(accepted.map(move |(stream, remote)| serve(stream, remote).boxed()).boxed())
 }
@@ -142,7 +140,7 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
 async fn serve(ports: Vec<Arrivals>, shared: Arc<Shared>, certificate: Arc<Certificate>, hold: DrainHold) {
     let _closes = shared.closed.clone().drop_guard();
     let mut finished = pin!(async {
-        join_all(ports.into_iter().map(|arrivals| accept(arrivals, &shared))).await;
+        join_all(ports.into_iter().map(|arrivals| serve_port(arrivals, &shared))).await;
         shared.draining().await;
         while shared.counters.websockets.now() > 0 {
             sleep(DRAIN_CHECK).await;
@@ -152,7 +150,7 @@ async fn serve(ports: Vec<Arrivals>, shared: Arc<Shared>, certificate: Arc<Certi
         tokio::select! {
             biased;
             () = hold.begun() => {}
-            () = Box::pin(shared.catalog.follow(&shared.node)) => {}
+            () = Box::pin(shared.catalog.follow()) => {}
             () = Box::pin(certificate.follow()) => {}
         }
         shared.drain_begun.cancel();
@@ -169,20 +167,9 @@ async fn serve(ports: Vec<Arrivals>, shared: Arc<Shared>, certificate: Arc<Certi
 }
 
 /// Serves the connections of one port until the node drains and they have ended.
-async fn accept(mut arrivals: Arrivals, shared: &Shared) {
-    let (mut connections, mut draining) = (FuturesUnordered::new(), pin!(shared.draining()));
-    loop {
-        tokio::select! {
-            biased;
-            () = &mut draining => break,
-            // The panic hook reports a panic, which ends one connection.
-            Some(_ended) = connections.next() => {}
-            served = arrivals.next(), if connections.len() < shared.limits.connections => match served {
-                Some(served) => connections.push(AbortOnDropHandle::new(shared.node.spawn(served))),
-                None => break,
-            },
-        }
-    }
-    drop(arrivals);
-    while connections.next().await.is_some() {}
+async fn serve_port(arrivals: Arrivals, shared: &Shared) {
+    let node = shared.node.clone();
+    // `NodeRef::spawn` spreads the connections over the node's shards.
+    let spawned = arrivals.map(move |served| AbortOnDropHandle::new(node.spawn(served)).map(drop)).boxed();
+    accept::serve(spawned, shared.limits.connections, shared.draining()).await;
 }

@@ -28,8 +28,7 @@ use crate::{
         output::{Outlet, Output},
         request::{Answer, NO_RESPONDERS, Request},
     },
-    outside::{Lapsed, Named, check_proof},
-    shares::Share,
+    outside::{Lapsed, Named, Share, check_proof},
     topics::{
         self, CONFIRMATION_MAX, PAYLOAD_BYTES_MAX, Parts, Subscribe, Subscription, check_topic, matches,
     },
@@ -334,7 +333,7 @@ impl Client {
         {
             match self.shared.calls.take(&caller.to_string(), 1).filter(|_| self.calls.len() < CALLS_MAX) {
                 Some(share) => {
-                    let call = request.call(self.shared.node.clone(), caller.clone());
+                    let call = request.call(Arc::clone(&self.shared), caller.clone());
                     self.calls.spawn(call.inspect(move |_| drop(share)));
                 }
                 None => self.answer(request.refuse("this client has too many calls under way").parts()),

@@ -1,10 +1,13 @@
 //! A request of a client of NATS to `SERVICE.METHOD` calls that method, with JSON.
 
+use std::sync::Arc;
+
 use qmesh::{
-    CallError, Caller, Decision, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
+    CallError, Caller, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
     trace::{self, TraceParent},
 };
 
+use super::Shared;
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 
 /// The headers that tell a client that no subscriber got its request.
@@ -56,18 +59,18 @@ impl Request {
         Answer::of(self.reply_to, Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()))
     }
 
-    pub(super) async fn call(self, node: NodeRef, caller: Caller) -> Answer {
-        let result = match &self.arguments {
-            // The service may run on a node without rules.
-            Ok(_) if node.decide(&caller, &self.service, &self.method) != Decision::Allow => {
-                let why = format!("the rules of {} do not let {caller} call this", node.name());
-                Err(Failure::new(Outcome::NotSent, Reason::Refused, why).into())
-            }
+    pub(super) async fn call(self, shared: Arc<Shared>, caller: Caller) -> Answer {
+        let node = &shared.node;
+        let allowed = self.arguments.and_then(|arguments| {
+            let checked = shared.check_rules(&caller, &self.service, &self.method);
+            checked.map(|()| arguments).map_err(|why| Failure::new(Outcome::NotSent, Reason::Refused, why))
+        });
+        let result = match allowed {
             Ok(arguments) => {
-                trace::within(self.parent, node.call_for(&caller, &self.service, &self.method, arguments))
+                trace::within(self.parent, node.call_for(&caller, &self.service, &self.method, &arguments))
                     .await
             }
-            Err(failure) => Err(failure.clone().into()),
+            Err(failure) => Err(failure.into()),
         };
         Answer::of(self.reply_to, result)
     }

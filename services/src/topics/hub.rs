@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    shares::Shares,
+    outside::Shares,
     topics::{
         Interest, Parts, Publication, Published, SERVICE, Sink, Subscribe, SubscriberRow, Subscription,
         TopicError, WhenSlow,

@@ -19,9 +19,9 @@ use tokio::{
 
 use crate::{
     Content,
+    outside::{Share, Shares},
     overview::{REPORT_MAX, reports},
     rate::RATE_PERIOD,
-    shares::{Share, Shares},
     topics::{
         Event, Header, Interest, Item, NodeReport, Publication, Published, Subscribe, Subscription,
         TopicError, TopicExchange, TopicExchangeClient, TopicExchangeContract, TopicExchangeServer, Topics,

@@ -13,7 +13,7 @@ use qmesh::Describe;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    shares::Share,
+    outside::Share,
     topics::{
         Message, TopicError,
         filters::{SHORT_BYTES_MAX, check_filter},

@@ -3,12 +3,14 @@
 use std::{fmt, io, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use qmesh::{Address, CallError, Node, Reason};
+use qmesh_ingress::accept;
 use tokio::{
     sync::Notify,
-    task::{JoinHandle, JoinSet},
-    time::{Instant, sleep, timeout},
+    task::JoinHandle,
+    time::{Instant, timeout},
 };
 
 use crate::tunnel::{
@@ -21,9 +23,6 @@ use crate::tunnel::{
     socks::{self, Answer, Read},
 };
 
-/// How long to wait after the system could not accept a connection, since it has no file for it, for
-/// example.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 /// Connections that fail are reported at most this often.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a SOCKS or PostgreSQL client to name its destination. After it, the connection is closed.
@@ -153,26 +152,13 @@ impl Forwarder {
 
 impl Port {
     async fn listen(self: Arc<Self>, listener: Listener) {
-        let mut connections = JoinSet::new();
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = self.closing.notified() => break,
-                Some(_ended) = connections.join_next() => continue,
-                accepted = listener.accept(), if connections.len() < self.forwarding.connections_max => accepted,
-            };
-            match accepted {
-                Ok(AcceptedSocket { socket, origin }) => {
-                    let _handle = connections.spawn(Arc::clone(&self).serve(socket, origin));
-                }
-                Err(error) => {
-                    self.tell(&error);
-                    sleep(ACCEPT_AGAIN).await;
-                }
-            }
-        }
-        drop(listener);
-        while connections.join_next().await.is_some() {}
+        let attempts = stream::unfold(listener, |listener| async move {
+            let attempt = listener.accept().await;
+            Some((attempt, listener))
+        });
+        let connections = accept::with_backoff(attempts, |error| self.tell(&error))
+            .map(|AcceptedSocket { socket, origin }| Arc::clone(&self).serve(socket, origin));
+        accept::serve(connections, self.forwarding.connections_max, self.closing.notified()).await;
     }
 
     /// Serves a client. If no server can be reached, the client's connection is reset.

@@ -1,7 +1,7 @@
 //! The listener for NATS, spoken to over a socket. `tests/messages` has the public clients.
 
 use futures_util::FutureExt as _;
-use qmesh::prelude::*;
+use qmesh::{Rules, prelude::*};
 use qmesh_services::{nats::NatsListener, outside::Callers, topics::Topics};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
@@ -44,6 +44,40 @@ async fn a_request_continues_the_trace_of_its_header() {
         }
         assert_eq!(line.contains(id), continues, "{name}: {line}");
     }
+}
+
+/// The status code of a request to `test.Traced/trace` as `client/NAME`, at a port with these rules.
+async fn status(name: &str, rules: Option<Rules>) -> u16 {
+    let (scene, topics) = (Scene::new(), Topics::new());
+    let node = scene.builder("ada").serve(topics.server()).serve(TracedServer::new(|| Tracer));
+    let node = node.start().await.unwrap();
+    let listener = NatsListener::new(Callers::new().without_proof(name).unwrap());
+    let listener = rules.into_iter().fold(listener, NatsListener::authorize_by);
+    let port = listener.listen(&node, &topics, "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let mut client = BufReader::new(TcpStream::connect(port.address()).await.unwrap());
+    let request = "CONNECT {\"headers\":true}\r\nSUB answers 1\r\nPUB test.Traced.trace answers 0\r\n\r\n";
+    client.write_all(request.as_bytes()).await.unwrap();
+    loop {
+        let mut line = String::new();
+        assert!(client.read_line(&mut line).await.unwrap() > 0);
+        assert!(!line.starts_with("-ERR"), "{line}");
+        if line.starts_with('"') {
+            return 200;
+        }
+        if let Some(code) = line.strip_prefix("Nats-Service-Error-Code:") {
+            return code.trim().parse().unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_rules_of_the_listener_restrict_requests() {
+    let allow = |calls| Some(Rules::new().allow(["client/billing"], [calls]).unwrap());
+    assert_eq!(status("billing", None).await, 200);
+    assert_eq!(status("billing", allow("test.Traced/*")).await, 200);
+    assert_eq!(status("billing", allow("shop.Cart/*")).await, 403);
+    assert_eq!(status("anonymous", allow("test.Traced/*")).await, 403);
+    assert_eq!(status("billing", Some(Rules::new())).await, 403);
 }
 
 #[tokio::test(start_paused = true)]

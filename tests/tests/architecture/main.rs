@@ -107,10 +107,11 @@ fn packages_depend_in_one_direction() {
         ("qmesh-discovery", &["qmesh-transport"]),
         ("qmesh-macros", &[]),
         ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
-        ("qmesh-services", &["qmesh"]),
+        ("qmesh-ingress", &["qmesh"]),
+        ("qmesh-services", &["qmesh", "qmesh-ingress"]),
         ("qmesh-build", &[]),
         ("qmesh-schema", &["qmesh"]),
-        ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema"]),
+        ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-schema"]),
         ("qmesh-cli", &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema", "qmesh-gateway"]),
         (
             "qmesh-examples",

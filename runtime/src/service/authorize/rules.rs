@@ -176,6 +176,22 @@ impl Rules {
         self.explain_call(role, name, service, method)
     }
 
+    /// Whether `text` matches `pattern`, in which `*` stands for any number of characters. Rules
+    /// match the names of callers, services and methods this way.
+    #[must_use]
+    pub fn pattern_matches(pattern: &str, text: &str) -> bool {
+        let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
+        let Some(mut text) = text.strip_prefix(first) else { return false };
+        let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+        // Between two stars, the first match is the best one: it leaves the most text for the next
+        // parts.
+        for part in middle.split('*') {
+            let Some(at) = text.find(part) else { return false };
+            text = &text[at + part.len()..];
+        }
+        text.ends_with(last)
+    }
+
     fn judge(&self, matches_caller: impl Fn(&CallerPattern) -> bool, service: &str, method: &str) -> Verdict {
         let first =
             |rules: &[Rule]| rules.iter().position(|rule| rule.matches(&matches_caller, service, method));
@@ -305,16 +321,7 @@ impl<'de> Deserialize<'de> for CallPattern {
 
 impl Glob {
     fn matches(&self, text: &str) -> bool {
-        let Some((first, rest)) = self.0.split_once('*') else { return self.0 == text };
-        let Some(mut text) = text.strip_prefix(first) else { return false };
-        let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-        // Between two stars, the first match is the best one: it leaves the most text for the next
-        // parts.
-        for part in middle.split('*') {
-            let Some(at) = text.find(part) else { return false };
-            text = &text[at + part.len()..];
-        }
-        text.ends_with(last)
+        Rules::pattern_matches(&self.0, text)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr};
 
-use crate::qtalk::ListenAddress;
+use crate::protocols::qtalk::ListenAddress;
 
 /// A protocol, and where it is served. It displays as the address that a caller dials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ use crate::qtalk::ListenAddress;
 pub enum PortAddress {
     /// gRPC, HTTP with JSON, GraphQL and WebSocket.
     Http(SocketAddr),
-    /// The calls of [qtalk peers](crate::qtalk).
+    /// The calls of [qtalk peers](crate::protocols::qtalk).
     Qtalk(ListenAddress),
     /// GopherPipe's unary calls. The port speaks TLS, and to callers on loopback also plaintext.
     GopherPipe {

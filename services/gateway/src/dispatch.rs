@@ -1,0 +1,24 @@
+//! The core that all protocols share. It authenticates a caller, checks the rules, and calls the service.
+//!
+//! # Modules, in reading order
+//! - `limits`, `counters`: the configured limits, and the usage that counts against them
+//! - `status`, `metadata`: status codes of failed calls, and the headers that are call metadata
+//! - `access`, `catalog`: callers and rules, and the contracts of the services in the directory
+//! - `shared`: the state of one gateway, with its access checks
+//! - `asked`, `built_in`, `positional`: method lookup, and its errors
+//! - `call`: one call, with its conversions and streams
+//! - `quota`, `metrics`: each caller's share of session memory, and the export of the counters
+
+pub(crate) mod access;
+pub(crate) mod asked;
+pub(crate) mod built_in;
+pub(crate) mod call;
+pub(crate) mod catalog;
+pub(crate) mod counters;
+pub(crate) mod limits;
+pub(crate) mod metadata;
+pub(crate) mod metrics;
+pub(crate) mod positional;
+pub(crate) mod quota;
+pub(crate) mod shared;
+pub(crate) mod status;

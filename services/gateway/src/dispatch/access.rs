@@ -1,0 +1,87 @@
+//! The inputs of an access check: the gateway's rules, the remote end of a connection, and a request's credentials.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use http::HeaderValue;
+use qmesh::{Caller, Code, PeerIdentity, Rules};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+
+use crate::dispatch::status::Status;
+
+/// The name of callers without proof on loopback.
+pub(crate) const ANONYMOUS: &str = "anonymous";
+/// Interval at which streams and WebSockets are authorized again. An expired token or certificate, a
+/// revocation or a changed rule then fails them with `PERMISSION_DENIED`.
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The first byte of a handshake of TLS. No request of HTTP begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// Silence after which a connection with open requests is pinged. It is closed if the ping goes unanswered.
+pub(crate) const PING_EVERY: Duration = Duration::from_secs(60);
+/// Age after which a connection with a client certificate accepts no further requests. It stops earlier if
+/// the certificate expires.
+pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
+
+/// The gateway's own rules.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Access {
+    pub(crate) rules: Option<Rules>,
+    /// Who may publish which services. Only the names of the services count.
+    pub(crate) publishing: Rules,
+    pub(crate) trusts_loopback: bool,
+}
+
+/// The other end of a connection.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    /// Whether both ends have an address of loopback.
+    pub(crate) is_on_loopback: bool,
+    /// Its verified certificate of the mesh.
+    pub(crate) certificate: Option<PeerIdentity>,
+    pub(crate) is_plaintext: bool,
+}
+
+/// What a request shows of its caller. It has no `Debug`, since it has a token.
+#[derive(Clone)]
+pub(crate) struct RequestAuth {
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) authorization: Option<HeaderValue>,
+}
+
+impl Peer {
+    /// Waits for the first byte, which tells TLS from plaintext, and leaves it unread. `None` is a probe that only
+    /// looks whether the port is open. Cancel safe.
+    pub(crate) async fn greet(stream: &TcpStream, remote: SocketAddr) -> io::Result<Option<Self>> {
+        stream.set_nodelay(true)?;
+        SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PING_EVERY))?;
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Ok(None);
+        }
+        let is_on_loopback = Self::is_on_loopback(stream, remote)?;
+        Ok(Some(Self { is_on_loopback, certificate: None, is_plaintext: first != [TLS_HANDSHAKE] }))
+    }
+
+    pub(crate) fn is_on_loopback(stream: &TcpStream, remote: SocketAddr) -> io::Result<bool> {
+        Ok(is_loopback(remote) && is_loopback(stream.local_addr()?))
+    }
+}
+
+/// A port on `[::]` sees the addresses of IPv4 as mapped ones.
+const fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
+impl RequestAuth {
+    /// The bearer token. Other schemes are meant for a proxy.
+    pub(super) fn bearer(&self) -> Option<&str> {
+        let (scheme, token) = self.authorization.as_ref()?.as_bytes().split_at_checked("bearer".len())?;
+        scheme.eq_ignore_ascii_case(b"bearer").then(|| str::from_utf8(token).unwrap_or_default().trim())
+    }
+}
+
+/// The refusal of a call that no rule allows.
+pub(crate) fn forbidden(caller: &Caller, service: &str, method: &str) -> Status {
+    let text = format!("no rule of the gateway lets {caller} call {service}/{method}");
+    Status::refusal(Code::PermissionDenied, text)
+}

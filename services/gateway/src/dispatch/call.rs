@@ -1,0 +1,208 @@
+//! A call from outside: checks the rules, converts the values, calls the service, and counts.
+
+mod streams;
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use qmesh::{
+    Caller, Code, Failure, Outcome, Reason, Receiver,
+    raw::{RawAnswer, RawBody, RawError, RawRequest},
+};
+use qmesh_schema::{Contract, Form, Method, Part};
+
+use self::streams::Streams;
+use crate::dispatch::{
+    catalog::Service,
+    counters::{Counters, Taken},
+    metadata::{is_metadata, text_of},
+    shared::Shared,
+    status::Status,
+};
+
+/// Arguments up to this size are bounded by the number of calls alone. So large calls cannot keep small ones out.
+const FREE_ARGUMENT_BYTES: usize = 16 << 10;
+
+/// What a caller sends, in the form of its way in.
+#[derive(Default)]
+pub(crate) struct OutsideCall {
+    pub(crate) arguments: Bytes,
+    pub(crate) upload: Option<Receiver<Bytes>>,
+    /// The time until the answer. `None` stands for the node's timeout of calls.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) metadata: Vec<(String, String)>,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) tracestate: Option<String>,
+    pub(crate) key: Option<String>,
+    /// When the caller's token or certificate expires. The streams of the call end then.
+    pub(crate) until: Option<SystemTime>,
+}
+
+/// Counts the end of a call. A call that is dropped before its end was cancelled.
+struct Counted<'a> {
+    counters: &'a Counters,
+    code: Option<Code>,
+}
+
+impl OutsideCall {
+    /// A call with the metadata, the trace and the key that these headers have.
+    ///
+    /// # Errors
+    /// A value is not UTF-8.
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Status> {
+        let mut call = Self::default();
+        for name in headers.keys() {
+            match name.as_str() {
+                "traceparent" => call.traceparent = Some(text_of(headers, name)?),
+                "tracestate" => call.tracestate = Some(text_of(headers, name)?),
+                "qmesh-key" => call.key = Some(text_of(headers, name)?),
+                key if is_metadata(key) => call.metadata.push((key.to_owned(), text_of(headers, name)?)),
+                _ => {}
+            }
+        }
+        Ok(call)
+    }
+}
+
+/// Makes a call for `caller`. Arguments, items and the answer are in `form`. Dropping the future or the
+/// items cancels the call.
+///
+/// # Errors
+/// The call is refused or fails, or the service answers with its own error.
+pub(crate) async fn call(
+    shared: &Arc<Shared>,
+    caller: &Caller,
+    service: &Arc<Service>,
+    method: &Method,
+    form: Form,
+    call: OutsideCall,
+) -> Result<RawAnswer, Status> {
+    let mut counted = Counted { counters: &shared.counters, code: Some(Code::Cancelled) };
+    let until = call.until;
+    let answer = match request(shared, caller, service, method, form, call) {
+        Ok(request) if method.upload || method.download => {
+            let (shared, caller, service) = (Arc::clone(shared), caller.clone(), Arc::clone(service));
+            let streams = Streams { shared, caller, until, service, method: method.clone(), form };
+            Box::pin(streams.call(request)).await
+        }
+        Ok(request) => call_plain(shared, caller, service, method, form, request).await,
+        Err(status) => Err(status),
+    };
+    match &answer {
+        // The items count the call when they end.
+        Ok(RawAnswer { body: RawBody::Items(_), .. }) => std::mem::forget(counted),
+        ended => counted.code = ended.as_ref().err().map(|status| status.code),
+    }
+    answer
+}
+
+/// Checks a call, and converts its arguments.
+fn request(
+    shared: &Shared,
+    caller: &Caller,
+    service: &Service,
+    method: &Method,
+    form: Form,
+    call: OutsideCall,
+) -> Result<RawRequest, Status> {
+    let contract = &service.contract;
+    shared.check_proof(caller, call.until)?;
+    shared.check_rules(caller, contract.name(), &method.name)?;
+    // The node would wait for an endpoint until the call's time is over.
+    if !shared.catalog.is_offered(service) {
+        shared.node.note_unserved(contract.name());
+        let text = format!("no node serves {} at present", contract.name());
+        return Err(Failure::new(Outcome::NotSent, Reason::NoEndpoint, text).into());
+    }
+    if call.arguments.len() > shared.limits.message_bytes_max {
+        let text = format!("the arguments have more than {} bytes", shared.limits.message_bytes_max);
+        return Err(Status::refusal(Code::ResourceExhausted, text));
+    }
+    let arguments = contract.to_mesh(method, Part::Arguments, form, call.arguments);
+    Ok(RawRequest {
+        method: Arc::clone(&method.name),
+        arguments: arguments.map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?,
+        upload: call.upload,
+        download: method.download,
+        timeout: call.timeout.map(|timeout| timeout.min(shared.limits.call_time)),
+        metadata: call.metadata,
+        traceparent: call.traceparent,
+        tracestate: call.tracestate,
+        key: call.key,
+    })
+}
+
+/// Counts the converted arguments of a call towards the bound of all bodies.
+fn take_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Taken>, Status> {
+    let (bytes, bytes_max) = (request.arguments.len(), shared.limits.bodies_bytes_max);
+    if bytes <= FREE_ARGUMENT_BYTES {
+        return Ok(None);
+    }
+    if bytes > bytes_max {
+        let text = format!("the arguments have more than {bytes_max} bytes after their conversion");
+        return Err(Status::refusal(Code::ResourceExhausted, text));
+    }
+    let taken = shared.counters.body_bytes.take(bytes, bytes_max);
+    taken.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls under way"))
+}
+
+async fn call_plain(
+    shared: &Shared,
+    caller: &Caller,
+    service: &Service,
+    method: &Method,
+    form: Form,
+    request: RawRequest,
+) -> Result<RawAnswer, Status> {
+    let taken = shared.counters.calls.take(1, shared.limits.calls);
+    let _taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many calls under way"))?;
+    let _arguments = take_arguments(shared, &request)?;
+    let answer = service.client(&shared.node, caller).call(request).await;
+    converted(&service.contract, method, form, answer)
+}
+
+/// Converts the value or the error of an answer. Items stay as they are.
+fn converted(
+    contract: &Contract,
+    method: &Method,
+    form: Form,
+    answer: Result<RawAnswer, RawError>,
+) -> Result<RawAnswer, Status> {
+    let mut answer = answer.map_err(|error| {
+        // An error of a newer contract may not fit. Its text and its code still say what happened.
+        let value = match &error {
+            RawError::Service(own) => {
+                contract.from_mesh(method, Part::Error, Form::Json, own.value.clone()).ok()
+            }
+            RawError::Failed(_) => None,
+        };
+        Status { error: value, ..error.into() }
+    })?;
+    if let RawBody::Value(value) = &mut answer.body {
+        *value = to_outside(contract, method, form, std::mem::take(value))?;
+    }
+    Ok(answer)
+}
+
+/// Converts an answer, or one of its items.
+fn to_outside(contract: &Contract, method: &Method, form: Form, value: Bytes) -> Result<Bytes, Failure> {
+    contract.from_mesh(method, Part::Answer, form, value).map_err(|why| {
+        Failure::new(
+            Outcome::Unknown,
+            Reason::BadReply,
+            format!("the answer does not fit the contract: {why}"),
+        )
+    })
+}
+
+// === impl Counted ===
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.counters.count_call(self.code);
+    }
+}

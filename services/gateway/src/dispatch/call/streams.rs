@@ -1,0 +1,185 @@
+//! A call with streams: converts its items, and ends it when its caller loses the right to it or holds up others.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    task::{Context, Poll, ready},
+    time::SystemTime,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
+use qmesh::{
+    Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
+    raw::{RawAnswer, RawBody, RawRequest},
+};
+use qmesh_schema::{Form, Method, Part};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::{converted, to_outside};
+use crate::dispatch::{
+    access::CHECK_EVERY, catalog::Service, counters::Taken, limits::Limits, shared::Shared, status::Status,
+};
+
+/// What the streams of one call need.
+pub(super) struct Streams {
+    pub(super) shared: Arc<Shared>,
+    pub(super) caller: Caller,
+    pub(super) until: Option<SystemTime>,
+    pub(super) service: Arc<Service>,
+    pub(super) method: Method,
+    pub(super) form: Form,
+}
+
+/// Why the caller's items broke off. The caller has to hear this, whatever the handler makes of it.
+type UploadFailure = Arc<OnceLock<Failure>>;
+
+/// The items of an answer.
+struct Download {
+    call: Arc<Streams>,
+    /// `None` after the end, so that a caller who keeps this does not keep the call.
+    running: Option<Running>,
+    upload_failure: UploadFailure,
+}
+
+struct Running {
+    items: Receiver<Bytes>,
+    lapse: BoxFuture<'static, Failure>,
+    _taken: (Taken, Option<Taken>),
+}
+
+impl Streams {
+    pub(super) async fn call(self, mut request: RawRequest) -> Result<RawAnswer, Status> {
+        let taken = self.shared.counters.streams.take(1, self.shared.limits.streams);
+        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
+        let taken = (taken, self.shared.take_arguments(&request)?);
+        let answered = CancellationToken::new();
+        if self.holds_up_others() {
+            request.upload = request.upload.map(|items| self.timed(items, answered.clone()));
+        }
+        let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
+        request.upload =
+            request.upload.map(|items| Arc::clone(&call).upload(items, Arc::clone(&upload_failure)));
+        let mut lapse = Arc::clone(&call).lapse().boxed();
+        let client = call.service.client(&call.shared.node, &call.caller);
+        let answer = tokio::select! {
+            biased;
+            answer = client.call(request) => answer,
+            failure = &mut lapse => return Err(failure.into()),
+        };
+        answered.cancel();
+        let mut answer = converted(&call.service.contract, &call.method, call.form, answer);
+        if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut answer {
+            let running = Running { items: std::mem::replace(items, Receiver::of([])), lapse, _taken: taken };
+            *items = Receiver::from_stream(Download { call, running: Some(running), upload_failure });
+        } else if let Some(failure) = upload_failure.get() {
+            return Err(failure.clone().into());
+        }
+        answer
+    }
+
+    /// Whether other calls may wait while the handler reads the upload. A `&mut self` method runs alone, so it
+    /// also waits for the handlers with `&self`.
+    fn holds_up_others(&self) -> bool {
+        self.method.upload
+            && self.service.contract.description().methods.iter().any(|method| method.exclusive)
+    }
+
+    /// Breaks an upload off if it is silent or goes on for too long before the handler has answered. Cancelling
+    /// the call would not do, since a handler with `&mut self` goes on then.
+    fn timed(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
+        let Limits { idle_time, call_time, .. } = self.shared.limits;
+        let deadline = Instant::now() + call_time;
+        let next = move |(mut items, answered): (Receiver<Bytes>, CancellationToken)| async move {
+            let item = tokio::select! {
+                biased;
+                Some(()) = answered.run_until_cancelled(sleep_until(deadline)) => {
+                    let text = format!("the upload has held up other calls for {}", HumanDuration(call_time));
+                    Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, text))
+                }
+                item = items.recv() => item,
+                Some(()) = answered.run_until_cancelled(sleep(idle_time)) => {
+                    let text = format!("the upload was silent for {}", HumanDuration(idle_time));
+                    Err(Failure::new(Outcome::Unknown, Reason::Idle, text))
+                }
+            };
+            item.map(|item| item.map(|item| (item, (items, answered))))
+        };
+        Receiver::from_stream(stream::try_unfold((items, answered), next))
+    }
+
+    fn upload(self: Arc<Self>, items: Receiver<Bytes>, failed: UploadFailure) -> Receiver<Bytes> {
+        Receiver::from_stream(items.enumerate().map(move |(place, item)| {
+            let item = item.and_then(|item| self.to_mesh(place + 1, item));
+            item.map_err(|failure| failed.get_or_init(|| under_way(failure)).clone())
+        }))
+    }
+
+    fn to_mesh(&self, number: usize, item: Bytes) -> Result<Bytes, Failure> {
+        let bytes_max = self.shared.limits.message_bytes_max;
+        if item.len() > bytes_max {
+            let text = format!("item {number} has more than {bytes_max} bytes");
+            return Err(Failure::new(Outcome::Unknown, Reason::TooLarge, text));
+        }
+        let item = self.service.contract.to_mesh(&self.method, Part::UploadItem, self.form, item);
+        item.map_err(|why| {
+            Failure::new(Outcome::Unknown, Reason::BadArguments, format!("item {number}: {why}"))
+        })
+    }
+
+    /// Resolves when the streams have to end.
+    async fn lapse(self: Arc<Self>) -> Failure {
+        let Self { shared, caller, until, service, method, .. } = &*self;
+        while shared.streams_cut.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
+            let checked = shared.check_proof(caller, *until);
+            if let Err(status) =
+                checked.and_then(|()| shared.check_rules(caller, service.contract.name(), &method.name))
+            {
+                return Failure::new(Outcome::Unknown, Reason::Refused, status.text);
+            }
+        }
+        let text = "the gateway stops, and its time limit for open streams has passed";
+        Failure::new(Outcome::Unknown, Reason::Unavailable, text)
+    }
+}
+
+/// The call of a stream has begun. A stream may still end with the failure of a call that its handler made,
+/// and that was not sent.
+fn under_way(failure: Failure) -> Failure {
+    if failure.outcome() == Outcome::Unknown || failure.code().is_some() {
+        return failure;
+    }
+    Failure::new(Outcome::Unknown, failure.reason(), failure.detail())
+}
+
+// === impl Download ===
+
+impl Stream for Download {
+    type Item = Result<Bytes, Failure>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { call, running: state, upload_failure } = &mut *self;
+        let Some(running) = state else { return Poll::Ready(None) };
+        let next = match running.lapse.poll_unpin(cx) {
+            Poll::Ready(failure) => Err(failure),
+            Poll::Pending => ready!(running.items.poll_recv(cx)),
+        };
+        let convert = |item| to_outside(&call.service.contract, &call.method, call.form, item);
+        let failure = match next.and_then(|item| item.map(convert).transpose()) {
+            Ok(Some(item)) => return Poll::Ready(Some(Ok(item))),
+            ended => upload_failure.get().cloned().or_else(|| ended.err().map(under_way)),
+        };
+        *state = None;
+        call.shared.counters.count_call(failure.clone().map(|failure| Status::from(failure).code));
+        Poll::Ready(failure.map(Err))
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        if self.running.is_some() {
+            self.call.shared.counters.count_call(Some(Code::Cancelled));
+        }
+    }
+}

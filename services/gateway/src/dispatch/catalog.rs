@@ -1,0 +1,183 @@
+//! The contracts of the services in the directory.
+
+mod follower;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use arc_swap::ArcSwap;
+use parking_lot::RwLock;
+use qmesh::{Caller, Code, NodeId, NodeRef, raw::RawClient};
+use qmesh_schema::{Contract, Lock};
+use tokio::{sync::watch, time::timeout};
+
+use self::follower::Follower;
+use crate::dispatch::status::Status;
+
+/// How long a request waits for the contract of a service that has just appeared. It then fails with
+/// `UNAVAILABLE`.
+const DESCRIPTION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Maximum callers for which a service caches routes and channels. Beyond it, the cache is cleared.
+const CLIENTS_MAX: usize = 1024;
+
+/// The services that the gateway knows.
+pub(crate) struct Catalog {
+    node: NodeRef,
+    lock: Lock,
+    /// For requests, which take no lock.
+    newest: ArcSwap<Services>,
+    changes: watch::Sender<Arc<Services>>,
+    progress: watch::Sender<Progress>,
+}
+
+/// How far the catalog has come.
+#[derive(Debug, Default)]
+struct Progress {
+    /// Whether all services of the directory were asked for their contracts once.
+    is_settled: bool,
+    /// Whether the node has had the time to find the other nodes.
+    knows_mesh: bool,
+    /// Why services of the directory cannot be served, by their names.
+    failures: BTreeMap<String, String>,
+}
+
+/// The services at one moment. A service stays for some minutes after its last endpoint.
+#[derive(Default)]
+pub(crate) struct Services {
+    by_name: BTreeMap<String, Arc<Service>>,
+    version: u64,
+}
+
+/// One version of a service's contract.
+pub(crate) struct Service {
+    pub(crate) contract: Contract,
+    clients: RwLock<HashMap<NodeId, (Caller, Arc<RawClient>)>>,
+}
+
+impl Catalog {
+    pub(crate) fn new(node: NodeRef, lock: Lock) -> Self {
+        Self {
+            node,
+            lock,
+            newest: ArcSwap::default(),
+            changes: watch::Sender::default(),
+            progress: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn snapshot(&self) -> Arc<Services> {
+        self.newest.load_full()
+    }
+
+    /// Tells when a contract has come, changed or gone.
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<Services>> {
+        self.changes.subscribe()
+    }
+
+    /// Keeps the catalog up to date, for ever.
+    pub(crate) async fn follow(&self) {
+        Follower::new(self, &self.node).run().await;
+    }
+
+    /// Waits a moment for the contracts of the services that the directory has now.
+    pub(crate) async fn settled(&self) {
+        let mut progress = self.progress.subscribe();
+        let _late = timeout(DESCRIPTION_WAIT_MAX, progress.wait_for(|progress| progress.is_settled)).await;
+    }
+
+    /// The service of this name. Waits a moment if its contract may be on the way.
+    ///
+    /// # Errors
+    /// As [`missing`](Self::missing).
+    pub(crate) async fn service(&self, name: &str) -> Result<Arc<Service>, Status> {
+        if let Some(service) = self.newest.load().get(name) {
+            return Ok(Arc::clone(service));
+        }
+        Box::pin(self.wait_for_service(name)).await
+    }
+
+    async fn wait_for_service(&self, name: &str) -> Result<Arc<Service>, Status> {
+        let (mut changes, mut progress) = (self.watch(), self.progress.subscribe());
+        let decided = async {
+            tokio::select! {
+                _ = changes.wait_for(|services| services.get(name).is_some()) => {}
+                _ = progress.wait_for(|progress| !self.may_come(name, progress)) => {}
+            }
+        };
+        let _late = timeout(DESCRIPTION_WAIT_MAX, decided).await;
+        self.snapshot().get(name).cloned().ok_or_else(|| self.missing(name))
+    }
+
+    /// Why the catalog has no service of this name: it is *unavailable* if it may still come, else unknown.
+    fn missing(&self, name: &str) -> Status {
+        let progress = self.progress.borrow();
+        if let Some(why) = progress.failures.get(name) {
+            Status::refusal(Code::Unavailable, format!("the gateway has no contract of {name}: {why}"))
+        } else if self.may_come(name, &progress) {
+            Status::refusal(Code::Unavailable, format!("the gateway does not know {name} yet"))
+        } else {
+            let refusal = Status::refusal(Code::Unimplemented, format!("the mesh has no service {name}"));
+            Status { reason: "unknown_service", ..refusal }
+        }
+    }
+
+    /// Whether a node serves the service now.
+    pub(crate) fn is_offered(&self, service: &Service) -> bool {
+        self.has_endpoint(service.contract.name())
+    }
+
+    fn may_come(&self, name: &str, progress: &Progress) -> bool {
+        !progress.failures.contains_key(name) && (!progress.knows_mesh || self.has_endpoint(name))
+    }
+
+    fn has_endpoint(&self, name: &str) -> bool {
+        !self.node.directory().snapshot().endpoints(name).is_empty()
+    }
+
+    fn publish(&self, by_name: BTreeMap<String, Arc<Service>>) {
+        let services = Arc::new(Services { by_name, version: self.newest.load().version + 1 });
+        self.newest.store(Arc::clone(&services));
+        self.changes.send_replace(services);
+    }
+}
+
+impl Services {
+    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Service>> {
+        self.by_name.get(name)
+    }
+
+    /// In the order of their names.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.by_name.values()
+    }
+
+    /// Grows whenever a contract comes, changes or goes.
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+}
+
+impl Service {
+    fn new(contract: Contract) -> Self {
+        Self { contract, clients: RwLock::default() }
+    }
+
+    /// The client that calls for this caller.
+    pub(crate) fn client(&self, node: &NodeRef, caller: &Caller) -> Arc<RawClient> {
+        // One key may have certificates for several names.
+        let is_same = |known: &Caller| known.name() == caller.name() && known.role() == caller.role();
+        if let Some((_, client)) = self.clients.read().get(&caller.id()).filter(|(known, _)| is_same(known)) {
+            return Arc::clone(client);
+        }
+        let client = Arc::new(node.raw(self.contract.name(), self.contract.codec(), caller));
+        let mut clients = self.clients.write();
+        if clients.len() >= CLIENTS_MAX {
+            clients.clear();
+        }
+        clients.insert(caller.id(), (caller.clone(), Arc::clone(&client)));
+        client
+    }
+}

@@ -1,0 +1,125 @@
+//! Calls as Go makes them: finds the method that a name means, and gives names to arguments that have only places.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use heck::ToSnakeCase as _;
+use qmesh::{Caller, Code};
+use qmesh_schema::{Contract, Method, types::Field};
+use serde_json::value::RawValue;
+
+use crate::dispatch::{asked::Asked, built_in, catalog::Service, shared::Shared, status::Status};
+
+/// How a description spells the type of a parameter that takes all arguments, as a list.
+const ALL_ARGUMENTS: &str = "..";
+
+/// A method that a caller may call.
+pub(crate) struct Found {
+    pub(crate) service: Arc<Service>,
+    /// Its place among the methods of the contract.
+    index: usize,
+}
+
+/// Finds a method by any of its names, such as `GetURL` for `get_url`, and checks the rules.
+///
+/// # Errors
+/// No rule allows the call, whether the method exists or not. Or else the service is unavailable, or with
+/// `Code::Unimplemented`, there is no such method.
+pub(crate) async fn find(
+    shared: &Shared,
+    caller: &Caller,
+    service: &str,
+    method: &str,
+) -> Result<Found, Status> {
+    let asked = Asked { shared, caller, service, method };
+    let service = shared.catalog.service(service).await.map_err(|why| asked.missing(why))?;
+    let contract = &service.contract;
+    let known = contract.method(method).or_else(|| contract.method(&method.to_snake_case()));
+    let known = known.ok_or_else(|| asked.missing(no_method(contract, method)))?;
+    asked.check(&service, known)?;
+    let index = contract.methods().iter().position(|method| method.name == known.name);
+    Ok(Found { index: index.expect("the method is one of the contract"), service })
+}
+
+fn no_method(contract: &Contract, name: &str) -> Status {
+    match contract.rust_only().iter().find(|only| only.name == name.to_snake_case()) {
+        Some(only) => {
+            let advice = built_in::advice(contract.name(), &only.name);
+            let text = advice.map_or_else(|| only.to_string(), |advice| format!("{name}: {advice}"));
+            Status::refusal(Code::FailedPrecondition, text)
+        }
+        None => Status::refusal(Code::Unimplemented, format!("{} has no method {name}", contract.name())),
+    }
+}
+
+impl Found {
+    pub(crate) fn method(&self) -> &Method {
+        &self.service.contract.methods()[self.index]
+    }
+
+    /// The arguments as an object of `Form::Json`. Optional parameters at the end may be left out. For a method
+    /// from a `.proto` file, one object is the whole request.
+    ///
+    /// # Errors
+    /// There are too many arguments, or too few.
+    pub(crate) fn parameters(&self, arguments: &[&RawValue]) -> Result<Bytes, Status> {
+        let fields = &self.method().parameters.fields;
+        if self.takes_all_arguments() {
+            let list = serde_json::to_string(arguments).expect("JSON can be written");
+            return Ok(object(fields, [list.as_str()]));
+        }
+        if let [request] = arguments
+            && request.get().starts_with('{')
+            && self.takes_request()
+        {
+            return Ok(Bytes::copy_from_slice(request.get().as_bytes()));
+        }
+        let least = fields.iter().rposition(|field| field.required).map_or(0, |last| last + 1);
+        if !(least..=fields.len()).contains(&arguments.len()) {
+            return Err(Status::refusal(Code::InvalidArgument, self.wrong_count(least, arguments.len())));
+        }
+        Ok(object(fields, arguments.iter().map(|argument| argument.get())))
+    }
+
+    /// Whether the only parameter is the list of all arguments.
+    pub(crate) fn takes_all_arguments(&self) -> bool {
+        let (described, name) = (&self.service.contract.description().methods, &*self.method().name);
+        let described = described.iter().find(|method| method.name == name);
+        described
+            .is_some_and(|method| matches!(&method.parameters[..], [only] if only.ty.rust == ALL_ARGUMENTS))
+    }
+
+    /// Whether the parameters are the fields of a message. A well-known type is one required parameter instead.
+    fn takes_request(&self) -> bool {
+        self.service.contract.description().protobuf.is_some()
+            && self.method().parameters.fields.iter().all(|field| !field.required)
+    }
+
+    fn wrong_count(&self, least: usize, given: usize) -> String {
+        let Method { name, parameters, upload, .. } = self.method();
+        let wanted = match parameters.fields.len() {
+            0 => "no arguments".to_owned(),
+            1 if least == 1 => "1 argument".to_owned(),
+            most if least == most => format!("{most} arguments"),
+            most => format!("{least} to {most} arguments"),
+        };
+        let fields: Vec<_> =
+            parameters.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
+        let stream = if *upload { " before its stream" } else { "" };
+        format!("{name}({}) takes {wanted}{stream}, and got {given}", fields.join(", "))
+    }
+}
+
+fn object<'a>(fields: &[Field], values: impl IntoIterator<Item = &'a str>) -> Bytes {
+    let mut json = vec![b'{'];
+    for (field, value) in fields.iter().zip(values) {
+        if json.len() > 1 {
+            json.push(b',');
+        }
+        serde_json::to_writer(&mut json, &field.name).expect("a text can be written into memory");
+        json.push(b':');
+        json.extend_from_slice(value.as_bytes());
+    }
+    json.push(b'}');
+    json.into()
+}

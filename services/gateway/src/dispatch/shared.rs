@@ -1,0 +1,137 @@
+//! The state of one gateway, and the access checks that every protocol makes against it.
+
+use std::{collections::HashMap, io, time::SystemTime};
+
+use parking_lot::Mutex;
+use qmesh::{Caller, Code, Decision, NodeRef, Role};
+use qmesh_ingress::{Callers, Named, Unnamed, check_proof};
+use qmesh_schema::Method;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::dispatch::{
+    access::{ANONYMOUS, Access, CHECK_EVERY, RequestAuth, forbidden},
+    catalog::{Catalog, Service},
+    counters::Counters,
+    limits::Limits,
+    status::Status,
+};
+
+/// The state of one gateway.
+pub(crate) struct Shared {
+    pub(crate) node: NodeRef,
+    pub(crate) callers: Callers,
+    pub(crate) access: Access,
+    pub(crate) catalog: Catalog,
+    pub(crate) limits: Limits,
+    pub(crate) counters: Counters,
+    /// The bytes that the sessions of each caller hold, by caller name.
+    pub(crate) shares: Mutex<HashMap<String, usize>>,
+    /// Cancelled when the node begins to drain.
+    pub(crate) drain_begun: CancellationToken,
+    /// Cancelled when the drain timeout has passed.
+    pub(crate) streams_cut: CancellationToken,
+    /// Cancelled when the port is gone.
+    pub(crate) closed: CancellationToken,
+    /// Cancelled when the session on standard input has ended.
+    pub(crate) input_ended: CancellationToken,
+}
+
+impl Shared {
+    /// Resolves when the node begins to drain. The node then waits for all requests and WebSockets, so those
+    /// without an end of their own have to finish. Cancel safe.
+    pub(crate) async fn draining(&self) {
+        self.drain_begun.cancelled().await;
+    }
+
+    /// Names a caller: by its certificate, or else by `token`, or else by its bearer token, or else by the rule.
+    ///
+    /// # Errors
+    /// The caller has no name.
+    pub(crate) fn name(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
+        let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
+        let named = self.callers.name(certificate, token).and_then(|named| {
+            // The name has all rights then.
+            let is_kept =
+                self.access.trusts_loopback && is_anonymous(&named.caller) && !auth.peer.is_on_loopback;
+            if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
+        });
+        let named = named.map_err(|why| {
+            let hint =
+                if matches!(why, Unnamed::NoProof) { "; send `Authorization: Bearer TOKEN`" } else { "" };
+            Status::refusal(Code::Unauthenticated, format!("{why}{hint}"))
+        });
+        let checked = named.and_then(|named| self.check_proof(&named.caller, named.until).map(|()| named));
+        checked.inspect_err(|_| self.counters.count_refused_request())
+    }
+
+    /// Who callers without proof are at a port whose own rule gives them `name`.
+    ///
+    /// # Errors
+    /// No caller can have that name there.
+    pub(crate) fn port_rule(&self, name: Option<&str>, is_loopback: bool) -> io::Result<Option<Named>> {
+        let Some(name) = name else { return Ok(None) };
+        let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        let callers = Callers::new().without_proof(name).map_err(|why| wrong(why.to_string()))?;
+        let named = callers.name(None, None).map_err(|why| wrong(why.to_string()))?;
+        if self.access.trusts_loopback && is_anonymous(&named.caller) && !is_loopback {
+            return Err(wrong(
+                "client/anonymous has all rights here, and is for this host alone: choose another name"
+                    .into(),
+            ));
+        }
+        Ok(Some(named))
+    }
+
+    /// Whether the caller may call the method. The policies of the service decide later, at the service.
+    pub(crate) fn allows(&self, caller: &Caller, service: &Service, method: &Method) -> bool {
+        self.allows_named(caller, service.contract.name(), &method.name)
+    }
+
+    /// As [`allows`](Self::allows), for names that may not exist.
+    pub(crate) fn allows_named(&self, caller: &Caller, service: &str, method: &str) -> bool {
+        let has_rule = match &self.access.rules {
+            _ if self.access.trusts_loopback && is_anonymous(caller) => true,
+            Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
+            // A node without rules allows everything, which is meant for members.
+            None => self.node.has_rules(),
+        };
+        has_rule && self.node.decide(caller, service, method) == Decision::Allow
+    }
+
+    /// Whether the caller may publish a service under this name.
+    pub(crate) fn may_publish(&self, caller: &Caller, service: &str) -> bool {
+        (self.access.trusts_loopback && is_anonymous(caller))
+            || self.access.publishing.decide(caller, service, "publish") == Decision::Allow
+    }
+
+    /// # Errors
+    /// No rule allows the call.
+    pub(crate) fn check_rules(&self, caller: &Caller, service: &str, method: &str) -> Result<(), Status> {
+        if self.allows_named(caller, service, method) {
+            return Ok(());
+        }
+        Err(forbidden(caller, service, method))
+    }
+
+    /// # Errors
+    /// The caller's proof has expired at `until`, or its certificate is revoked.
+    pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
+        check_proof(&self.node, caller, until)
+            .map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()))
+    }
+
+    /// Resolves when the caller's proof has expired, or its certificate is revoked. Cancel safe.
+    pub(crate) async fn lapse(&self, named: &Named) -> Status {
+        loop {
+            if let Err(status) = self.check_proof(&named.caller, named.until) {
+                return status;
+            }
+            sleep(CHECK_EVERY).await;
+        }
+    }
+}
+
+fn is_anonymous(caller: &Caller) -> bool {
+    caller.name() == ANONYMOUS && caller.role() == Role::Client && caller.identity().is_none()
+}

@@ -1,0 +1,149 @@
+//! Why a call from outside has no answer. This is the one place that maps failures to codes.
+
+use bytes::Bytes;
+use qmesh::{
+    Code, Failure, Outcome, Reason,
+    raw::{AnswerMetadata, RawError},
+};
+
+/// The reason of a service's own error.
+const SERVICE_ERROR: &str = "service_error";
+/// The reason of a call that met a bound, and may be repeated after a pause.
+pub(crate) const OVERLOADED: &str = "overloaded";
+
+/// The end of a call without an answer.
+#[derive(Clone, Debug)]
+pub(crate) struct Status {
+    pub(crate) code: Code,
+    pub(crate) text: String,
+    /// `None` for the service's own error.
+    pub(crate) outcome: Option<Outcome>,
+    /// As in the metrics: `deadline_exceeded`.
+    pub(crate) reason: &'static str,
+    /// The service's own error, in `Form::Json`.
+    pub(crate) error: Option<Bytes>,
+    pub(crate) metadata: AnswerMetadata,
+}
+
+impl Status {
+    /// The gateway itself refuses: the call is *not sent*.
+    pub(crate) fn refusal(code: Code, text: impl Into<String>) -> Self {
+        let reason = match code {
+            Code::Cancelled => "cancelled",
+            Code::InvalidArgument => "bad_arguments",
+            Code::DeadlineExceeded => "deadline_exceeded",
+            Code::NotFound | Code::Unimplemented => "unknown_method",
+            Code::ResourceExhausted => "too_large",
+            Code::Unavailable => "unavailable",
+            Code::Unauthenticated => "unauthenticated",
+            _ => "refused",
+        };
+        Self::new(code, text.into(), Some(Outcome::NotSent), reason)
+    }
+
+    /// A refusal because a bound of the gateway is reached.
+    pub(crate) fn overloaded(text: impl Into<String>) -> Self {
+        Self { reason: OVERLOADED, ..Self::refusal(Code::Unavailable, text) }
+    }
+
+    fn new(code: Code, text: String, outcome: Option<Outcome>, reason: &'static str) -> Self {
+        Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
+    }
+
+    /// The text for a caller whose errors are only texts. It begins with the outcome, unless it is the service's
+    /// own error.
+    pub(crate) fn sentence(&self) -> String {
+        let Some(outcome) = self.outcome else {
+            // A service may pass on the failure of its own call, and a peer must not take that for its own outcome.
+            let misleads = ["not sent", "not executed", "the call was not"]
+                .iter()
+                .any(|start| self.text.starts_with(start));
+            return if misleads {
+                format!("the service has run, and failed: {}", self.text)
+            } else {
+                self.text.clone()
+            };
+        };
+        // The text of a failure has the outcome behind the name of the method.
+        format!("{outcome}: {}", self.text.replacen(&format!("{outcome}: "), "", 1))
+    }
+}
+
+/// UNAVAILABLE invites clients to repeat a call. So only a call that did not run gets that code.
+const fn code_of(reason: Reason, outcome: Outcome) -> Code {
+    match (reason, outcome) {
+        (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
+        (Reason::UnknownMethod | Reason::Incompatible | Reason::UnknownCodec, _) => Code::Unimplemented,
+        (Reason::Refused, _) => Code::PermissionDenied,
+        (Reason::TooLarge, _) => Code::ResourceExhausted,
+        (Reason::BadArguments, _) => Code::InvalidArgument,
+        (Reason::BadReply, _) => Code::Internal,
+        (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,
+        (_, Outcome::Unknown) => Code::Unknown,
+    }
+}
+
+pub(crate) const fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::NotSent => "not_sent",
+        Outcome::NotExecuted => "not_executed",
+        Outcome::Unknown => "unknown",
+    }
+}
+
+const fn name_of(reason: Reason) -> &'static str {
+    match reason {
+        Reason::NoEndpoint => "no_endpoint",
+        Reason::DeadlineExceeded => "deadline_exceeded",
+        Reason::Idle => "idle",
+        Reason::Cancelled => "cancelled",
+        Reason::Overloaded => OVERLOADED,
+        Reason::Unreachable => "unreachable",
+        Reason::ConnectionLost => "connection_lost",
+        Reason::Panicked => "panicked",
+        Reason::Unavailable => "unavailable",
+        Reason::UnknownService => "unknown_service",
+        Reason::UnknownMethod => "unknown_method",
+        Reason::Incompatible => "incompatible",
+        Reason::UnknownCodec => "unknown_codec",
+        Reason::BadArguments => "bad_arguments",
+        Reason::BadReply => "bad_reply",
+        Reason::TooLarge => "too_large",
+        Reason::Refused => "refused",
+        Reason::Protocol => "protocol",
+        Reason::TooManyHops => "too_many_hops",
+        Reason::Moving => "moving",
+        Reason::Stale => "stale",
+        _ => "other",
+    }
+}
+
+// === impl Status ===
+
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Self {
+        if let Some(code) = failure.code() {
+            return Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR);
+        }
+        let (reason, outcome) = (failure.reason(), failure.outcome());
+        // The text of a panic is for the log of the service, and may have anything in it.
+        let text = match reason {
+            Reason::Panicked => format!("{outcome}: the handler panicked"),
+            _ => failure.to_string(),
+        };
+        Self::new(code_of(reason, outcome), text, Some(outcome), name_of(reason))
+    }
+}
+
+impl From<RawError> for Status {
+    /// Leaves out the value of the service's own error, which only its contract can convert.
+    fn from(error: RawError) -> Self {
+        match error {
+            RawError::Failed(failure) => failure.into(),
+            RawError::Service(own) => Self {
+                metadata: own.metadata,
+                ..Self::new(own.code.unwrap_or(Code::Aborted), own.text, None, SERVICE_ERROR)
+            },
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The bodies of requests and responses.
+
+use std::{error::Error, pin::pin, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use http_body::Body as _;
+use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
+use hyper::body::Incoming;
+use qmesh::{Code, HumanDuration};
+use tokio::time::timeout;
+
+use crate::dispatch::{shared::Shared, status::Status};
+
+/// Maximum bytes read and discarded from the body of a rejected request. Beyond it, the request is reset
+/// after the error response.
+const DISCARDED_BYTES_MAX: usize = 1 << 20;
+/// Maximum time spent discarding the body of a rejected request.
+const DISCARD_TIME_MAX: Duration = Duration::from_millis(250);
+
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
+/// The body of any response.
+pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
+
+/// A body that is there at once.
+pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+/// A response with a body of this media type.
+pub(crate) fn typed(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}
+
+/// A response without a body.
+pub(crate) fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::default());
+    *response.status_mut() = status;
+    response
+}
+
+/// Reads the body of a request that is refused. Otherwise the stream or the connection is reset while the client
+/// still sends, and clients such as curl report the reset instead of the refusal.
+pub(crate) async fn discard(body: Incoming) {
+    let mut body = Limited::new(body, DISCARDED_BYTES_MAX);
+    let _late = timeout(DISCARD_TIME_MAX, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+}
+
+/// Reads a whole body.
+///
+/// # Errors
+/// The body is too large, comes too slowly or breaks off, or the gateway reads too many bodies.
+pub(crate) async fn read(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
+    let read = timeout(shared.limits.body_time, collect(shared, body, bytes_max)).await;
+    read.unwrap_or_else(|_late| {
+        let text = format!("the body did not arrive within {}", HumanDuration(shared.limits.body_time));
+        Err(Status::refusal(Code::DeadlineExceeded, text))
+    })
+}
+
+async fn collect(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
+    let too_large =
+        || Status::refusal(Code::ResourceExhausted, format!("the body has more than {bytes_max} bytes"));
+    let overloaded = || Status::overloaded("the gateway reads too many large bodies");
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(too_large());
+    }
+    let mut taken = shared.counters.body_bytes.take(0, usize::MAX).ok_or_else(overloaded)?;
+    let (mut body, mut whole) = (pin!(body), BytesMut::new());
+    while let Some(frame) = body.frame().await {
+        let broken = |error| Status::refusal(Code::InvalidArgument, format!("the body broke off: {error}"));
+        let Ok(part) = frame.map_err(broken)?.into_data() else { continue };
+        if whole.len() + part.len() > bytes_max {
+            return Err(too_large());
+        }
+        if whole.is_empty() && body.is_end_stream() {
+            return Ok(part);
+        }
+        if !taken.add(part.len(), shared.limits.bodies_bytes_max) {
+            return Err(overloaded());
+        }
+        whole.extend_from_slice(&part);
+    }
+    Ok(whole.freeze())
+}

@@ -1,0 +1,204 @@
+//! One connection, from its first byte to its end: TLS or plaintext, then HTTP/1.1 or HTTP/2.
+
+mod requests;
+mod stall;
+
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use http::{Request, Response, Version};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+};
+use qmesh::outside::accept_https;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{Instant, sleep_until, timeout_at},
+};
+
+use self::{
+    requests::{Requests, Spawner},
+    stall::StallLimit,
+};
+use crate::{
+    dispatch::{
+        access::{CERTIFIED_AGE_MAX, PING_EVERY, Peer},
+        limits::Limits,
+    },
+    http::{
+        body::{Body, BoxError},
+        certificate::Certificate,
+        router::Router,
+    },
+};
+
+/// Maximum size of a request head. A larger one gets status 431.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Time for a connection without requests to close gracefully. It is dropped after at most twice this time.
+const GOODBYE_MAX: Duration = Duration::from_secs(2);
+
+const NO_PLAINTEXT: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
+    This port speaks TLS to other hosts: use https://\n";
+
+/// What the requests of a connection share.
+struct Served {
+    router: Arc<Router>,
+    peer: Arc<Peer>,
+    /// Whether a request has come since the last look.
+    was_used: AtomicBool,
+    is_http1: AtomicBool,
+}
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(
+    router: Arc<Router>,
+    certificate: Arc<Certificate>,
+    stream: TcpStream,
+    remote: SocketAddr,
+) {
+    let counters = &router.shared.counters;
+    let _counted = counters.connections.take(1, usize::MAX);
+    if let Err(error) = Box::pin(greet(&router, &certificate, stream, remote)).await {
+        counters.count_broken_connection();
+        tracing::debug!(target: "qmesh::gateway", %remote, %error, "a connection has failed");
+    }
+}
+
+async fn greet(
+    router: &Arc<Router>,
+    certificate: &Certificate,
+    mut stream: TcpStream,
+    remote: SocketAddr,
+) -> Result<(), BoxError> {
+    let shared = &router.shared;
+    let end = Instant::now() + shared.limits.handshake_time;
+    let greeted = shared.drain_begun.run_until_cancelled(timeout_at(end, Peer::greet(&stream, remote))).await;
+    let Some(greeted) = greeted else { return Ok(()) };
+    let Some(mut peer) = greeted?? else { return Ok(()) };
+    if !peer.is_plaintext {
+        let certificate = certificate.current();
+        let handshake =
+            timeout_at(end, accept_https(stream, certificate.as_ref(), shared.node.credentials()));
+        let Some(secured) = shared.drain_begun.run_until_cancelled(handshake).await else { return Ok(()) };
+        let secured = secured??;
+        peer.certificate = secured.peer;
+        return Box::pin(speak(router, secured.stream, peer)).await;
+    }
+    if peer.is_on_loopback {
+        return Box::pin(speak(router, stream, peer)).await;
+    }
+    timeout_at(end, refuse_plaintext(&mut stream)).await??;
+    Err(io::Error::other("another host speaks plaintext").into())
+}
+
+async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {
+    stream.write_all(NO_PLAINTEXT).await?;
+    stream.shutdown().await?;
+    // Unread bytes would make the system reset the connection, and the answer would be lost.
+    tokio::io::copy(&mut stream.take(HEAD_BYTES_MAX as u64), &mut tokio::io::sink()).await?;
+    Ok(())
+}
+
+async fn speak(
+    router: &Arc<Router>,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    peer: Peer,
+) -> Result<(), BoxError> {
+    let shared = &router.shared;
+    // A client whose certificate is renewed has to connect again to show it.
+    let stale_at = peer.certificate.as_ref().map(|certificate| {
+        let left = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
+        Instant::now()
+            + left.map_or(CERTIFIED_AGE_MAX, |left| left.unwrap_or_default().min(CERTIFIED_AGE_MAX))
+    });
+    let next_look = || {
+        let usual = Instant::now() + shared.limits.idle_time;
+        stale_at.map_or(usual, |stale_at| stale_at.min(usual))
+    };
+    let (router, peer) = (Arc::clone(router), Arc::new(peer));
+    let served = Arc::new(Served { router, peer, was_used: false.into(), is_http1: false.into() });
+    let service = service_fn({
+        let served = Arc::clone(&served);
+        move |request| Arc::clone(&served).answer(request)
+    });
+    let mut requests = Requests::default();
+    let builder = builder(requests.spawner(), &shared.limits);
+    let stream = TokioIo::new(StallLimit::new(stream, shared.limits.idle_time));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
+    let (mut draining, mut look) = (pin!(shared.draining()), pin!(sleep_until(next_look())));
+    let mut is_closing = false;
+    loop {
+        let driven = poll_fn(|cx| {
+            requests.drive(cx);
+            let polled = connection.as_mut().poll(cx);
+            requests.begin(cx);
+            polled
+        });
+        let closes = tokio::select! {
+            biased;
+            ended = driven => return ended.or_else(|error| if is_closing || is_pause(&error) { Ok(()) } else { Err(error) }),
+            () = &mut draining, if !is_closing => true,
+            () = &mut look => {
+                // hyper itself limits the pauses of HTTP/1.
+                let is_used = served.was_used.swap(false, Relaxed) || served.is_http1.load(Relaxed);
+                let is_idle = !is_used && requests.are_done();
+                if is_idle && is_closing {
+                    return Ok(());
+                }
+                is_idle || stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
+            }
+        };
+        if closes && !std::mem::replace(&mut is_closing, true) {
+            connection.as_mut().graceful_shutdown();
+        }
+        // The last answers may still wait in the buffers of HTTP/2.
+        served.was_used.fetch_or(!requests.are_done(), Relaxed);
+        look.as_mut().reset(if is_closing { Instant::now() + GOODBYE_MAX } else { next_look() });
+    }
+}
+
+/// Whether hyper has ended a connection because its peer was silent.
+fn is_pause(error: &BoxError) -> bool {
+    error.downcast_ref().is_some_and(hyper::Error::is_timeout)
+}
+
+fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
+    let mut builder = Builder::new(spawner);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.idle_time)
+        .max_buf_size(HEAD_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_EVERY)
+        .max_concurrent_streams(limits.requests_per_connection)
+        .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
+    builder
+}
+
+impl Served {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        self.was_used.store(true, Relaxed);
+        self.is_http1.store(request.version() < Version::HTTP_2, Relaxed);
+        Ok(self.router.route(&self.peer, request).await)
+    }
+}
+
+#[cfg(test)]
+mod tests;

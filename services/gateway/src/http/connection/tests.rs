@@ -1,0 +1,62 @@
+//! What a connection from another host may do. The tests stay on loopback, and only claim another address.
+
+use qmesh::{Authority, Identity, MemoryNetwork, Node};
+use qmesh_ingress::Callers;
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::{
+    dispatch::{access::RequestAuth, shared::Shared},
+    gateway::Gateway,
+    http::{certificate::Source, files::Files, origins::Origins},
+};
+
+async fn trusting_loopback() -> (Node, Arc<Shared>) {
+    let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
+    let node = Box::pin(Node::builder("front").identity(identity).memory(&MemoryNetwork::new(1)).start())
+        .await
+        .unwrap();
+    let shared = Gateway::new(Callers::new()).trust_loopback().into_shared((&node).into()).unwrap();
+    (node, shared)
+}
+
+#[tokio::test]
+async fn plaintext_is_for_loopback_alone() {
+    let (_node, shared) = trusting_loopback().await;
+    let origins = Arc::new(Origins::new(&[], &[]).unwrap());
+    let (router, certificate) = (
+        Arc::new(Router::new(&shared, origins, Files::default())),
+        Arc::new(Certificate::open(Source::Mesh).await.unwrap()),
+    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (claimed, expected) in [
+        ("127.0.0.1:1", "200 OK"),
+        ("[::ffff:127.0.0.1]:1", "200 OK"),
+        ("198.51.100.7:1", "use https://"),
+        ("[::ffff:198.51.100.7]:1", "use https://"),
+    ] {
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let ask = async move {
+            client
+                .write_all(b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+                .await
+                .unwrap();
+            let mut answer = String::new();
+            client.read_to_string(&mut answer).await.unwrap();
+            answer
+        };
+        let served = serve(Arc::clone(&router), Arc::clone(&certificate), stream, claimed.parse().unwrap());
+        let (answer, ()) = tokio::join!(ask, served);
+        assert!(answer.contains(expected), "{claimed}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn the_trusted_name_is_for_loopback_alone() {
+    let (_node, shared) = trusting_loopback().await;
+    for is_on_loopback in [true, false] {
+        let peer = Arc::new(Peer { is_on_loopback, certificate: None, is_plaintext: false });
+        assert_eq!(shared.name(&RequestAuth { peer, authorization: None }, None).is_ok(), is_on_loopback);
+    }
+}

@@ -1,0 +1,161 @@
+//! Keeps the pages of other sites out, by `Host` and `Origin`, and answers those that are allowed (CORS).
+
+use std::net::IpAddr;
+
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri,
+    header::{
+        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+        ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+        ACCESS_CONTROL_REQUEST_METHOD, HOST, HeaderName, ORIGIN, VARY,
+    },
+    uri::Authority,
+};
+use qmesh::Code;
+
+use crate::{
+    dispatch::status::Status,
+    http::body::{self, Body},
+};
+
+/// The path of the OpenAPI document. Pages of other sites may link to it.
+pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
+/// The star covers the metadata of services.
+const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, grpc-retry-pushback-ms, grpc-encoding, \
+                       connect-content-encoding, content-encoding, retry-after, *";
+
+/// The origins whose pages may use the port, and the hosts that plaintext requests may name.
+#[derive(Debug)]
+pub(crate) struct Origins {
+    /// As browsers write them.
+    origins: Vec<String>,
+    hosts: Vec<String>,
+}
+
+impl Origins {
+    /// # Errors
+    /// A text is no origin, or no host name.
+    pub(crate) fn new(origins: &[String], hosts: &[String]) -> Result<Self, String> {
+        let mut allowed = Self { origins: Vec::new(), hosts: Vec::new() };
+        for text in origins {
+            let wrong =
+                || format!("`{text}` is no origin: write a scheme and one host, as in https://shop.example");
+            let uri = text.to_ascii_lowercase().parse::<Uri>().map_err(|_no_uri| wrong())?;
+            let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+                return Err(wrong());
+            };
+            if uri.path() != "/" || uri.query().is_some() || text.contains(['*', '@', '#']) {
+                return Err(wrong());
+            }
+            allowed.origins.push(format!("{scheme}://{}", without_default_port(scheme, authority.as_str())));
+            allowed.hosts.push(authority.host().to_owned());
+        }
+        for text in hosts {
+            let host = text.parse::<Authority>().ok().filter(|_| !text.contains(['*', '@']));
+            let host =
+                host.ok_or_else(|| format!("`{text}` is no host name: write one, as in api.shop.example"))?;
+            allowed.hosts.push(host.host().to_owned());
+        }
+        Ok(allowed)
+    }
+
+    /// Checks where a request comes from. Returns its origin, if that is another one, and allowed.
+    ///
+    /// # Errors
+    /// A page of another site may have made the request.
+    pub(crate) fn check<B>(
+        &self,
+        request: &Request<B>,
+        is_plaintext: bool,
+    ) -> Result<Option<HeaderValue>, Status> {
+        let headers = request.headers();
+        let in_header = || headers.get(HOST).and_then(|host| host.to_str().ok());
+        let authority =
+            request.uri().authority().map(Authority::as_str).or_else(in_header).unwrap_or_default();
+        // A site can point its own name at 127.0.0.1. With TLS, the browser would refuse the certificate.
+        if is_plaintext && !self.is_own_host(authority) {
+            return Err(refused(format!(
+                "this port takes plaintext only for localhost and IP addresses, not for `{authority}`; \
+                 behind a proxy, allow the name by --gateway-host"
+            )));
+        }
+        let Some(origin) = headers.get(ORIGIN) else { return check_without_origin(request).map(|()| None) };
+        if self.origins.iter().any(|allowed| origin == allowed) {
+            return Ok(Some(origin.clone()));
+        }
+        // Go's dialer of WebSockets ends the origin with a slash.
+        let origin = origin.to_str().unwrap_or_default().trim_end_matches('/');
+        // A proxy on this host may have taken the TLS off.
+        let is_own = origin.split_once("://").is_some_and(|(scheme, host)| {
+            (scheme == "https" || (scheme == "http" && is_plaintext))
+                && host.eq_ignore_ascii_case(without_default_port(scheme, authority))
+        });
+        if is_own {
+            return Ok(None);
+        }
+        Err(refused(format!(
+            "pages of `{origin}` may not use this port; allow the origin by --gateway-origin"
+        )))
+    }
+
+    fn is_own_host(&self, authority: &str) -> bool {
+        let host = match authority.strip_prefix('[') {
+            Some(bracketed) => bracketed.split_once(']').map_or("", |(address, _port)| address),
+            None => authority.split_once(':').map_or(authority, |(host, _port)| host),
+        };
+        let last_label = host.rsplit_once('.').map_or(host, |(_, last)| last);
+        host.parse::<IpAddr>().is_ok()
+            || last_label.eq_ignore_ascii_case("localhost")
+            || self.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
+    }
+}
+
+/// Images, scripts and links of other sites send no `Origin`. Only a link to the OpenAPI document is harmless.
+fn check_without_origin<B>(request: &Request<B>) -> Result<(), Status> {
+    let headers = request.headers();
+    let Some(site) = headers.get(SEC_FETCH_SITE) else { return Ok(()) };
+    let is_link = || headers.get(SEC_FETCH_DEST).is_some_and(|target| target == "document");
+    if site == "same-origin" || site == "none" || (is_link() && request.uri().path() == OPENAPI_PATH) {
+        return Ok(());
+    }
+    Err(refused("a page of another site has made this request, and does not name its origin".to_owned()))
+}
+
+fn without_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
+    match scheme {
+        "http" => authority.strip_suffix(":80"),
+        "https" => authority.strip_suffix(":443"),
+        _ => None,
+    }
+    .unwrap_or(authority)
+}
+
+fn refused(text: String) -> Status {
+    Status::refusal(Code::PermissionDenied, text)
+}
+
+/// The answer to a browser that asks whether an allowed origin may make a request, if this is such a question.
+pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
+    if request.method() != Method::OPTIONS || !request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
+        return None;
+    }
+    let mut response = body::empty(StatusCode::NO_CONTENT);
+    let headers = response.headers_mut();
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+    // Any header may be metadata. So those of gRPC-Web and Connect need no list.
+    if let Some(wanted) = request.headers().get(ACCESS_CONTROL_REQUEST_HEADERS) {
+        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
+    }
+    headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
+    headers.append(VARY, HeaderValue::from_static("access-control-request-headers"));
+    Some(response)
+}
+
+/// Lets the pages of an allowed origin read a response.
+pub(crate) fn share_with(origin: HeaderValue, headers: &mut HeaderMap) {
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
+    headers.append(VARY, HeaderValue::from_static("origin"));
+}

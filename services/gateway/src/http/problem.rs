@@ -1,0 +1,90 @@
+//! Renders a [`Status`] as an HTTP response with problem details.
+
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{RETRY_AFTER, WWW_AUTHENTICATE},
+};
+use qmesh::{Code, Outcome};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::{
+    dispatch::{
+        metadata,
+        status::{Status, outcome_name},
+    },
+    http::body::{self, Body},
+};
+
+/// Problem details, as in RFC 9457.
+#[derive(Serialize)]
+struct Problem<'a> {
+    r#type: &'static str,
+    title: &'static str,
+    status: u16,
+    detail: &'a str,
+    code: &'static str,
+    reason: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a RawValue>,
+}
+
+impl Status {
+    /// The response of HTTP.
+    pub(crate) fn problem(&self) -> Response<Body> {
+        self.problem_as(self.http_status())
+    }
+
+    /// As [`problem`](Self::problem), where HTTP has a more exact status.
+    pub(crate) fn problem_as(&self, status: StatusCode) -> Response<Body> {
+        let mut response = body::typed(status, "application/problem+json", body::full(self.details(status)));
+        let headers = response.headers_mut();
+        metadata::add_to(headers, "", &self.metadata.headers);
+        metadata::add_to(headers, "trailer-", &self.metadata.trailers);
+        if self.code == Code::Unauthenticated {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if self.code == Code::Unavailable && self.outcome.is_some() {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+
+    /// The problem details as JSON.
+    pub(crate) fn details(&self, status: StatusCode) -> Vec<u8> {
+        let problem = Problem {
+            r#type: "about:blank",
+            title: status.canonical_reason().unwrap_or("Client Closed Request"),
+            status: status.as_u16(),
+            detail: &self.text,
+            code: self.code.name(),
+            reason: self.reason,
+            outcome: self.outcome.map(outcome_name),
+            error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
+        };
+        serde_json::to_vec(&problem).expect("texts and numbers can be written")
+    }
+
+    pub(crate) fn http_status(&self) -> StatusCode {
+        let has_not_run = matches!(self.outcome, Some(Outcome::NotSent | Outcome::NotExecuted));
+        match self.code {
+            Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
+            Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
+            // Clients repeat after 429, and this call may have run.
+            Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+            Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        }
+    }
+}

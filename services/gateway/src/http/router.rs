@@ -1,0 +1,109 @@
+//! Checks each request, and hands it to its way in.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
+use hyper::body::Incoming;
+use qmesh::Code;
+
+use crate::{
+    dispatch::{
+        access::{Peer, RequestAuth},
+        shared::Shared,
+        status::Status,
+    },
+    http::{
+        body::{self, Body},
+        files::Files,
+        origins::{self, Origins},
+    },
+    protocols::{
+        browser::{self, Browser},
+        graphql::{self, GraphQl},
+        grpc::Grpc,
+        json::Json,
+    },
+};
+
+/// Names under which clients put tokens into URLs.
+const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
+
+/// All ways in.
+pub(crate) struct Router {
+    pub(crate) shared: Arc<Shared>,
+    origins: Arc<Origins>,
+    files: Files,
+    grpc: Grpc,
+    json: Json,
+    graphql: GraphQl,
+    browser: Browser,
+}
+
+impl Router {
+    pub(crate) fn new(shared: &Arc<Shared>, origins: Arc<Origins>, files: Files) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            origins,
+            files,
+            grpc: Grpc::new(shared),
+            json: Json::new(shared),
+            graphql: GraphQl::new(shared),
+            browser: Browser::new(shared),
+        }
+    }
+
+    pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+        // Files are public, and other sites may link to them.
+        if let Some(file) = self.files.serve(&request) {
+            return file;
+        }
+        let origin = match self.check(peer, &request) {
+            Ok(origin) => origin,
+            Err(status) => {
+                self.shared.counters.count_refused_request();
+                if Grpc::takes(&request) {
+                    return Box::pin(Grpc::refuse(status, request)).await;
+                }
+                Box::pin(body::discard(request.into_body())).await;
+                return status.problem();
+            }
+        };
+        let auth = RequestAuth {
+            peer: Arc::clone(peer),
+            authorization: request.headers().get(AUTHORIZATION).cloned(),
+        };
+        let mut response = match origin.as_ref().and_then(|_| origins::preflight(&request)) {
+            Some(response) => response,
+            None => self.serve(auth, request).await,
+        };
+        if let Some(origin) = origin {
+            origins::share_with(origin, response.headers_mut());
+        }
+        response
+    }
+
+    /// Each way in is boxed, so that a request does not carry the state of all of them.
+    async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == graphql::PATH {
+            return Box::pin(self.graphql.serve(auth, request)).await;
+        }
+        if request.uri().path() == browser::PATH {
+            return self.browser.serve(auth, request);
+        }
+        if Grpc::takes(&request) {
+            return Box::pin(self.grpc.serve(auth, request)).await;
+        }
+        Box::pin(self.json.serve(auth, request)).await
+    }
+
+    /// Returns the origin that CORS has to name.
+    fn check(&self, peer: &Peer, request: &Request<Incoming>) -> Result<Option<HeaderValue>, Status> {
+        let origin = self.origins.check(request, peer.is_plaintext)?;
+        let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+        if parameters.any(|(name, _)| TOKEN_PARAMETERS.iter().any(|token| name.eq_ignore_ascii_case(token))) {
+            let text = "a token must not be in a URL, where logs keep it: send the header `Authorization: Bearer TOKEN`";
+            return Err(Status::refusal(Code::InvalidArgument, text));
+        }
+        Ok(origin)
+    }
+}

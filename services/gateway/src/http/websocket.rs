@@ -1,0 +1,98 @@
+//! Upgrades a request of HTTP/1.1 to a WebSocket.
+
+use std::sync::Arc;
+
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
+    header::{
+        CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
+        UPGRADE,
+    },
+};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use qmesh::Code;
+pub(crate) use qmesh::outside::{WebSocket, WebSocketMessage as Message};
+
+use crate::{
+    dispatch::{shared::Shared, status::Status},
+    http::body::{self, Body},
+};
+
+/// Maximum bytes that a client may send before it authenticates. Beyond it, the WebSocket is closed.
+const NAMELESS_BYTES_MAX: u64 = 64 << 10;
+/// The version of RFC 6455.
+const VERSION: HeaderValue = HeaderValue::from_static("13");
+
+/// Whether a request asks for a WebSocket.
+pub(crate) fn is_upgrade<B>(request: &Request<B>) -> bool {
+    words(request.headers(), &UPGRADE).any(|word| word.eq_ignore_ascii_case("websocket"))
+}
+
+/// Whether a request offers this subprotocol.
+pub(crate) fn offers<B>(request: &Request<B>, protocol: &str) -> bool {
+    words(request.headers(), &SEC_WEBSOCKET_PROTOCOL).any(|word| word == protocol)
+}
+
+/// Answers the handshake, and gives the WebSocket to `run` on a task that ends with the port. The answer names
+/// the subprotocol if the client [`offers`] it. `run` has to lift the socket's bound for reading once the caller
+/// has a name.
+pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
+    shared: &Arc<Shared>,
+    mut request: Request<Incoming>,
+    protocol: &'static str,
+    message_bytes_max: usize,
+    run: impl FnOnce(WebSocket) -> F + Send + 'static,
+) -> Response<Body> {
+    let Some(accept) = accept_key(&request) else {
+        let text = "this path takes a WebSocket of version 13, over HTTP/1.1; a proxy has to pass on the \
+                    headers Upgrade and Connection";
+        let mut response = Status::refusal(Code::InvalidArgument, text).problem();
+        response.headers_mut().insert(SEC_WEBSOCKET_VERSION, VERSION);
+        return response;
+    };
+    let Some(taken) = shared.counters.websockets.take(1, shared.limits.websockets) else {
+        return Status::overloaded("the gateway has too many WebSockets").problem();
+    };
+    let mut response = body::empty(StatusCode::SWITCHING_PROTOCOLS);
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    if offers(&request, protocol) {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+    }
+    let upgraded = hyper::upgrade::on(&mut request);
+    let serve = async move {
+        let _taken = taken;
+        match upgraded.await {
+            Ok(stream) => {
+                let mut socket = WebSocket::upgraded(TokioIo::new(stream), message_bytes_max).await;
+                socket.limit_reading(Some(NAMELESS_BYTES_MAX));
+                Box::pin(run(socket)).await;
+            }
+            Err(error) => tracing::debug!(target: "qmesh::gateway", %error, "an upgrade has failed"),
+        }
+    };
+    drop(shared.node.spawn(shared.closed.clone().run_until_cancelled_owned(serve)));
+    response
+}
+
+/// The answer to the key of a valid handshake.
+fn accept_key(request: &Request<Incoming>) -> Option<HeaderValue> {
+    let headers = request.headers();
+    let key = headers.get(SEC_WEBSOCKET_KEY)?.as_bytes();
+    let is_valid = request.method() == Method::GET
+        && request.version() == Version::HTTP_11
+        && is_upgrade(request)
+        && words(headers, &CONNECTION).any(|word| word.eq_ignore_ascii_case("upgrade"))
+        && headers.get(SEC_WEBSOCKET_VERSION) == Some(&VERSION)
+        && data_encoding::BASE64.decode(key).is_ok_and(|key| key.len() == 16);
+    HeaderValue::try_from(WebSocket::accept_key(key)).ok().filter(|_| is_valid)
+}
+
+/// The entries of a header that is a list.
+fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    let values = headers.get_all(name.clone()).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}

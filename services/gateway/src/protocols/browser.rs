@@ -1,0 +1,178 @@
+//! WebSocket with binary frames, for browsers: the handshake, and the sessions that a client can resume.
+//!
+//! In reading order: `frame` is the bytes, `value` gives answers their types, `session` decides, `calls` runs
+//! the calls in the mesh, `link` is one connection, and `driver` is the task of a session.
+
+mod calls;
+mod driver;
+mod frame;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
+mod link;
+mod session;
+mod value;
+
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use qmesh::Code;
+use qmesh_ingress::Named;
+use tokio::{sync::mpsc, time::timeout};
+
+use self::{
+    driver::Driver,
+    frame::{FrameError, Hello, Outgoing, SessionId},
+    link::{Farewell, Link},
+};
+use crate::{
+    dispatch::{access::RequestAuth, quota::Quota, shared::Shared, status::Status},
+    http::{
+        body::Body,
+        websocket::{self, Message, WebSocket},
+    },
+};
+
+/// Where clients connect.
+pub(crate) const PATH: &str = "/qmesh/socket";
+const SUBPROTOCOL: &str = "qmesh.v1";
+/// How long a client has to take the last frames, and to confirm the close.
+const CLOSING_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The way in for browsers.
+#[derive(Clone)]
+pub(crate) struct Browser {
+    shared: Arc<Shared>,
+    sessions: Arc<Mutex<HashMap<SessionId, Entry>>>,
+}
+
+/// A session, as a new connection finds it.
+struct Entry {
+    /// The name of the caller. Its token or certificate may change.
+    caller: String,
+    links: mpsc::Sender<Link>,
+}
+
+/// Keeps a session in the table until it is dropped.
+struct Listed {
+    browser: Browser,
+    id: SessionId,
+}
+
+impl Browser {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), sessions: Arc::default() }
+    }
+
+    pub(crate) fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+        if websocket::is_upgrade(&request) && !websocket::offers(&request, SUBPROTOCOL) {
+            let text = format!("this path takes a WebSocket with the subprotocol {SUBPROTOCOL}");
+            return Status::refusal(Code::InvalidArgument, text).problem();
+        }
+        let (this, bytes_max) = (self.clone(), self.shared.limits.message_bytes_max);
+        websocket::upgrade(&self.shared, request, SUBPROTOCOL, bytes_max, move |socket| {
+            this.connect(auth, socket)
+        })
+    }
+
+    /// Serves one connection: lends it to a session, and closes it afterwards.
+    async fn connect(self, auth: RequestAuth, mut socket: WebSocket) {
+        let greeted = tokio::select! {
+            biased;
+            () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway stops")),
+            greeted = self.greet(&auth, &mut socket) => greeted,
+        };
+        let (mut socket, refusal, Farewell { code, reason }) = match greeted {
+            Ok((hello, named)) => {
+                let (link, returned) = Link::new(socket, hello, named);
+                self.attach(link).await;
+                let Ok((socket, farewell)) = returned.await else { return };
+                (socket, None, farewell)
+            }
+            Err(status) => {
+                let refused = Outgoing::Refused { error: value::error(&status, None) };
+                (socket, Some(refused.encode()), Farewell::refused())
+            }
+        };
+        let close = async {
+            if let Some(refusal) = refusal {
+                socket.send(Message::Binary(refusal)).await?;
+            }
+            socket.send(Message::Close { code, reason }).await?;
+            // Closing with unread bytes resets the connection, and the client may lose the last frames.
+            while socket.next().await.transpose()?.is_some() {}
+            io::Result::Ok(())
+        };
+        let _gone_or_late = timeout(CLOSING_TIME_MAX, close).await;
+    }
+
+    /// Reads the first frame, and names the caller.
+    async fn greet(&self, auth: &RequestAuth, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
+        let first = async {
+            loop {
+                match socket.next().await {
+                    Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                    Some(Ok(Message::Binary(first))) => return Ok(first),
+                    Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
+                        return Err(Status::refusal(Code::ResourceExhausted, "the hello is too large"));
+                    }
+                    _ => {
+                        let text = "the first message has to be a binary hello";
+                        return Err(Status::refusal(Code::InvalidArgument, text));
+                    }
+                }
+            }
+        };
+        let hello = match timeout(self.shared.limits.handshake_time, first).await {
+            Ok(Ok(first)) => Hello::decode(&first).map_err(|error| match error {
+                FrameError::Version { .. } => Status::refusal(Code::Unimplemented, error.to_string()),
+                _ => Status::refusal(Code::InvalidArgument, error.to_string()),
+            }),
+            Ok(Err(refusal)) => Err(refusal),
+            Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello has come in time")),
+        };
+        let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
+        let named = self.shared.name(auth, hello.token.take().as_deref())?;
+        socket.limit_reading(None);
+        Ok((hello, named))
+    }
+
+    /// Hands a connection to the session that it names, or else to a new one. The session of another caller
+    /// looks like one that is gone.
+    async fn attach(&self, mut link: Link) {
+        let caller = link.named.caller.to_string();
+        let known = link.hello.session.and_then(|id| {
+            self.sessions
+                .lock()
+                .get(&id)
+                .filter(|entry| entry.caller == caller)
+                .map(|entry| entry.links.clone())
+        });
+        if let Some(links) = known {
+            let Err(mpsc::error::SendError(unsent)) = links.send(link).await else { return };
+            link = unsent;
+        }
+        // The generator of the thread is one for secrets.
+        let id: SessionId = rand::random();
+        let (links, later_links) = mpsc::channel(1);
+        let quota = Quota::new(&self.shared, caller.clone());
+        self.sessions.lock().insert(id, Entry { caller, links });
+        let (listed, driver) =
+            (Listed { browser: self.clone(), id }, Driver::new(&self.shared, id, link, quota));
+        let run = async move {
+            let _listed = listed;
+            Box::pin(driver.run(later_links)).await;
+        };
+        drop(self.shared.node.spawn(self.shared.closed.clone().run_until_cancelled_owned(run)));
+    }
+}
+
+// === impl Listed ===
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.browser.sessions.lock().remove(&self.id);
+    }
+}

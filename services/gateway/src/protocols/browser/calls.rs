@@ -1,0 +1,251 @@
+//! The calls of one session in the mesh: starts them, and moves their items as far as the session allows.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{AbortHandle, Abortable, BoxFuture},
+    stream::FuturesUnordered,
+};
+use qmesh::{Code, Failure, Outcome, Reason, Receiver, Sender, raw::RawBody};
+use qmesh_ingress::Named;
+use qmesh_schema::{Form, Method};
+
+use super::{
+    frame::Call,
+    session::{Ending, Piece, Session},
+    value,
+};
+use crate::{
+    dispatch::{
+        asked::Asked,
+        call::{self, OutsideCall},
+        catalog::Service,
+        metadata::is_metadata,
+        shared::Shared,
+        status::Status,
+    },
+    protocols::cbor,
+};
+
+/// The calls that have not ended. Dropping this cancels them.
+pub(super) struct Calls {
+    shared: Arc<Shared>,
+    running: BTreeMap<u64, Running>,
+    steps: FuturesUnordered<Abortable<BoxFuture<'static, Step>>>,
+    is_draining: bool,
+}
+
+/// A call. Each of its streams is either here, or in a step that is under way.
+#[derive(Default)]
+struct Running {
+    is_open: bool,
+    download: Option<Receiver<Bytes>>,
+    upload: Option<Sender<Bytes>>,
+    reading: Option<Cancel>,
+    feeding: Option<Cancel>,
+}
+
+/// Ends a step when it is dropped.
+struct Cancel(AbortHandle);
+
+/// Something that a call has waited for.
+pub(super) struct Step {
+    id: u64,
+    progress: Progress,
+}
+
+enum Progress {
+    Opened(Receiver<Bytes>),
+    Item(Bytes, Receiver<Bytes>),
+    /// The service has taken an item. Without the sender, the service takes no more.
+    Fed(Option<Sender<Bytes>>),
+    Ended(Ending),
+}
+
+impl Calls {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        let (running, steps) = Default::default();
+        Self { shared: Arc::clone(shared), running, steps, is_draining: false }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(super) fn begin(&mut self, call: Call, named: Named) {
+        let (id, shared) = (call.id, Arc::clone(&self.shared));
+        let (upload, items) = call.upload.then(|| qmesh::stream(1)).unzip();
+        let begun =
+            async move { begin(&shared, &named, call, items).await.unwrap_or_else(|status| failed(&status)) };
+        let reading = Some(wait_for(&self.steps, id, begun));
+        self.running.insert(id, Running { upload, reading, ..Running::default() });
+    }
+
+    /// Starts the steps that the session allows now.
+    pub(super) fn advance(&mut self, session: &mut Session) {
+        for (&id, call) in &mut self.running {
+            if let Some(items) = call.download.take_if(|_| session.wants_item(id)) {
+                call.reading = Some(wait_for(&self.steps, id, read(items)));
+            }
+            if call.upload.is_some()
+                && let Some(piece) = session.take_upload(id)
+                && let Some(sender) = call.upload.take()
+            {
+                match piece {
+                    Piece::Item(item) => call.feeding = Some(wait_for(&self.steps, id, feed(sender, item))),
+                    Piece::End => sender.finish(),
+                }
+            }
+        }
+    }
+
+    /// The next step, or `None` if no step is under way. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Step> {
+        loop {
+            if let Ok(step) = self.steps.next().await? {
+                return Some(step);
+            }
+        }
+    }
+
+    /// Tells the session what a step has brought.
+    pub(super) fn take(&mut self, Step { id, progress }: Step, session: &mut Session) {
+        let Some(call) = self.running.get_mut(&id) else { return };
+        match progress {
+            Progress::Opened(items) => {
+                (call.is_open, call.download) = (true, Some(items));
+                session.open(id);
+                if self.is_draining {
+                    self.drain(session);
+                }
+            }
+            Progress::Item(item, items) => {
+                call.download = Some(items);
+                session.item(id, item);
+            }
+            Progress::Fed(sender) => call.upload = sender,
+            Progress::Ended(ending) => {
+                self.running.remove(&id);
+                session.end(id, ending);
+            }
+        }
+    }
+
+    /// Cancels a call.
+    pub(super) fn fail(&mut self, id: u64, status: &Status, session: &mut Session) {
+        self.take(Step { id, progress: failed(status) }, session);
+    }
+
+    /// Ends the streams of services, which may have no end of their own. The other calls may finish.
+    pub(super) fn drain(&mut self, session: &mut Session) {
+        self.is_draining = true;
+        let status = Failure::new(Outcome::Unknown, Reason::Unavailable, "the gateway stops").into();
+        let open: Vec<_> = self.running.iter().filter(|(_, call)| call.is_open).map(|(id, _)| *id).collect();
+        for id in open {
+            self.fail(id, &status, session);
+        }
+    }
+}
+
+fn wait_for(
+    steps: &FuturesUnordered<Abortable<BoxFuture<'static, Step>>>,
+    id: u64,
+    progress: impl Future<Output = Progress> + Send + 'static,
+) -> Cancel {
+    let (handle, registration) = AbortHandle::new_pair();
+    steps.push(Abortable::new(progress.map(move |progress| Step { id, progress }).boxed(), registration));
+    Cancel(handle)
+}
+
+async fn begin(
+    shared: &Arc<Shared>,
+    named: &Named,
+    call: Call,
+    upload: Option<Receiver<Bytes>>,
+) -> Result<Progress, Status> {
+    if shared.drain_begun.is_cancelled() {
+        return Err(Status::refusal(Code::Unavailable, "the gateway stops"));
+    }
+    // The call itself does not end with the token, since the client may resume with a new one.
+    shared.check_proof(&named.caller, named.until)?;
+    let asked = Asked { shared, caller: &named.caller, service: &call.service, method: &call.method };
+    let service = shared.catalog.service(&call.service).await.map_err(|why| asked.missing(why))?;
+    let method = method(&asked, &service, &call)?;
+    let arguments = cbor::to_json(&call.arguments).map_err(|why| {
+        Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"))
+    })?;
+    drop(call.arguments);
+    let Call { timeout, key, traceparent, metadata, .. } = call;
+    let arguments = arguments.into();
+    let call =
+        OutsideCall { arguments, upload, timeout, key, traceparent, metadata, ..OutsideCall::default() };
+    Ok(match Box::pin(call::call(shared, &named.caller, &service, method, Form::Json, call)).await {
+        Ok(answer) => match answer.body {
+            RawBody::Value(json) => Progress::Ended(Ending::Answer(value::answer(
+                service.contract.types(),
+                &method.answer,
+                &json,
+            )?)),
+            RawBody::Items(items) => {
+                let (service, ty) = (Arc::clone(&service), method.answer.clone());
+                let convert =
+                    move |item: Result<Bytes, Failure>| value::answer(service.contract.types(), &ty, &item?);
+                Progress::Opened(Receiver::from_stream(futures_util::StreamExt::map(items, convert)))
+            }
+        },
+        Err(status) => {
+            let own = method.error.as_ref().map(|ty| (service.contract.types(), ty));
+            Progress::Ended(Ending::Failed(value::error(&status, own)))
+        }
+    })
+}
+
+/// The method that a call names, if the call fits it.
+fn method<'a>(asked: &Asked<'_>, service: &'a Service, call: &Call) -> Result<&'a Method, Status> {
+    let (name, wrong) = (&call.method, |text: String| Err(Status::refusal(Code::InvalidArgument, text)));
+    let Some(method) = service.contract.method(name) else {
+        let text = format!("{} has no method {name} that can be called from outside", call.service);
+        return Err(asked.missing(Status::refusal(Code::Unimplemented, text)));
+    };
+    asked.check(service, method)?;
+    if let Some((key, _)) = call.metadata.iter().find(|(key, _)| !is_metadata(&key.to_ascii_lowercase())) {
+        return wrong(format!("`{key}` belongs to HTTP or to the gateway: give the metadata another key"));
+    }
+    match (method.upload, call.upload) {
+        (true, false) => wrong(format!("{name} takes a stream: pass an iterable after the arguments")),
+        (false, true) => wrong(format!("{name} takes no stream")),
+        _ => Ok(method),
+    }
+}
+
+async fn read(mut items: Receiver<Bytes>) -> Progress {
+    match items.recv().await {
+        Ok(Some(item)) => Progress::Item(item, items),
+        Ok(None) => Progress::Ended(Ending::Complete),
+        Err(failure) => failed(&failure.into()),
+    }
+}
+
+async fn feed(sender: Sender<Bytes>, item: Bytes) -> Progress {
+    match cbor::to_json(&item) {
+        Ok(json) => Progress::Fed(sender.send(json.into()).await.is_ok().then_some(sender)),
+        Err(why) => failed(
+            &Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
+                .into(),
+        ),
+    }
+}
+
+fn failed(status: &Status) -> Progress {
+    Progress::Ended(Ending::Failed(value::error(status, None)))
+}
+
+// === impl Cancel ===
+
+impl Drop for Cancel {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,197 @@
+//! The task of one session: joins its state machine with the time, its connection and its calls.
+
+use std::{
+    future::{pending, poll_fn},
+    ops::ControlFlow::{self, Break, Continue},
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use qmesh::{Failure, Outcome, Reason};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{
+    CLOSING_TIME_MAX,
+    calls::{Calls, Step},
+    frame::{Incoming, Outgoing, SessionId, Welcome},
+    link::{Farewell, Heard, Link},
+    session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
+};
+use crate::dispatch::{quota::Quota, shared::Shared, status::Status};
+
+/// What a connected session may hold before it counts towards the bound of all sessions. So a few clients that
+/// do not read cannot end the sessions of those that do.
+const FREE_BYTES: usize = 2 * 1024 * 1024;
+/// What a waiting session counts as, beside its frames and items.
+const PARKED_OVERHEAD_BYTES: usize = 64 * 1024;
+
+pub(super) struct Driver {
+    shared: Arc<Shared>,
+    id: SessionId,
+    session: Session,
+    calls: Calls,
+    link: Option<Link>,
+    /// Resolves when the proof of the link's caller has lapsed.
+    lapse: BoxFuture<'static, Status>,
+    /// The session's part of the bound of all sessions.
+    quota: Quota,
+    is_draining: bool,
+}
+
+enum Event {
+    Drain,
+    Link(Box<Link>),
+    Lapse(Status),
+    Time,
+    Step(Step),
+    Heard(Heard),
+}
+
+impl Driver {
+    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link, quota: Quota) -> Self {
+        let mut driver = Self {
+            shared: Arc::clone(shared),
+            id,
+            session: Session::new(link.hello.attempt, Instant::now()),
+            calls: Calls::new(shared),
+            link: None,
+            lapse: pending().boxed(),
+            quota,
+            is_draining: false,
+        };
+        driver.welcome(link);
+        driver
+    }
+
+    /// Runs until the session is over. That cancels its calls.
+    pub(super) async fn run(mut self, mut links: mpsc::Receiver<Link>) {
+        while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
+            self.calls.advance(&mut self.session);
+            if !self.resize_quota() {
+                return self.unlink(Some(Farewell::full()));
+            }
+            let wake_at = self.session.wake_at();
+            let exchange = |cx: &mut Context<'_>| match &mut self.link {
+                Some(link) => link.poll_exchange(cx, &mut self.session),
+                None => Poll::Pending,
+            };
+            let event = tokio::select! {
+                biased;
+                () = self.shared.draining(), if !self.is_draining => Event::Drain,
+                Some(link) = links.recv() => Event::Link(Box::new(link)),
+                status = &mut self.lapse => Event::Lapse(status),
+                () = sleep_until(wake_at) => Event::Time,
+                Some(step) = self.calls.next() => Event::Step(step),
+                heard = poll_fn(exchange) => Event::Heard(heard),
+            };
+            if self.handle(event).is_break() {
+                return;
+            }
+        }
+        if let Some(mut link) = self.link.take() {
+            let _lost_or_late =
+                timeout(CLOSING_TIME_MAX, poll_fn(|cx| link.poll_write(cx, &mut self.session))).await;
+            link.close(Farewell::stopping());
+        }
+    }
+
+    fn handle(&mut self, event: Event) -> ControlFlow<()> {
+        let now = Instant::now();
+        // A large frame may take long, so each of its bytes is a sign of life.
+        if self.link.as_mut().is_some_and(Link::has_read_more) {
+            self.session.hear(now);
+        }
+        match event {
+            Event::Drain => {
+                self.is_draining = true;
+                self.calls.drain(&mut self.session);
+            }
+            Event::Link(link) => match self.session.resume(link.hello.attempt, link.hello.received, now) {
+                Ok(()) => self.welcome(*link),
+                Err(violation) => link.close(Farewell::broken(&violation)),
+            },
+            // The calls go on, and their frames wait for a client with new proof.
+            Event::Lapse(status) => self.unlink(Some(Farewell::lapsed(&status.text))),
+            Event::Time => match self.session.tick(now) {
+                Some(Due::Deadline(id)) => {
+                    self.fail(id, Reason::DeadlineExceeded, "the time of the call is over")
+                }
+                Some(Due::Silence) => self.unlink(None),
+                Some(Due::Expiry) => return Break(()),
+                None => {}
+            },
+            Event::Step(step) => self.calls.take(step, &mut self.session),
+            Event::Heard(Heard::Frame(frame)) => {
+                if let Err(farewell) = self.receive(&frame, now) {
+                    return self.handle(Event::Heard(Heard::Wrong(farewell)));
+                }
+            }
+            Event::Heard(Heard::Cut) => self.unlink(None),
+            Event::Heard(Heard::Goodbye) => {
+                self.unlink(Some(Farewell::goodbye()));
+                return Break(());
+            }
+            Event::Heard(Heard::Wrong(farewell)) => {
+                self.shared.counters.count_broken_connection();
+                self.unlink(Some(farewell));
+                return Break(());
+            }
+        }
+        Continue(())
+    }
+
+    fn receive(&mut self, frame: &[u8], now: Instant) -> Result<(), Farewell> {
+        let frame = Incoming::decode(frame).map_err(|error| Farewell::broken(&error))?;
+        match self.session.receive(frame, now).map_err(|violation| Farewell::broken(&violation))? {
+            Some(Order::Begin(call)) => {
+                let link = self.link.as_ref().expect("frames come from a link");
+                self.calls.begin(*call, link.named.clone());
+            }
+            Some(Order::Cancel(id)) => self.fail(id, Reason::Cancelled, "the client has cancelled the call"),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, id: u64, reason: Reason, text: &str) {
+        self.calls.fail(id, &Failure::new(Outcome::Unknown, reason, text).into(), &mut self.session);
+    }
+
+    /// Takes a connection into use, and cuts the one before.
+    fn welcome(&mut self, mut link: Link) {
+        let welcome = Welcome {
+            session: self.id,
+            received: self.session.received(),
+            calls_max: CALLS_MAX,
+            frame_bytes_max: self.shared.limits.message_bytes_max,
+            ping_interval: PING_INTERVAL,
+            parked_max: PARKED_TIME_MAX,
+        };
+        link.welcome = Some(Outgoing::Welcome(welcome).encode());
+        let (shared, named) = (Arc::clone(&self.shared), link.named.clone());
+        self.lapse = async move { shared.lapse(&named).await }.boxed();
+        self.link = Some(link);
+    }
+
+    /// Closes the connection, or cuts it without a farewell.
+    fn unlink(&mut self, farewell: Option<Farewell>) {
+        if let (Some(link), Some(farewell)) = (self.link.take(), farewell) {
+            link.close(farewell);
+        }
+        self.lapse = pending().boxed();
+        self.session.park(Instant::now());
+    }
+
+    /// Whether the gateway has room for what the session holds now.
+    fn resize_quota(&mut self) -> bool {
+        let bytes = match (self.session.held_bytes(), &self.link) {
+            (held, Some(_)) => held.saturating_sub(FREE_BYTES),
+            (held, None) => held + PARKED_OVERHEAD_BYTES,
+        };
+        self.quota.resize(bytes)
+    }
+}

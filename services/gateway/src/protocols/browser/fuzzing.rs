@@ -1,0 +1,46 @@
+//! The fuzz target of the frames that browsers send.
+
+use tokio::time::Instant;
+
+use super::{
+    frame::{Hello, Incoming},
+    session::{Ending, Order, Piece, Session},
+};
+use crate::protocols::cbor;
+
+/// Reads the bytes as a hello and as a value, and then as frames with one byte of length each, which go through
+/// a session.
+///
+/// # Panics
+/// If a value becomes something that is no JSON.
+pub fn gateway_socket(bytes: &[u8]) {
+    drop(Hello::decode(bytes));
+    convert(bytes);
+    let now = Instant::now();
+    let (mut session, mut rest, mut newest) = (Session::new(0, now), bytes, 0);
+    while let Some((length, tail)) = rest.split_first() {
+        let (frame, tail) = tail.split_at(tail.len().min((*length).into()));
+        rest = tail;
+        let Ok(frame) = Incoming::decode(frame) else { continue };
+        match session.receive(frame, now) {
+            Ok(Some(Order::Begin(call))) => {
+                newest = call.id;
+                convert(&call.arguments);
+            }
+            Ok(Some(Order::Cancel(id))) => session.end(id, Ending::Complete),
+            Ok(None) => {}
+            Err(_violation) => return,
+        }
+        if let Some(Piece::Item(item)) = session.take_upload(newest) {
+            convert(&item);
+        }
+        assert!(session.wake_at() > now);
+        while session.next_frame().is_some() {}
+    }
+}
+
+fn convert(value: &[u8]) {
+    if let Ok(json) = cbor::to_json(value) {
+        serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("a value becomes JSON");
+    }
+}

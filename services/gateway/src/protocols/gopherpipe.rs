@@ -1,0 +1,206 @@
+//! GopherPipe's unary calls: the port for Go programs that speak `TCP_LITE` and gob.
+//!
+//! # Modules, in reading order
+//! - this one, `frames`: a connection from its first byte to its end, and its frames
+//! - `call`, `envelope`: one call, from its payload to the payload of its answer
+//! - `gob`: Go's `encoding/gob`
+//! - `arguments`, `answer`, `names`: between gob and the JSON of a contract
+
+mod answer;
+mod arguments;
+mod call;
+mod envelope;
+mod frames;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
+mod gob;
+mod names;
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use qmesh::{
+    Code,
+    outside::{
+        PortTls,
+        gopher_pipe::{Header, Kind},
+    },
+};
+use qmesh_ingress::Named;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    task::coop::consume_budget,
+    time::{Instant, sleep, timeout},
+};
+
+use self::frames::{FrameError, Frames};
+use crate::{
+    dispatch::{
+        access::{CERTIFIED_AGE_MAX, Peer, RequestAuth},
+        quota::Quota,
+        shared::Shared,
+        status::Status,
+    },
+    http::certificate::Certificate,
+};
+
+const NO_PLAINTEXT: &str = "this port speaks TLS to other hosts: use tls.Dial";
+const NO_NAME: &str = "the caller has no name: present a certificate of the mesh, or let the owner of the port \
+                       name callers with ?as=NAME or --without-proof NAME";
+
+/// A connection whose caller has a name.
+struct Connection<'a, S> {
+    shared: &'a Arc<Shared>,
+    named: Named,
+    frames: Frames<S>,
+    /// What the frame that is being read or written takes of the bound of all sessions.
+    quota: Quota,
+}
+
+/// Serves a connection until it ends. `rule` names a caller without a certificate, if the port has a rule of its own.
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    certificate: Arc<Certificate>,
+    rule: Option<Named>,
+    stream: TcpStream,
+    remote: SocketAddr,
+) {
+    let _counted = shared.counters.gopherpipe_connections.take(1, usize::MAX);
+    if let Err(error) = Box::pin(greet(&shared, &certificate, rule, stream, remote)).await {
+        shared.counters.count_broken_connection();
+        tracing::debug!(target: "qmesh::gateway", %remote, %error, "a connection of GopherPipe has failed");
+    }
+}
+
+async fn greet(
+    shared: &Arc<Shared>,
+    certificate: &Certificate,
+    rule: Option<Named>,
+    stream: TcpStream,
+    remote: SocketAddr,
+) -> Result<(), FrameError> {
+    let time = shared.limits.handshake_time;
+    let is_on_loopback = Peer::is_on_loopback(&stream, remote)?;
+    // A program on this host may dial long before its first call. TLS begins at once.
+    let late = async { if is_on_loopback { crowded(shared, time).await } else { sleep(time).await } };
+    let greeted = tokio::select! {
+        biased;
+        () = shared.draining() => None,
+        peer = Peer::greet(&stream, remote) => peer?,
+        () = late => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+    };
+    let Some(mut peer) = greeted else { return Ok(()) };
+    if peer.is_plaintext {
+        return Box::pin(speak(shared, stream, peer, rule)).await;
+    }
+    let mesh = shared.node.credentials();
+    let tls = match certificate.current() {
+        Some(own) => PortTls::Own(own, mesh),
+        None => PortTls::Mesh(mesh),
+    };
+    let handshake = shared.drain_begun.run_until_cancelled(timeout(time, tls.accept(stream)));
+    let Some(secured) = handshake.await else { return Ok(()) };
+    let secured = secured.map_err(io::Error::from)??;
+    peer.certificate = secured.peer;
+    Box::pin(speak(shared, secured.stream, peer, rule)).await
+}
+
+/// Resolves after a multiple of `time`, when more than half of the connections are in use. GopherPipe's client
+/// sends no heartbeats and never dials again, so a silent connection stays while others have room.
+async fn crowded(shared: &Shared, time: Duration) {
+    loop {
+        sleep(time).await;
+        if shared.counters.gopherpipe_connections.now() > shared.limits.connections / 2 {
+            return;
+        }
+    }
+}
+
+async fn speak(
+    shared: &Arc<Shared>,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: Peer,
+    rule: Option<Named>,
+) -> Result<(), FrameError> {
+    let frames = Frames::new(stream, &shared.limits);
+    let named = match name(shared, peer, rule) {
+        Ok(named) => named,
+        Err(status) => {
+            frames.end(Kind::Error, &status.sentence()).await;
+            return Ok(());
+        }
+    };
+    let quota = Quota::new(shared, named.caller.to_string());
+    let mut connection = Connection { shared, named, frames, quota };
+    let served = connection.serve().await;
+    match &served {
+        Ok(()) => connection.frames.end(Kind::Close, "").await,
+        Err(FrameError::Io(_)) => {}
+        Err(error) => connection.frames.end(Kind::Error, &format!("not sent: {error}")).await,
+    }
+    served
+}
+
+fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Status> {
+    if peer.is_plaintext && !peer.is_on_loopback {
+        shared.counters.count_refused_request();
+        return Err(Status::refusal(Code::Unauthenticated, NO_PLAINTEXT));
+    }
+    let has_certificate = peer.certificate.is_some();
+    if let Some(named) = rule.filter(|_| !has_certificate) {
+        return Ok(named);
+    }
+    // The envelope has no place for the token that the usual text asks for.
+    let explain =
+        |status| if has_certificate { status } else { Status::refusal(Code::Unauthenticated, NO_NAME) };
+    shared.name(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
+}
+
+// === impl Connection ===
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    /// Answers one frame after the other, until one side has had enough.
+    async fn serve(&mut self) -> Result<(), FrameError> {
+        let (shared, began) = (self.shared, Instant::now());
+        loop {
+            // Frames that were read ahead would otherwise keep the thread.
+            consume_budget().await;
+            let header = tokio::select! {
+                biased;
+                () = shared.draining() => None,
+                header = self.frames.header() => header?,
+                () = crowded(shared, shared.limits.idle_time) => None,
+            };
+            let is_stale = self.named.caller.identity().is_some() && began.elapsed() > CERTIFIED_AGE_MAX;
+            let Some(header) = header.filter(|_| !is_stale) else { return Ok(()) };
+            match header.kind {
+                Kind::Close => return Ok(()),
+                Kind::Data => self.answer(header).await?,
+                // GopherPipe's client would take any answer for that of its next call.
+                Kind::Heartbeat | Kind::Error | Kind::Register | Kind::LookUp => {
+                    self.frames.discard(header).await?
+                }
+            }
+        }
+    }
+
+    async fn answer(&mut self, header: Header) -> Result<(), FrameError> {
+        let answer = match self.frames.payload(header, &mut self.quota).await? {
+            Ok(payload) => tokio::select! {
+                biased;
+                answer = Box::pin(call::answer(self.shared, &self.named, payload, &mut self.quota)) => answer,
+                gone = self.frames.gone() => return Err(gone.into()),
+            },
+            Err(status) => Err(call::refused(self.shared, status)),
+        };
+        match answer {
+            Ok(payload) => self.frames.write(Kind::Data, &payload).await?,
+            Err(status) => self.frames.write_text(Kind::Error, &status.sentence()).await?,
+        }
+        self.quota.resize(0);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

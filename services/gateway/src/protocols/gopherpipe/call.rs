@@ -1,0 +1,139 @@
+//! One call: finds its method, converts its argument, and puts the answer into an envelope.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use heck::ToSnakeCase as _;
+use qmesh::{Caller, Code, Failure, Outcome, Reason, outside::gopher_pipe::PAYLOAD_BYTES_MAX, raw::RawBody};
+use qmesh_ingress::Named;
+use qmesh_schema::Form;
+
+use super::{
+    answer,
+    arguments::{self, Takes},
+    envelope::{Envelope, EnvelopeError, UNARY},
+    frames::hold,
+    gob::Stream,
+};
+use crate::dispatch::{
+    call::{self, OutsideCall},
+    positional::{self, Found},
+    quota::Quota,
+    shared::Shared,
+    status::Status,
+};
+
+/// A call that is ready to be made. It does not keep its payload.
+struct Prepared {
+    found: Found,
+    arguments: Vec<u8>,
+    service: String,
+    method: String,
+    call_id: u64,
+}
+
+/// The payload of the answer to the call in `payload`. `quota` holds the one, and then the other.
+///
+/// # Errors
+/// The call is refused or fails, or the service answers with its own error.
+pub(super) async fn answer(
+    shared: &Arc<Shared>,
+    named: &Named,
+    payload: Vec<u8>,
+    quota: &mut Quota,
+) -> Result<Vec<u8>, Status> {
+    let prepared = prepare(shared, &named.caller, payload).await;
+    quota.resize(0);
+    let Prepared { found, arguments, service, method, call_id } =
+        prepared.inspect_err(|status| log("", status))?;
+    let (contract, called) = (&found.service.contract, found.method());
+    let call = OutsideCall { arguments: arguments.into(), until: named.until, ..OutsideCall::default() };
+    let answer = call::call(shared, &named.caller, &found.service, called, Form::Json, call).await;
+    let RawBody::Value(json) = answer.inspect_err(|status| log(&called.name, status))?.body else {
+        unreachable!("a method without streams answers with a value")
+    };
+    let lost = |reason, why: &str| {
+        let text = format!("the call has run, but its answer cannot be sent: {why}");
+        Status::from(Failure::new(Outcome::Unknown, reason, text))
+    };
+    let body = answer::to_gob(contract.types(), &called.answer, &json, PAYLOAD_BYTES_MAX as usize);
+    let body = body.map_err(|why| lost(Reason::BadReply, &why.to_string()))?;
+    let payload =
+        Envelope { call_type: UNARY, service: &service, method: &method, call_id, body: &body }.encode();
+    if payload.len() > PAYLOAD_BYTES_MAX as usize {
+        return Err(lost(Reason::TooLarge, &format!("it has more than {PAYLOAD_BYTES_MAX} bytes as gob")));
+    }
+    if !hold(quota, payload.len()) {
+        return Err(lost(Reason::Overloaded, "the gateway holds too many large frames of this caller"));
+    }
+    Ok(payload)
+}
+
+/// Counts a call that ends before `dispatch::call` could count it.
+pub(super) fn refused(shared: &Shared, status: Status) -> Status {
+    shared.counters.count_call(Some(status.code));
+    status
+}
+
+/// GopherPipe's own client does not show the text of an error. The log has no text either, since a text may quote
+/// an argument.
+fn log(method: &str, status: &Status) {
+    let (code, reason) = (status.code.name(), status.reason);
+    tracing::debug!(target: "qmesh::gateway", method, code, reason, "a call of GopherPipe has failed");
+}
+
+async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<Prepared, Status> {
+    let refusal = |code, text: String| refused(shared, Status::refusal(code, text));
+    let no_envelope =
+        |why: EnvelopeError| refusal(Code::InvalidArgument, format!("the frame has no envelope: {why}"));
+    let stream = Stream::open(&payload).map_err(|why| no_envelope(why.into()))?;
+    let Envelope { call_type, service, method, call_id, body } =
+        Envelope::decode(&stream).map_err(no_envelope)?;
+    if call_type != UNARY {
+        let text =
+            format!("this port serves unary calls (RPCType 1), and the call has the RPCType {call_type}");
+        return Err(refusal(Code::Unimplemented, text));
+    }
+    let found = match &meant(shared, caller, service, method)[..] {
+        [] => positional::find(shared, caller, service, method).await,
+        [only] => positional::find(shared, caller, only, method).await,
+        [one, other, ..] => {
+            let text = format!("{service} can mean {one} or {other}; write the whole name");
+            Err(Status::refusal(Code::InvalidArgument, text))
+        }
+    };
+    // `find` has counted what the rules refuse.
+    let count =
+        |status: Status| if status.code == Code::PermissionDenied { status } else { refused(shared, status) };
+    let found = found.map_err(count)?;
+    let (contract, called) = (&found.service.contract, found.method());
+    if called.upload || called.download {
+        let text =
+            format!("{}/{} has a stream, and GopherPipe has only unary calls", contract.name(), called.name);
+        return Err(refusal(Code::Unimplemented, text));
+    }
+    let takes = match &called.parameters.fields[..] {
+        [list] if found.takes_all_arguments() => Takes::List(list),
+        _ => Takes::Parameters(&called.parameters),
+    };
+    let arguments = arguments::to_json(contract.types(), takes, body, shared.limits.message_bytes_max);
+    let arguments = arguments.map_err(|why| refusal(Code::InvalidArgument, why.to_string()))?;
+    Ok(Prepared { found, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
+}
+
+/// The services that a name without a dot can mean: that of this name, or else each one whose last part is the
+/// name, or the name without `Service` at its end. Services that the rules hide from the caller do not count.
+fn meant(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec<String> {
+    if name.contains('.') {
+        return Vec::new();
+    }
+    let (directory, catalog) = (shared.node.directory().snapshot(), shared.catalog.snapshot());
+    // The catalog keeps a service for some minutes, so its restart does not hand its calls to a namesake.
+    let known = directory.service_names().chain(catalog.iter().map(|service| service.contract.name()));
+    let is_meant = |known: &&str| {
+        let last = known.rsplit('.').next();
+        (last == Some(name) || last == name.strip_suffix("Service"))
+            && shared.allows_named(caller, known, &method.to_snake_case())
+    };
+    let meant: BTreeSet<_> = known.filter(is_meant).collect();
+    if meant.contains(name) { Vec::new() } else { meant.into_iter().map(str::to_owned).collect() }
+}

@@ -1,0 +1,222 @@
+//! Reads and writes the frames of one connection, within bounds of time and of memory.
+
+use std::{future::pending, io, time::Duration};
+
+use bytes::{Buf as _, BytesMut};
+use qmesh::{
+    Code, HumanDuration,
+    outside::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX},
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+
+use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
+
+/// How much of the next frames is read while a call runs, to see whether its caller is still there. Beyond
+/// it, a disconnect is detected only after the call.
+const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
+/// Frames up to this size are bounded by the number of connections alone. So large calls cannot keep small
+/// ones out. The larger frames of one caller may use half of what other sessions leave of
+/// `sessions_bytes_max`. Beyond that, the caller gets an Error frame, which for a reply means *unknown*.
+const FREE_FRAME_BYTES: usize = 16 << 10;
+/// Maximum length of the message in an Error frame. Longer messages are truncated.
+const SENTENCE_BYTES_MAX: usize = 4 << 10;
+/// How long calls go on after the caller has stopped sending, and how long the caller has to read the last
+/// frame. The connection is then closed, and the call is cancelled.
+const PARTING_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The frames of one connection.
+pub(super) struct Frames<S> {
+    stream: S,
+    /// What has been read and not yet used.
+    ahead: BytesMut,
+    /// When the peer stopped sending.
+    ended_at: Option<Instant>,
+    payload_bytes_max: usize,
+    read_time: Duration,
+    write_time: Duration,
+}
+
+/// Why a connection cannot go on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FrameError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(
+        "this is no frame of GopherPipe: a frame has a type from 1 to 6, and at most {PAYLOAD_BYTES_MAX} bytes"
+    )]
+    NoFrame,
+    #[error("the frame did not arrive within {0}")]
+    Late(HumanDuration),
+}
+
+/// Lets `quota` hold a frame of this size. Returns whether it may.
+pub(super) fn hold(quota: &mut Quota, bytes: usize) -> bool {
+    quota.resize(if bytes > FREE_FRAME_BYTES { bytes } else { 0 })
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
+    pub(super) fn new(stream: S, limits: &Limits) -> Self {
+        Self {
+            stream,
+            ahead: BytesMut::new(),
+            ended_at: None,
+            payload_bytes_max: limits.message_bytes_max,
+            read_time: limits.body_time,
+            write_time: limits.idle_time,
+        }
+    }
+
+    /// The header of the next frame, or `None` if the peer has ended. Cancel safe.
+    pub(super) async fn header(&mut self) -> Result<Option<Header>, FrameError> {
+        loop {
+            if let Some(bytes) = self.ahead.first_chunk::<HEADER_BYTES>().copied() {
+                self.ahead.advance(HEADER_BYTES);
+                return Header::decode(bytes).map(Some).ok_or(FrameError::NoFrame);
+            }
+            if !self.fill().await? {
+                return if self.ahead.is_empty() { Ok(None) } else { Err(broke_off().into()) };
+            }
+        }
+    }
+
+    /// The payload behind a header. Memory is taken as the bytes come. A payload that is refused is read and
+    /// thrown away, so that the connection can go on.
+    pub(super) async fn payload(
+        &mut self,
+        header: Header,
+        quota: &mut Quota,
+    ) -> Result<Result<Vec<u8>, Status>, FrameError> {
+        let (whole, most) = (header.payload_bytes as usize, self.payload_bytes_max);
+        if whole > most {
+            self.discard(header).await?;
+            return Ok(Err(Status::refusal(
+                Code::ResourceExhausted,
+                format!("the call has more than {most} bytes"),
+            )));
+        }
+        let mut payload = Some(Vec::new());
+        self.read(header, |part| {
+            let Some(bytes) = &mut payload else { return };
+            let needed = bytes.len() + part.len();
+            if needed > bytes.capacity() {
+                let capacity = whole.min(needed * 2);
+                if !hold(quota, capacity) {
+                    quota.resize(0);
+                    payload = None;
+                    return;
+                }
+                bytes.reserve_exact(capacity - bytes.len());
+            }
+            bytes.extend_from_slice(part);
+        })
+        .await?;
+        Ok(payload
+            .ok_or_else(|| Status::overloaded("the gateway holds too many large frames of this caller")))
+    }
+
+    pub(super) async fn discard(&mut self, header: Header) -> Result<(), FrameError> {
+        self.read(header, |_| {}).await
+    }
+
+    /// Resolves when the peer has gone. A peer that has only stopped sending looks the same, and so gets a moment
+    /// for its answers. Cancel safe.
+    pub(super) async fn gone(&mut self) -> io::Error {
+        while self.ahead.len() < READ_AHEAD_BYTES_MAX {
+            if let Some(ended_at) = self.ended_at {
+                sleep_until(ended_at + PARTING_TIME_MAX).await;
+                return broke_off();
+            }
+            if let Err(error) = self.fill().await {
+                return error;
+            }
+        }
+        pending().await
+    }
+
+    pub(super) async fn write(&mut self, kind: Kind, payload: &[u8]) -> io::Result<()> {
+        let payload_bytes = u32::try_from(payload.len()).expect("the callers bound their payloads");
+        let header = Header { kind, payload_bytes }.encode();
+        let written = async {
+            self.stream.write_all_buf(&mut bytes::Buf::chain(&header[..], payload)).await?;
+            self.stream.flush().await
+        };
+        timeout(self.write_time, written).await?
+    }
+
+    pub(super) async fn write_text(&mut self, kind: Kind, text: &str) -> io::Result<()> {
+        self.write(kind, &text.as_bytes()[..text.floor_char_boundary(SENTENCE_BYTES_MAX)]).await
+    }
+
+    /// Writes the last frame, if the peer has not ended before, and still listens.
+    pub(super) async fn end(mut self, kind: Kind, text: &str) {
+        let parting = async {
+            if kind == Kind::Error || self.ended_at.is_none() {
+                self.write_text(kind, text).await?;
+            }
+            self.stream.shutdown().await?;
+            // Unread bytes would make the system reset the connection, and the last frames would be lost.
+            let mut unread = (&mut self.stream).take(PAYLOAD_BYTES_MAX.into());
+            tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
+        };
+        let _gone_or_late = timeout(PARTING_TIME_MAX, parting).await;
+    }
+
+    /// Hands the payload behind a header to `each`, in parts.
+    async fn read(&mut self, header: Header, mut each: impl FnMut(&[u8])) -> Result<(), FrameError> {
+        let (time, mut left) = (self.read_time, header.payload_bytes as usize);
+        let end = Instant::now() + time;
+        loop {
+            let length = left.min(self.ahead.len());
+            each(&self.ahead[..length]);
+            self.ahead.advance(length);
+            left -= length;
+            if left == 0 {
+                return Ok(());
+            }
+            if !timeout_at(end, self.fill())
+                .await
+                .map_err(|_late| FrameError::Late(HumanDuration(time)))??
+            {
+                return Err(broke_off().into());
+            }
+        }
+    }
+
+    /// Reads more. Returns false if the peer has stopped sending. Cancel safe.
+    async fn fill(&mut self) -> io::Result<bool> {
+        self.ahead.reserve(READ_AHEAD_BYTES_MAX - self.ahead.len());
+        match self.stream.read_buf(&mut self.ahead).await {
+            Ok(1..) => return Ok(true),
+            // Frames have lengths, so an end of TLS without its last record cannot cut one unnoticed.
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+            Ok(0) | Err(_) => self.ended_at.get_or_insert_with(Instant::now),
+        };
+        Ok(false)
+    }
+}
+
+fn broke_off() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the peer has left in the middle of a call")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_has_stopped_sending_gets_a_moment_for_all_its_answers() {
+        let (mut caller, stream) = tokio::io::duplex(100);
+        let mut frames = Frames::new(stream, &Limits::default());
+        caller.write_all(b"\x01\0\0\0\0").await.unwrap();
+        assert!(timeout(Duration::from_hours(1), frames.gone()).await.is_err());
+        caller.shutdown().await.unwrap();
+        let began = Instant::now();
+        assert!(timeout(PARTING_TIME_MAX / 2, frames.gone()).await.is_err());
+        assert_eq!(frames.header().await.unwrap(), Some(Header { kind: Kind::Data, payload_bytes: 0 }));
+        frames.gone().await;
+        assert_eq!(began.elapsed(), PARTING_TIME_MAX);
+    }
+}

@@ -1,0 +1,188 @@
+//! Reads a stream of gob: its types at once, and its value piece by piece.
+//!
+//! No tree of values is built, and no byte is read more than a few times. So memory does not grow with the
+//! value, and time grows with its bytes alone.
+
+use super::{
+    GOB_DEFINITIONS_BYTES_MAX, GOB_DEPTH_MAX, GoField, GoType, GoTypes, GobError, TypeId, reader::Reader,
+};
+
+/// A stream whose types are read.
+pub(in crate::protocols::gopherpipe) struct Stream<'a> {
+    pub(in crate::protocols::gopherpipe) types: GoTypes,
+    /// The type of the value.
+    pub(in crate::protocols::gopherpipe) ty: TypeId,
+    pub(super) value: Reader<'a>,
+    has_more: bool,
+}
+
+/// Reads the value of a stream.
+pub(in crate::protocols::gopherpipe) struct Decoder<'a> {
+    pub(in crate::protocols::gopherpipe) types: &'a GoTypes,
+    pub(in crate::protocols::gopherpipe) reader: Reader<'a>,
+    depth: usize,
+    has_more: bool,
+}
+
+/// A struct that is being read.
+pub(in crate::protocols::gopherpipe) struct Fields<'a> {
+    all: &'a [GoField],
+    next: usize,
+}
+
+// === impl Stream ===
+
+impl<'a> Stream<'a> {
+    /// Reads all that comes before the value.
+    pub(in crate::protocols::gopherpipe) fn open(bytes: &'a [u8]) -> Result<Self, GobError> {
+        let (mut rest, mut types) = (Reader(bytes), GoTypes::default());
+        loop {
+            let mut message = Reader(rest.bytes()?);
+            let id = message.int()?;
+            if id >= 0 {
+                let ty = TypeId(id);
+                // Any other value travels as the only field of a struct.
+                if !matches!(types.get(ty)?, GoType::Struct { .. }) && message.uint()? != 0 {
+                    return Err(GobError::Malformed("no zero stands before a single value"));
+                }
+                return Ok(Self { types, ty, value: message, has_more: !rest.0.is_empty() });
+            }
+            if bytes.len() - rest.0.len() > GOB_DEFINITIONS_BYTES_MAX {
+                return Err(GobError::TooManyTypes);
+            }
+            let id = TypeId(id.saturating_neg());
+            if types.get(id).is_ok() {
+                return Err(GobError::Malformed("a type is defined twice"));
+            }
+            types.define(id, definition(message)?);
+        }
+    }
+
+    pub(in crate::protocols::gopherpipe) const fn decoder(&self) -> Decoder<'_> {
+        Decoder { types: &self.types, reader: self.value, depth: 0, has_more: self.has_more }
+    }
+}
+
+/// Reads Go's `wireType`: a struct that has one field for each kind of type, and sends one of them.
+fn definition(mut message: Reader<'_>) -> Result<GoType, GobError> {
+    /// The number of fields of an array, a slice, a struct, a map, and the three kinds that encode themselves.
+    const FIELD_COUNTS: [usize; 7] = [3, 2, 2, 3, 1, 1, 1];
+    const WRONG: GobError = GobError::Malformed("a definition does not have exactly one type");
+    let kind = message.field(&mut 0, FIELD_COUNTS.len())?.ok_or(WRONG)?;
+    let (mut name, mut fields, mut numbers, mut next) = (String::new(), Vec::new(), [0; 2], 0);
+    while let Some(field) = message.field(&mut next, FIELD_COUNTS[kind])? {
+        match (kind, field) {
+            (_, 0) => name = name_and_id(&mut message)?.name,
+            (2, _) => {
+                fields =
+                    (0..message.count()?).map(|_| name_and_id(&mut message)).collect::<Result<_, _>>()?;
+            }
+            _ => numbers[field - 1] = message.int()?,
+        }
+    }
+    if message.0 != [0] {
+        return Err(WRONG);
+    }
+    Ok(match kind {
+        0 => GoType::Array { item: TypeId(numbers[0]), length: numbers[1] },
+        1 => GoType::Slice { item: TypeId(numbers[0]) },
+        2 => GoType::Struct { name, fields },
+        3 => GoType::Map { key: TypeId(numbers[0]), value: TypeId(numbers[1]) },
+        _ => GoType::Opaque { name },
+    })
+}
+
+/// Reads a field, or the name and the id that each definition begins with.
+fn name_and_id(message: &mut Reader<'_>) -> Result<GoField, GobError> {
+    let (mut read, mut next) = (GoField::new("", TypeId(0)), 0);
+    while let Some(field) = message.field(&mut next, 2)? {
+        match field {
+            0 => message.text()?.clone_into(&mut read.name),
+            _ => read.ty = TypeId(message.int()?),
+        }
+    }
+    if read.ty == TypeId(0) { Err(GobError::Malformed("a type has no id")) } else { Ok(read) }
+}
+
+// === impl Decoder ===
+
+impl<'a> Decoder<'a> {
+    /// Begins a value that may have others in it. [`leave`](Self::leave) ends the value.
+    pub(in crate::protocols::gopherpipe) const fn enter(&mut self) -> Result<(), GobError> {
+        self.depth += 1;
+        if self.depth > GOB_DEPTH_MAX { Err(GobError::TooDeep) } else { Ok(()) }
+    }
+
+    pub(in crate::protocols::gopherpipe) const fn leave(&mut self) {
+        self.depth -= 1;
+    }
+
+    /// The number of items of an array, a slice or a map.
+    pub(in crate::protocols::gopherpipe) fn count(&mut self, ty: &GoType) -> Result<usize, GobError> {
+        let count = self.reader.count()?;
+        match ty {
+            GoType::Array { length, .. } if usize::try_from(*length) != Ok(count) => {
+                Err(GobError::Malformed("an array does not have the length of its type"))
+            }
+            _ => Ok(count),
+        }
+    }
+
+    /// Skips the fields before the field `wanted`. Returns whether the value of that field comes now: gob omits
+    /// a field that has its zero value.
+    pub(in crate::protocols::gopherpipe) fn seek(
+        &mut self,
+        fields: &mut Fields<'a>,
+        wanted: usize,
+    ) -> Result<bool, GobError> {
+        loop {
+            let (mut ahead, mut next) = (self.reader, fields.next);
+            let found = ahead.field(&mut next, fields.all.len())?;
+            let Some(found) = found.filter(|found| *found <= wanted) else { return Ok(false) };
+            (self.reader, fields.next) = (ahead, next);
+            if found == wanted {
+                return Ok(true);
+            }
+            self.skip(fields.all[found].ty)?;
+        }
+    }
+
+    /// Skips the rest of a struct.
+    pub(in crate::protocols::gopherpipe) fn end(&mut self, mut fields: Fields<'a>) -> Result<(), GobError> {
+        self.seek(&mut fields, usize::MAX)?;
+        self.reader.uint().map(drop)
+    }
+
+    pub(in crate::protocols::gopherpipe) fn skip(&mut self, id: TypeId) -> Result<(), GobError> {
+        self.enter()?;
+        let ty = self.types.get(id)?;
+        match ty {
+            GoType::Bool | GoType::Int | GoType::Uint | GoType::Float => self.reader.uint().map(drop),
+            GoType::Complex => self.reader.uint().and_then(|_| self.reader.uint()).map(drop),
+            GoType::Bytes | GoType::String | GoType::Opaque { .. } => self.reader.bytes().map(drop),
+            GoType::Interface => Err(GobError::Interface),
+            GoType::Array { item, .. } | GoType::Slice { item } => {
+                (0..self.count(ty)?).try_for_each(|_| self.skip(*item))
+            }
+            GoType::Map { key, value } => {
+                (0..self.count(ty)?).try_for_each(|_| self.skip(*key).and_then(|()| self.skip(*value)))
+            }
+            GoType::Struct { fields, .. } => self.end(Fields::new(fields)),
+        }?;
+        self.leave();
+        Ok(())
+    }
+
+    /// Checks that the value was the end of the stream.
+    pub(in crate::protocols::gopherpipe) const fn finish(&self) -> Result<(), GobError> {
+        if self.reader.0.is_empty() && !self.has_more { Ok(()) } else { Err(GobError::Long) }
+    }
+}
+
+// === impl Fields ===
+
+impl<'a> Fields<'a> {
+    pub(in crate::protocols::gopherpipe) const fn new(all: &'a [GoField]) -> Self {
+        Self { all, next: 0 }
+    }
+}

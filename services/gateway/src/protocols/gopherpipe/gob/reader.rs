@@ -1,0 +1,66 @@
+//! Reads the numbers and the strings of gob.
+
+use super::GobError;
+
+/// The bytes that are left. A copy reads ahead.
+#[derive(Clone, Copy)]
+pub(in crate::protocols::gopherpipe) struct Reader<'a>(pub(super) &'a [u8]);
+
+impl<'a> Reader<'a> {
+    /// A number below 128 is one byte. Any other number has its negated length first, and is big-endian.
+    pub(in crate::protocols::gopherpipe) fn uint(&mut self) -> Result<u64, GobError> {
+        let first = self.take(1)?[0];
+        if first < 0x80 {
+            return Ok(first.into());
+        }
+        let length = first.wrapping_neg();
+        if length > 8 {
+            return Err(GobError::Malformed("a number has more than 8 bytes"));
+        }
+        Ok(self.take(length.into())?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+
+    /// The lowest bit says whether the other bits are complemented.
+    pub(in crate::protocols::gopherpipe) fn int(&mut self) -> Result<i64, GobError> {
+        let bits = self.uint()?;
+        let rest = (bits >> 1).cast_signed();
+        Ok(if bits & 1 == 0 { rest } else { !rest })
+    }
+
+    pub(in crate::protocols::gopherpipe) fn float(&mut self) -> Result<f64, GobError> {
+        Ok(f64::from_bits(self.uint()?.swap_bytes()))
+    }
+
+    /// The number of items that follow. Each value of gob has at least one byte, even an empty struct, so no
+    /// true count exceeds the bytes that are left.
+    pub(in crate::protocols::gopherpipe) fn count(&mut self) -> Result<usize, GobError> {
+        usize::try_from(self.uint()?).ok().filter(|count| *count <= self.0.len()).ok_or(GobError::Short)
+    }
+
+    pub(in crate::protocols::gopherpipe) fn bytes(&mut self) -> Result<&'a [u8], GobError> {
+        let length = self.count()?;
+        self.take(length)
+    }
+
+    pub(in crate::protocols::gopherpipe) fn text(&mut self) -> Result<&'a str, GobError> {
+        str::from_utf8(self.bytes()?).ok().ok_or(GobError::NotUtf8)
+    }
+
+    /// The number of the next field that a struct of `count` fields sends, or `None` at the end of the struct.
+    /// `next` is the number behind that of the last field, and begins at 0.
+    pub(super) fn field(&mut self, next: &mut usize, count: usize) -> Result<Option<usize>, GobError> {
+        let step = usize::try_from(self.uint()?).unwrap_or(usize::MAX);
+        if step == 0 {
+            return Ok(None);
+        }
+        *next = next.saturating_add(step);
+        if *next > count {
+            return Err(GobError::Malformed("a struct has a field that its type does not have"));
+        }
+        Ok(Some(*next - 1))
+    }
+
+    fn take(&mut self, length: usize) -> Result<&'a [u8], GobError> {
+        self.0.split_off(..length).ok_or(GobError::Short)
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps the schemas of callers and their prepared operations, until the catalog changes.
+
+use std::{
+    num::NonZero,
+    sync::{Arc, Weak},
+};
+
+use lru::LruCache;
+use qmesh::{Caller, NodeId};
+use tokio::time::Instant;
+
+use super::{
+    error::Error,
+    prepared::Prepared,
+    view::{Rights, View},
+};
+use crate::dispatch::{access::CHECK_EVERY, shared::Shared};
+
+/// Maximum callers whose schema is cached. The least recently used entry is evicted.
+const CALLERS_MAX: usize = 4096;
+/// Maximum cached schemas, one per set of permissions. The oldest is evicted, and rebuilt on demand.
+const VIEWS_MAX: usize = 64;
+/// The most that prepared operations weigh together: the bytes of their documents, and a weight for each of
+/// their selections. The least recently used operation is evicted.
+const DOCUMENTS_WEIGHT_MAX: usize = 2 << 20;
+/// What an operation, and each of its selections, weighs beside its text.
+const SELECTION_WEIGHT: usize = 32;
+
+/// When a part is full, it forgets what was used longest ago.
+pub(super) struct Cache {
+    /// The version of the catalog that the views were made from.
+    version: Option<u64>,
+    views_made: u64,
+    callers: LruCache<(NodeId, String), Seen>,
+    views: LruCache<Rights, Arc<View>>,
+    documents: LruCache<Document, Kept>,
+    weight: usize,
+}
+
+/// What a prepared operation was made from.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Document {
+    /// The number of the view.
+    pub(super) view: u64,
+    pub(super) text: String,
+    pub(super) operation_name: Option<String>,
+}
+
+/// The view of a caller. The rules may change at any time, so the view holds for a short time.
+struct Seen {
+    view: Weak<View>,
+    until: Instant,
+}
+
+struct Kept {
+    prepared: Arc<Prepared>,
+    weight: usize,
+}
+
+impl Cache {
+    pub(super) fn new() -> Self {
+        let room = |count| NonZero::new(count).expect("the bounds are not zero");
+        Self {
+            version: None,
+            views_made: 0,
+            callers: LruCache::new(room(CALLERS_MAX)),
+            views: LruCache::new(room(VIEWS_MAX)),
+            documents: LruCache::unbounded(),
+            weight: 0,
+        }
+    }
+
+    pub(super) fn view(&mut self, shared: &Shared, caller: &Caller) -> Result<Arc<View>, Error> {
+        let catalog = shared.catalog.snapshot();
+        if self.version.replace(catalog.version()) != Some(catalog.version()) {
+            self.callers.clear();
+            self.views.clear();
+            self.documents.clear();
+            self.weight = 0;
+        }
+        let (who, now) = ((caller.id(), caller.to_string()), Instant::now());
+        if let Some(view) =
+            self.callers.get(&who).filter(|seen| now < seen.until).and_then(|it| it.view.upgrade())
+        {
+            return Ok(view);
+        }
+        let rights = catalog.iter().map(|service| {
+            service.contract.methods().iter().map(|method| shared.allows(caller, service, method)).collect()
+        });
+        let rights: Rights = rights.collect();
+        let view = if let Some(view) = self.views.get(&rights) {
+            Arc::clone(view)
+        } else {
+            self.views_made += 1;
+            let view = Arc::new(View::new(self.views_made, catalog.iter().cloned().collect(), &rights)?);
+            self.views.put(rights, Arc::clone(&view));
+            view
+        };
+        self.callers.put(who, Seen { view: Arc::downgrade(&view), until: now + CHECK_EVERY });
+        Ok(view)
+    }
+
+    pub(super) fn prepared(&mut self, document: &Document) -> Option<Arc<Prepared>> {
+        self.documents.get(document).map(|kept| Arc::clone(&kept.prepared))
+    }
+
+    pub(super) fn keep(&mut self, document: Document, prepared: Arc<Prepared>, selections: usize) {
+        let weight = document.text.len() + (selections + 1) * SELECTION_WEIGHT;
+        self.weight += weight;
+        self.weight -= self.documents.put(document, Kept { prepared, weight }).map_or(0, |old| old.weight);
+        while self.weight > DOCUMENTS_WEIGHT_MAX
+            && let Some((_, oldest)) = self.documents.pop_lru()
+        {
+            self.weight -= oldest.weight;
+        }
+    }
+}

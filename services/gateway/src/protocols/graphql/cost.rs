@@ -1,0 +1,271 @@
+//! Parses a document within the limits, and counts what it would cost. Nothing has run by then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_graphql::{
+    Name, Pos, Positioned, ServerError,
+    parser::{
+        parse_query,
+        types::{
+            Directive, ExecutableDocument, Field, FragmentSpread, OperationType, Selection, SelectionSet,
+        },
+    },
+};
+use async_graphql_value::Value;
+
+use super::error::Error;
+use crate::dispatch::limits::Limits;
+
+/// How deep brackets may nest in a document, and fields and fragments once the fragments are expanded. The
+/// parser and all walks over a document are recursive. Deeper documents are rejected.
+pub(super) const NESTING_MAX: usize = 48;
+/// The most different aliases of one field in an operation. An operation with more is rejected.
+const ALIASES_MAX: usize = 16;
+/// The longest alias. An answer repeats the alias for each item of a list. Longer aliases are rejected.
+const ALIAS_BYTES_MAX: usize = 128;
+/// The most aliases in all introspections of an operation. Each can repeat the whole schema, and an
+/// introspection is complete before its length is known. Fragments count as expanded. An operation with more
+/// is rejected.
+const INTROSPECTION_ALIASES_MAX: usize = 16;
+/// How deep an introspection may nest the lists that lead from a type to other types. Each such list
+/// multiplies the answer. Deeper introspections are rejected.
+const TYPE_LISTS_MAX: usize = 2;
+
+/// A document that is within the limits.
+pub(super) struct Counted {
+    pub(super) document: ExecutableDocument,
+    /// Its fields, fragments and directives.
+    pub(super) selections: usize,
+}
+
+struct Count<'a> {
+    document: &'a ExecutableDocument,
+    limits: &'a Limits,
+    selections: usize,
+    values: usize,
+    used: BTreeSet<&'a Name>,
+    /// The fragments around the selection that is being counted.
+    around: Vec<&'a Name>,
+    /// The keys of the answer that stand for calls, in this operation.
+    calls: BTreeSet<&'a Name>,
+    /// The aliases of each field, in this operation.
+    aliases: BTreeMap<&'a Name, BTreeSet<&'a Name>>,
+    /// The fields with an alias in the introspections of this operation.
+    introspection_aliases: usize,
+}
+
+/// Where a selection stands.
+#[derive(Clone, Copy, Default)]
+struct Place {
+    /// The fields and fragments around it.
+    nesting: usize,
+    /// The fields around it.
+    depth: usize,
+    /// It stands at the root of a subscription.
+    may_be_live: bool,
+    /// It is part of an introspection, inside of so many lists of types.
+    type_lists: Option<usize>,
+}
+
+/// Fragments count as often as they are used, and whatever `@skip` and `@include` say.
+pub(super) fn parse(text: &str, limits: &Limits) -> Result<Counted, Error> {
+    if text.len() > limits.graphql_document_bytes_max {
+        let (length, limit) = (text.len(), limits.graphql_document_bytes_max);
+        return Err(Error::too_much(format!(
+            "the document has {length} bytes, and the limit is {limit}: send large values as variables"
+        )));
+    }
+    check_brackets(text.as_bytes())?;
+    let document = parse_query(text).map_err(ServerError::from)?;
+    let selections = Count::all(&document, limits)?;
+    Ok(Counted { document, selections })
+}
+
+/// Refuses a text that would take the parser too deep. Strings and comments end where the parser
+/// ends them, and the parser does not go on behind a string that has no end.
+fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
+    let mut open = 0_usize;
+    loop {
+        text = match text {
+            [] => return Ok(()),
+            [b'#', rest @ ..] => {
+                &rest[rest.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(rest.len())..]
+            }
+            // The parser would read the beginning of a block without an end as two strings.
+            [b'"', b'"', b'"', rest @ ..] => {
+                behind_block(rest).ok_or_else(|| Error::invalid(r#"a block string has no closing """"#))?
+            }
+            [b'"', rest @ ..] => behind_string(rest),
+            [b'{' | b'[' | b'(', ..] if open == NESTING_MAX => return Err(too_nested()),
+            [b'{' | b'[' | b'(', rest @ ..] => {
+                open += 1;
+                rest
+            }
+            [b'}' | b']' | b')', rest @ ..] => {
+                open = open.saturating_sub(1);
+                rest
+            }
+            [_, rest @ ..] => rest,
+        };
+    }
+}
+
+fn behind_block(mut text: &[u8]) -> Option<&[u8]> {
+    loop {
+        text = match text {
+            [] => return None,
+            [b'"', b'"', b'"', rest @ ..] => return Some(rest),
+            [b'\\', b'"', b'"', b'"', rest @ ..] | [_, rest @ ..] => rest,
+        };
+    }
+}
+
+fn behind_string(mut text: &[u8]) -> &[u8] {
+    loop {
+        text = match text {
+            [] => return text,
+            [b'"', rest @ ..] => return rest,
+            [b'\\', _, rest @ ..] | [_, rest @ ..] => rest,
+        };
+    }
+}
+
+fn too_nested() -> Error {
+    Error::too_much(format!("the document nests more than {NESTING_MAX} levels deep"))
+}
+
+impl<'a> Count<'a> {
+    /// Counts every operation, since validation walks them all.
+    fn all(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<usize, Error> {
+        let (used, calls, aliases) = Default::default();
+        let mut count = Self {
+            document,
+            limits,
+            selections: 0,
+            values: 0,
+            used,
+            around: Vec::new(),
+            calls,
+            aliases,
+            introspection_aliases: 0,
+        };
+        for (_, operation) in document.operations.iter() {
+            count.calls.clear();
+            count.aliases.clear();
+            count.introspection_aliases = 0;
+            let may_be_live = operation.node.ty == OperationType::Subscription;
+            count.set(&operation.node.selection_set.node, Place { may_be_live, ..Place::default() })?;
+        }
+        // Such a fragment has not been counted, so it must not get to validation.
+        let unused = document.fragments.iter().filter(|(name, _)| !count.used.contains(name));
+        match unused.min_by_key(|(_, fragment)| fragment.pos) {
+            Some((name, fragment)) => {
+                Err(Error::invalid(format!("no operation uses the fragment `{name}`")).at(fragment.pos))
+            }
+            None => Ok(count.selections),
+        }
+    }
+
+    fn set(&mut self, set: &'a SelectionSet, place: Place) -> Result<(), Error> {
+        let place = Place { nesting: place.nesting + 1, ..place };
+        for selection in &set.items {
+            if place.nesting > NESTING_MAX {
+                return Err(too_nested().at(selection.pos));
+            }
+            self.selection(selection.node.directives(), selection.pos)?;
+            match &selection.node {
+                Selection::Field(field) => self.field(field, place)?,
+                Selection::FragmentSpread(spread) => self.spread(spread, place)?,
+                Selection::InlineFragment(fragment) => self.set(&fragment.node.selection_set.node, place)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn selection(&mut self, directives: &[Positioned<Directive>], at: Pos) -> Result<(), Error> {
+        self.selections += 1 + directives.len();
+        if self.selections > self.limits.graphql_selections {
+            let limit = self.limits.graphql_selections;
+            let text = format!("the document has more than {limit} fields once its fragments are expanded");
+            return Err(Error::too_much(text).at(at));
+        }
+        directives.iter().try_for_each(|directive| self.arguments(&directive.node.arguments))
+    }
+
+    fn spread(&mut self, spread: &'a Positioned<FragmentSpread>, place: Place) -> Result<(), Error> {
+        let name = &spread.node.fragment_name.node;
+        let Some(fragment) = self.document.fragments.get(name) else {
+            return Err(Error::invalid(format!("the document has no fragment `{name}`")).at(spread.pos));
+        };
+        if self.around.contains(&name) {
+            return Err(Error::invalid(format!("the fragment `{name}` contains itself")).at(spread.pos));
+        }
+        self.used.insert(name);
+        self.around.push(name);
+        self.set(&fragment.node.selection_set.node, place)?;
+        self.around.pop();
+        Ok(())
+    }
+
+    fn field(&mut self, field: &'a Positioned<Field>, place: Place) -> Result<(), Error> {
+        let Field { alias, name: Positioned { node: name, .. }, arguments, selection_set, .. } = &field.node;
+        let too_much = |text: String| Err(Error::too_much(text).at(field.pos));
+        self.arguments(arguments)?;
+        if let Some(alias) = alias {
+            if alias.node.len() > ALIAS_BYTES_MAX {
+                return too_much(format!("an alias has more than {ALIAS_BYTES_MAX} bytes"));
+            }
+            let aliases = self.aliases.entry(name).or_default();
+            aliases.insert(&alias.node);
+            if aliases.len() > ALIASES_MAX {
+                return too_much(format!("the field `{name}` has more than {ALIASES_MAX} aliases"));
+            }
+        }
+        let mut inside = Place { depth: place.depth + 1, may_be_live: false, ..place };
+        match (name.as_str(), &mut inside.type_lists) {
+            ("live", _) if place.may_be_live => inside.depth = 0,
+            ("__schema" | "__type", lists @ None) => *lists = Some(0),
+            ("types" | "fields" | "inputFields" | "interfaces" | "possibleTypes", Some(lists)) => *lists += 1,
+            ("__typename" | "services", _) => {}
+            _ if place.depth == 0 => {
+                self.calls.insert(&field.node.response_key().node);
+            }
+            _ => {}
+        }
+        self.introspection_aliases += usize::from(alias.is_some() && inside.type_lists.is_some());
+        let Limits { graphql_calls: calls, graphql_depth: depth, .. } = *self.limits;
+        match inside.type_lists {
+            _ if self.calls.len() > calls => too_much(format!("the operation makes more than {calls} calls")),
+            None if inside.depth > depth => too_much(format!("fields nest more than {depth} levels deep")),
+            Some(lists) if lists > TYPE_LISTS_MAX => too_much(format!(
+                "the introspection nests more than {TYPE_LISTS_MAX} lists of types or fields"
+            )),
+            Some(_) if self.introspection_aliases > INTROSPECTION_ALIASES_MAX => too_much(format!(
+                "the introspection has more than {INTROSPECTION_ALIASES_MAX} aliases once its fragments are expanded"
+            )),
+            _ => self.set(&selection_set.node, inside),
+        }
+    }
+
+    /// A document without fragments has fewer values than bytes. Fragments must not lead past that.
+    fn arguments(&mut self, arguments: &[(Positioned<Name>, Positioned<Value>)]) -> Result<(), Error> {
+        for (_, value) in arguments {
+            self.values += values_in(&value.node);
+            if self.values > self.limits.graphql_document_bytes_max {
+                let limit = self.limits.graphql_document_bytes_max;
+                let text =
+                    format!("the document has more than {limit} values once its fragments are expanded");
+                return Err(Error::too_much(text).at(value.pos));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn values_in(value: &Value) -> usize {
+    1 + match value {
+        Value::List(items) => items.iter().map(values_in).sum(),
+        Value::Object(fields) => fields.values().map(values_in).sum(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,142 @@
+//! Fuzz targets for what GraphQL reads and counts.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use qmesh::{Describe, Receiver, description::Description};
+use qmesh_schema::{Contract, Form, Lock, Part, graphql::Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    checker::Checker,
+    cost,
+    error::Refusal,
+    input::Input,
+    output,
+    parameters::Parameters,
+    plan::Selected,
+    prepared::{self, Prepared},
+    protocol::{Event, Machine, OPERATIONS_MAX, Step},
+    web::Media,
+};
+use crate::dispatch::limits::Limits;
+
+#[derive(Serialize, Deserialize, Describe)]
+struct Tree {
+    id: u64,
+    kind: Option<Kind>,
+    sizes: BTreeMap<i32, (f64, bool)>,
+    children: Vec<Self>,
+    any: Value,
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+enum Kind {
+    Leaf,
+    Named(Option<String>),
+    Branch { count: i32 },
+}
+
+/// Each method answers with its argument.
+#[qmesh::service(name = "t")]
+trait Trees {
+    async fn get(&self, tree: Tree) -> Tree;
+    async fn put(&mut self, tree: Tree) -> Tree;
+    async fn follow(&self, tree: Tree) -> Receiver<Tree>;
+}
+
+static TREES: LazyLock<(Contract, Schema, Checker)> = LazyLock::new(|| {
+    let contract = Contract::new(Description::of::<TreesContract>(), &Lock::default()).expect("it is valid");
+    let schema = Schema::new(&[&contract], |_, _| true);
+    let checker = Checker::new(&schema).expect("it is valid");
+    (contract, schema, checker)
+});
+
+/// A document, then a zero byte and variables. No plan is larger than its count, the contract takes
+/// all arguments that GraphQL takes, and they come back as a response without errors.
+pub fn gateway_graphql_document(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let (document, variables) = text.split_once('\0').unwrap_or((&text, "{}"));
+    let _refused = answer(document, variables);
+}
+
+fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
+    let (contract, schema, checker) = &*TREES;
+    let limits = Limits { graphql_calls: 3, graphql_depth: 5, graphql_selections: 100, ..Limits::default() };
+    let counted = cost::parse(document, &limits)?;
+    let selections = counted.selections;
+    let prepared = Prepared::new(counted, None, schema, checker).now_or_never().expect("nothing waits")?;
+    let values = prepared.variables.bind(serde_json::from_str(variables).unwrap_or_default(), schema)?;
+    let plan = prepared.plan(&values, schema)?;
+    let parts = prepared::parts(&plan, schema);
+    assert!(size(&plan) <= selections && selections <= limits.graphql_selections);
+    assert!(depth(parts) <= limits.graphql_depth);
+
+    let calls =
+        parts.iter().filter(|part| part.field(schema).is_some_and(|field| !field.arguments.is_empty()));
+    assert!(calls.clone().count() <= limits.graphql_calls);
+    for call in calls {
+        let json = Input { schema, variables: &values }.arguments(call)?.json;
+        // Past the depth that JSON may have, the call would be refused.
+        let Ok(arguments) = serde_json::from_slice::<Value>(&json) else { continue };
+        contract.to_mesh(&contract.methods()[0], Part::Arguments, Form::Json, json).expect("it fits");
+        let answer = Ok(Bytes::from(arguments["tree"].to_string()));
+        let response = output::response(schema, None, std::slice::from_ref(call), &[answer]);
+        let response: BTreeMap<String, serde::de::IgnoredAny> =
+            serde_json::from_slice(&response).expect("JSON");
+        assert!(response.keys().eq(["data"]));
+    }
+    Ok(())
+}
+
+fn size(plan: &[Selected]) -> usize {
+    plan.iter().map(|selected| 1 + size(&selected.inside)).sum()
+}
+
+fn depth(plan: &[Selected]) -> usize {
+    plan.iter().map(|selected| 1 + depth(&selected.inside)).max().unwrap_or(0)
+}
+
+/// The header `Accept`, the query of a URL, and a body. Both ways to send a document agree.
+///
+/// # Panics
+/// They differ.
+pub fn gateway_graphql_request(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    if Media::accepted([&*text].into_iter()) == Some(Media::GraphQlResponse) {
+        assert!(text.to_ascii_lowercase().contains("application/graphql-response+json"));
+    }
+    for parameters in [Parameters::from_url(&text), Parameters::from_json(bytes)].into_iter().flatten() {
+        let url =
+            form_urlencoded::Serializer::new(String::new()).append_pair("query", &parameters.query).finish();
+        let again = Parameters::from_url(&url).map(|again| again.query).unwrap_or_default();
+        assert_eq!(again, parameters.query);
+    }
+}
+
+/// The messages of a client, one on each line. Nothing starts before the caller is admitted, no
+/// two operations have one id, and all that the server sends is JSON.
+///
+/// # Panics
+/// One of these rules is broken.
+pub fn gateway_graphql_socket(bytes: &[u8]) {
+    let (mut machine, mut admissions, mut running) = (Machine::default(), 0, BTreeMap::new());
+    let check =
+        |text: String| assert!(serde_json::from_str::<Value>(&text).expect("JSON")["type"].is_string());
+    for line in String::from_utf8_lossy(bytes).lines() {
+        match machine.receive(line) {
+            Err(_close) => return,
+            Ok(Step::Nothing) => {}
+            Ok(Step::Send(text)) => check(text),
+            Ok(Step::Admit { .. }) => admissions += 1,
+            Ok(Step::Start { id, stop, .. }) => {
+                assert_eq!(admissions, 1);
+                check(machine.tell(&id, Event::Next(b"{}".to_vec())));
+                assert!(running.insert(id, stop.handle()).is_none_or(|earlier| earlier.is_aborted()));
+            }
+        }
+        assert!(running.values().filter(|handle| !handle.is_aborted()).count() <= OPERATIONS_MAX);
+    }
+}

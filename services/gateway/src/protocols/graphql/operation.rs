@@ -1,0 +1,217 @@
+//! An operation that has passed all checks, and the calls that answer it.
+
+use std::sync::Arc;
+
+use async_graphql::{Value, Variables, parser::types::OperationType};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use qmesh::{Code, Receiver, raw::RawBody};
+use qmesh_ingress::Named;
+use qmesh_schema::{
+    Form,
+    graphql::{Schema, Source},
+};
+
+use super::{
+    cache::{Cache, Document},
+    cost,
+    error::{Error, Refusal},
+    input::{Arguments, Input},
+    output::{self, Answer},
+    parameters::Parameters,
+    plan::{Selected, Target},
+    prepared::{self, Prepared},
+    variables::Values,
+    view::View,
+};
+use crate::dispatch::{
+    call::{self, OutsideCall},
+    catalog::Service,
+    shared::Shared,
+    status::Status,
+};
+
+/// Who asks, and what each call of the request takes along.
+pub(super) struct Asker {
+    pub(super) shared: Arc<Shared>,
+    pub(super) named: Named,
+    metadata: Vec<(String, String)>,
+    traceparent: Option<String>,
+    tracestate: Option<String>,
+    key: Option<String>,
+}
+
+pub(super) struct Operation {
+    view: Arc<View>,
+    pub(super) kind: OperationType,
+    plan: Arc<[Selected]>,
+    /// What answers each part.
+    parts: Vec<Part>,
+}
+
+enum Part {
+    /// The JSON is known without a call.
+    Known(Bytes),
+    Call {
+        service: usize,
+        method: usize,
+        arguments: Arguments,
+    },
+}
+
+// === impl Asker ===
+
+impl Asker {
+    /// `labels` is what the headers of the request say.
+    pub(super) fn new(shared: &Arc<Shared>, named: Named, labels: OutsideCall) -> Self {
+        let OutsideCall { metadata, traceparent, tracestate, key, .. } = labels;
+        Self { shared: Arc::clone(shared), named, metadata, traceparent, tracestate, key }
+    }
+
+    /// Fails if the token or the certificate has expired, or the certificate is revoked.
+    pub(super) fn check_proof(&self) -> Result<(), Status> {
+        self.shared.check_proof(&self.named.caller, self.named.until)
+    }
+
+    fn call(&self, arguments: &Arguments) -> OutsideCall {
+        OutsideCall {
+            arguments: arguments.json.clone(),
+            upload: arguments.upload.clone().map(Receiver::of),
+            metadata: self.metadata.clone(),
+            traceparent: self.traceparent.clone(),
+            tracestate: self.tracestate.clone(),
+            key: arguments.key.as_ref().or(self.key.as_ref()).cloned(),
+            until: self.named.until,
+            ..OutsideCall::default()
+        }
+    }
+}
+
+// === impl Operation ===
+
+impl Operation {
+    /// Checks all of a request, its arguments too. No method is called.
+    pub(super) async fn new(
+        cache: &Mutex<Cache>,
+        asker: &Asker,
+        parameters: Parameters,
+    ) -> Result<Self, Refusal> {
+        let Parameters { query, operation_name, variables, .. } = parameters;
+        let view = cache.lock().view(&asker.shared, &asker.named.caller)?;
+        let document = Document { view: view.number, text: query, operation_name };
+        let kept = cache.lock().prepared(&document);
+        let prepared = match kept {
+            Some(prepared) => prepared,
+            None => Box::pin(prepare(cache, document, &view, &asker.shared)).await?,
+        };
+        let schema = &view.schema;
+        let values = prepared.variables.bind(variables.unwrap_or_default(), schema)?;
+        let plan = prepared.plan(&values, schema)?;
+        let selected = prepared::parts(&plan, schema);
+        let introspection = if selected.iter().any(|part| part.target == Target::Introspection) {
+            Box::pin(introspect(&view, &prepared, &values)).await?
+        } else {
+            Value::Null
+        };
+        let part = |part: &Selected| -> Result<Part, Error> {
+            Ok(match (part.field(schema).map(|field| &field.source), &introspection) {
+                (Some(&Source::Method { contract, method }), _) => {
+                    let arguments = Input { schema, variables: &values }.arguments(part)?;
+                    Part::Call { service: contract, method, arguments }
+                }
+                (Some(_), _) => Part::Known(view.names.clone()),
+                (None, Value::Object(data)) => Part::Known(
+                    serde_json::to_vec(&data.get(&part.key)).expect("values have text keys").into(),
+                ),
+                (None, _) => Part::Known(Bytes::new()),
+            })
+        };
+        let parts = selected.iter().map(part).collect::<Result<_, _>>()?;
+        Ok(Self { view, kind: prepared.kind, plan, parts })
+    }
+
+    /// Runs a query or a mutation, and gives the response.
+    pub(super) async fn run(&self, asker: &Asker) -> Vec<u8> {
+        let parts = 0..self.parts.len();
+        let mut answers = Vec::new();
+        if self.kind == OperationType::Mutation || parts.len() == 1 {
+            for part in parts {
+                answers.push(self.answer(part, asker).await);
+            }
+        } else {
+            answers = join_all(parts.map(|part| self.answer(part, asker))).await;
+        }
+        self.response(&answers)
+    }
+
+    /// Runs one part that is no stream.
+    pub(super) async fn answer(&self, part: usize, asker: &Asker) -> Answer {
+        match self.call(part, asker).await? {
+            RawBody::Value(json) => Ok(json),
+            RawBody::Items(_) => {
+                Err(Status::refusal(Code::Internal, "only a subscription has a stream").into())
+            }
+        }
+    }
+
+    pub(super) async fn call(&self, part: usize, asker: &Asker) -> Result<RawBody, Status> {
+        let (service, method, arguments) = match &self.parts[part] {
+            Part::Known(json) => return Ok(RawBody::Value(json.clone())),
+            Part::Call { service, method, arguments } => (&self.view.services[*service], *method, arguments),
+        };
+        let method = &service.contract.methods()[method];
+        Ok(call::call(&asker.shared, &asker.named.caller, service, method, Form::Json, asker.call(arguments))
+            .await?
+            .body)
+    }
+
+    /// The response with an answer for each part.
+    pub(super) fn response(&self, answers: &[Answer]) -> Vec<u8> {
+        output::response(self.schema(), self.live(), prepared::parts(&self.plan, self.schema()), answers)
+    }
+
+    /// The field `live`, if the operation is a live query.
+    pub(super) fn live(&self) -> Option<&Selected> {
+        self.plan.first().filter(|first| first.is(&Source::Live, self.schema()))
+    }
+
+    /// The service that each part calls.
+    pub(super) fn services(&self) -> impl Iterator<Item = Option<&Service>> {
+        self.parts.iter().map(|part| match part {
+            Part::Known(_) => None,
+            Part::Call { service, .. } => Some(&*self.view.services[*service]),
+        })
+    }
+
+    /// The error for a subscription that has broken off.
+    pub(super) fn broken(&self, status: &Status) -> Refusal {
+        let in_field =
+            |error: Error, field: &Selected| error.at(field.at).in_answer(vec![field.key.as_str().into()]);
+        self.plan.iter().fold(Error::from(status), in_field).into()
+    }
+
+    fn schema(&self) -> &Schema {
+        &self.view.schema
+    }
+}
+
+async fn prepare(
+    cache: &Mutex<Cache>,
+    document: Document,
+    view: &View,
+    shared: &Shared,
+) -> Result<Arc<Prepared>, Refusal> {
+    let counted = cost::parse(&document.text, &shared.limits)?;
+    let (selections, name) = (counted.selections, document.operation_name.as_deref());
+    let prepared = Arc::new(Prepared::new(counted, name, &view.schema, &view.checker).await?);
+    cache.lock().keep(document, Arc::clone(&prepared), selections);
+    Ok(prepared)
+}
+
+async fn introspect(view: &View, prepared: &Prepared, values: &Values) -> Result<Value, Refusal> {
+    let mut variables = Variables::default();
+    variables
+        .extend(values.iter().filter_map(|(name, value)| Some((name.clone(), value.clone().into_const()?))));
+    view.checker.introspect(&prepared.document, prepared.name.as_deref(), variables).await
+}

@@ -1,0 +1,244 @@
+//! Writes a response of GraphQL: what a plan selects from the JSON that methods have answered.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use qmesh::Code;
+use qmesh_schema::graphql::{Kind, Scalar, Schema, Source, Type};
+use serde::Serialize;
+use serde_json::Value as Json;
+
+use super::{
+    error::Error,
+    plan::{Selected, Target},
+};
+use crate::dispatch::status::Status;
+
+/// The length of a response at which no further value is added. Aliases multiply an answer. The root field
+/// then becomes null, with an error.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// The most errors for values that do not fit their types, in one response. Further such values become null
+/// without an error.
+const MISFITS_MAX: usize = 16;
+
+/// The JSON for a field at the root, or why its call failed.
+pub(super) type Answer = Result<Bytes, Arc<Status>>;
+
+struct Output<'a> {
+    schema: &'a Schema,
+    json: Vec<u8>,
+    errors: Vec<Error>,
+    /// Where the value stands that is being written.
+    path: Vec<Step<'a>>,
+    misfits: usize,
+}
+
+enum Step<'a> {
+    Key(&'a Selected),
+    Index(usize),
+}
+
+/// Why a value has not been written.
+enum Gap {
+    /// The value does not fit its type. The nearest nullable value around it becomes null.
+    Misfit,
+    /// The response is full. The field at the root becomes null.
+    Full,
+}
+
+/// The response with an answer for each part. `live` is the field around the parts of a live query.
+pub(super) fn response(
+    schema: &Schema,
+    live: Option<&Selected>,
+    parts: &[Selected],
+    answers: &[Answer],
+) -> Vec<u8> {
+    let json = Vec::with_capacity(256);
+    let mut output = Output { schema, json, errors: Vec::new(), path: Vec::new(), misfits: 0 };
+    output.put(r#"{"data":{"#);
+    if let Some(live) = live {
+        output.key(0, live);
+        output.put("{");
+    }
+    for (index, (part, answer)) in parts.iter().zip(answers).enumerate() {
+        output.key(index, part);
+        output.part(part, answer);
+        output.path.pop();
+    }
+    output.put(if live.is_some() { "}}" } else { "}" });
+    if !output.errors.is_empty() {
+        let errors = std::mem::take(&mut output.errors);
+        output.put(r#","errors":"#);
+        output.put_json(&errors);
+    }
+    output.put("}");
+    output.json
+}
+
+impl<'a> Output<'a> {
+    fn part(&mut self, part: &'a Selected, answer: &Answer) {
+        let (length, depth) = (self.json.len(), self.path.len());
+        let error = match (answer, part.field(self.schema)) {
+            (Err(status), _) => Error::from(&**status),
+            (Ok(_), None) if part.target == Target::TypeName => return self.type_name(part),
+            (Ok(json), None) if length + json.len() > RESPONSE_BYTES_MAX => Error::of_answer(
+                Code::ResourceExhausted,
+                format!("the response would pass {RESPONSE_BYTES_MAX} bytes"),
+            ),
+            (Ok(json), None) => return self.json.extend_from_slice(json),
+            (Ok(json), Some(field)) => match serde_json::from_slice(json) {
+                Ok(value) if self.value(Some(&value), &field.ty, &part.inside).is_ok() => return,
+                Ok(_) => Error::of_answer(
+                    Code::ResourceExhausted,
+                    format!("the method has run, but the response would pass {RESPONSE_BYTES_MAX} bytes"),
+                ),
+                Err(error) => Error::of_answer(Code::Internal, format!("the answer cannot be read: {error}")),
+            },
+        };
+        self.json.truncate(length);
+        self.path.truncate(depth);
+        self.put("null");
+        self.report(error);
+    }
+
+    /// `None` is a value that the JSON leaves out.
+    fn value(&mut self, value: Option<&Json>, ty: &Type, inside: &'a [Selected]) -> Result<(), Gap> {
+        if self.json.len() > RESPONSE_BYTES_MAX {
+            return Err(Gap::Full);
+        }
+        match (ty, value) {
+            (Type::Optional(_), None | Some(Json::Null)) | (Type::Omissible(_), None) => self.put("null"),
+            (Type::Optional(inner) | Type::Omissible(inner), _) => {
+                let (length, depth) = (self.json.len(), self.path.len());
+                match self.value(value, inner, inside) {
+                    Err(Gap::Misfit) => {
+                        self.json.truncate(length);
+                        self.path.truncate(depth);
+                        self.put("null");
+                    }
+                    written => return written,
+                }
+            }
+            (Type::Scalar(Scalar::Unit | Scalar::Empty), _) => self.put("true"),
+            (Type::Scalar(scalar), Some(value)) if is_of(*scalar, value) => self.put_json(value),
+            (Type::List(item), Some(Json::Array(items))) => {
+                self.list(items, |output, value| output.value(Some(value), item, inside))?;
+            }
+            (Type::Map(entry), Some(Json::Object(entries))) => {
+                self.list(entries, |output, (key, value)| output.entry(entry, key, value, inside))?;
+            }
+            (Type::Named(place), Some(value)) => {
+                let definition = &self.schema.definitions[*place];
+                if definition.kind == Kind::Object {
+                    return self.object(inside, |source| source.read(value));
+                }
+                let found = definition.fields.iter().find(|field| field.source.read(value).is_some());
+                let found = found.ok_or_else(|| self.misfit(ty))?;
+                self.put_json(&found.name);
+            }
+            _ => return Err(self.misfit(ty)),
+        }
+        Ok(())
+    }
+
+    fn list<T>(
+        &mut self,
+        items: impl IntoIterator<Item = T>,
+        mut write: impl FnMut(&mut Self, T) -> Result<(), Gap>,
+    ) -> Result<(), Gap> {
+        self.put("[");
+        for (index, item) in items.into_iter().enumerate() {
+            self.put(if index == 0 { "" } else { "," });
+            self.path.push(Step::Index(index));
+            write(self, item)?;
+            self.path.pop();
+        }
+        self.put("]");
+        Ok(())
+    }
+
+    fn entry(&mut self, entry: &Type, key: &str, value: &Json, inside: &'a [Selected]) -> Result<(), Gap> {
+        let key_type = entry.definition().map(|entry| &self.schema.definitions[entry].fields[0].ty);
+        let key = match key_type {
+            Some(Type::Scalar(Scalar::Int | Scalar::UInt32)) => key.parse::<i64>().ok().into(),
+            _ => Json::from(key),
+        };
+        self.object(inside, |source| Some(if *source == Source::Position(0) { &key } else { value }))
+    }
+
+    fn object<'v>(
+        &mut self,
+        inside: &'a [Selected],
+        read: impl Fn(&Source) -> Option<&'v Json>,
+    ) -> Result<(), Gap> {
+        self.put("{");
+        for (index, selected) in inside.iter().enumerate() {
+            self.key(index, selected);
+            match selected.field(self.schema) {
+                Some(field) => self.value(read(&field.source), &field.ty, &selected.inside)?,
+                None => self.type_name(selected),
+            }
+            self.path.pop();
+        }
+        self.put("}");
+        if self.json.len() > RESPONSE_BYTES_MAX { Err(Gap::Full) } else { Ok(()) }
+    }
+
+    /// Begins a field. A name of GraphQL needs no escapes.
+    fn key(&mut self, index: usize, selected: &'a Selected) {
+        self.put(if index == 0 { "\"" } else { ",\"" });
+        self.put(&selected.key);
+        self.put("\":");
+        self.path.push(Step::Key(selected));
+    }
+
+    fn type_name(&mut self, selected: &Selected) {
+        self.put_json(&self.schema.definitions[selected.parent].name);
+    }
+
+    fn misfit(&mut self, ty: &Type) -> Gap {
+        self.misfits += 1;
+        if self.misfits <= MISFITS_MAX {
+            let text = format!("the method has answered a value that is no `{}`", self.schema.written(ty));
+            self.report(Error::of_answer(Code::Internal, text));
+        }
+        Gap::Misfit
+    }
+
+    fn report(&mut self, error: Error) {
+        let (mut path, mut at) = (Vec::new(), None);
+        for step in &self.path {
+            path.push(match step {
+                Step::Key(selected) => {
+                    at = Some(selected.at);
+                    selected.key.as_str().into()
+                }
+                Step::Index(index) => (*index).into(),
+            });
+        }
+        self.errors.push(at.into_iter().fold(error.in_answer(path), Error::at));
+    }
+
+    fn put(&mut self, text: &str) {
+        self.json.extend_from_slice(text.as_bytes());
+    }
+
+    fn put_json(&mut self, value: &impl Serialize) {
+        serde_json::to_writer(&mut self.json, value).expect("JSON can be written to memory");
+    }
+}
+
+/// The contract has checked the ranges. A float that is not finite comes as no number.
+fn is_of(scalar: Scalar, value: &Json) -> bool {
+    match scalar {
+        Scalar::Json | Scalar::Unit | Scalar::Empty => true,
+        Scalar::Boolean => value.is_boolean(),
+        Scalar::Int | Scalar::UInt32 | Scalar::Float => value.is_number(),
+        Scalar::Int64
+        | Scalar::UInt64
+        | Scalar::Int128
+        | Scalar::UInt128
+        | Scalar::String
+        | Scalar::Bytes => value.is_string(),
+    }
+}

@@ -1,0 +1,204 @@
+//! Drives `graphql-transport-ws` on one WebSocket: the clock, the operations, and the writing.
+
+use std::{io, pin::pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{
+    SinkExt, StreamExt,
+    stream::{Abortable, BoxStream, SelectAll},
+};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use qmesh_ingress::Named;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Engine,
+    events::events,
+    operation::Asker,
+    protocol::{self, Close, Event, Machine, PROTOCOL, Step},
+};
+use crate::{
+    dispatch::{access::RequestAuth, call::OutsideCall},
+    http::{
+        body::Body,
+        websocket::{self, Message, WebSocket},
+    },
+};
+
+/// Timeout for `connection_init`. After it, the socket is closed with 4408.
+const INITIALISATION_MAX: Duration = Duration::from_secs(5);
+/// How often a client gets a ping. Proxies cut a socket that is silent for a minute. An unanswered ping
+/// closes the socket with 1001 after the same time.
+const PING_EVERY: Duration = Duration::from_secs(25);
+/// How long a client has to answer the frame that closes.
+const CLOSING_MAX: Duration = Duration::from_secs(2);
+
+struct Socket {
+    socket: WebSocket,
+    machine: Machine,
+    engine: Arc<Engine>,
+}
+
+/// Why a conversation has ended.
+enum End {
+    /// The client has closed the socket, or the connection is broken.
+    Gone,
+    Close(Close),
+}
+
+/// What a socket gives when it is read.
+type Received = Option<io::Result<Message>>;
+/// Running operations, with their ids on their events.
+type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
+
+pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+    let labels = match OutsideCall::from_headers(request.headers()) {
+        // The operations of a socket are no part of the trace that opened it.
+        Ok(labels) => OutsideCall { traceparent: None, tracestate: None, ..labels },
+        Err(status) => return status.problem(),
+    };
+    let (speaks_protocol, own) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
+    let run = move |socket| async move {
+        let mut socket = Socket { socket, machine: Machine::default(), engine: own };
+        let end =
+            if speaks_protocol { socket.serve(&auth, labels).await } else { Close::WrongProtocol.into() };
+        let _late = timeout(CLOSING_MAX, socket.close(end)).await;
+    };
+    websocket::upgrade(&engine.shared, request, PROTOCOL, engine.shared.limits.message_bytes_max, run)
+}
+
+// === impl Socket ===
+
+impl Socket {
+    async fn serve(&mut self, auth: &RequestAuth, labels: OutsideCall) -> End {
+        let shared = Arc::clone(&self.engine.shared);
+        let named = match timeout(INITIALISATION_MAX, self.admit(auth)).await {
+            Ok(Ok(named)) => named,
+            Ok(Err(end)) => return end,
+            Err(_late) => return Close::InitialisedLate.into(),
+        };
+        let asker = Arc::new(Asker::new(&shared, named, labels));
+        match self.converse(&asker).await {
+            Ok(()) if shared.drain_begun.is_cancelled() => Close::Stopping.into(),
+            Ok(()) => Close::Expired.into(),
+            Err(end) => end,
+        }
+    }
+
+    async fn admit(&mut self, auth: &RequestAuth) -> Result<Named, End> {
+        loop {
+            let message = self.socket.next().await;
+            match self.receive(message)? {
+                Step::Admit { token } => {
+                    let named = self.engine.shared.name(auth, token.as_deref()).or(Err(Close::Forbidden))?;
+                    self.send(Message::Text(protocol::acknowledgement())).await?;
+                    self.socket.limit_reading(None);
+                    return Ok(named);
+                }
+                Step::Send(text) => self.send(Message::Text(text)).await?,
+                Step::Nothing | Step::Start { .. } => {}
+            }
+        }
+    }
+
+    /// Returns when the gateway stops or the caller's proof has lapsed, and no operation is left. A
+    /// client sends each operation again that has not ended, so a mutation has to end before the close.
+    async fn converse(&mut self, asker: &Arc<Asker>) -> Result<(), End> {
+        let mut operations = Operations::new();
+        let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut bytes_read = 0;
+        let ending = asker.shared.drain_begun.child_token();
+        let mut lapse = pin!(asker.shared.lapse(&asker.named));
+        loop {
+            let is_idle = operations.is_empty();
+            tokio::select! {
+                message = self.socket.next() => self.obey(message, asker, &ending, &mut operations).await?,
+                event = operations.next(), if !is_idle => self.tell(event).await?,
+                _ = pings.tick() => {
+                    // A pong waits behind a large frame, so every byte counts as an answer.
+                    if std::mem::replace(&mut bytes_read, self.socket.bytes_read()) == bytes_read {
+                        return Err(Close::Silent.into());
+                    }
+                    self.send(Message::Ping(Bytes::new())).await?;
+                }
+                _status = &mut lapse, if !ending.is_cancelled() => ending.cancel(),
+                () = ending.cancelled(), if is_idle => return Ok(()),
+            }
+        }
+    }
+
+    async fn obey(
+        &mut self,
+        message: Received,
+        asker: &Arc<Asker>,
+        ending: &CancellationToken,
+        operations: &mut Operations,
+    ) -> Result<(), End> {
+        match self.receive(message)? {
+            Step::Send(text) => return self.send(Message::Text(text)).await,
+            // After the close, the client asks again with its next token.
+            Step::Start { .. } if asker.check_proof().is_err() => ending.cancel(),
+            Step::Start { id, parameters, stop } => {
+                let events = events(Arc::clone(&self.engine), Arc::clone(asker), parameters, ending.clone());
+                let events = Abortable::new(events, stop);
+                let id = Arc::<str>::from(id);
+                operations.push(events.map(move |event| (Arc::clone(&id), event)).boxed());
+            }
+            Step::Nothing | Step::Admit { .. } => {}
+        }
+        Ok(())
+    }
+
+    async fn tell(&mut self, event: Option<(Arc<str>, Event)>) -> Result<(), End> {
+        let Some((id, event)) = event else { return Ok(()) };
+        let text = self.machine.tell(&id, event);
+        self.send(Message::Text(text)).await
+    }
+
+    fn receive(&mut self, message: Received) -> Result<Step, End> {
+        match message {
+            Some(Ok(Message::Text(text))) => Ok(self.machine.receive(&text)?),
+            Some(Ok(Message::Binary(_))) => Err(Close::BadMessage("A message is text").into()),
+            Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(Step::Nothing),
+            Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => Err(Close::TooLong.into()),
+            Some(Ok(Message::Close { .. }) | Err(_)) | None => Err(End::Gone),
+        }
+    }
+
+    async fn send(&mut self, message: Message) -> Result<(), End> {
+        match timeout(self.engine.shared.limits.idle_time, self.socket.send(message)).await {
+            Ok(sent) => sent.or(Err(End::Gone)),
+            Err(_late) => Err(Close::Silent.into()),
+        }
+    }
+
+    /// Reads on after the frame that closes: unread bytes would reset the connection, and the
+    /// client could lose the code. Reading also answers a client that has closed.
+    async fn close(&mut self, end: End) {
+        let is_too_long = matches!(end, End::Close(Close::TooLong));
+        if let End::Close(close) = end {
+            let _gone =
+                self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
+            // The rest of such a message cannot be read, so the reset has to wait until `CLOSING_MAX`.
+            if close == Close::TooLong {
+                std::future::pending::<()>().await;
+            }
+        }
+        while let Some(Ok(_)) = self.socket.next().await {}
+        // The rest of such a message cannot be read, so the client gets time to read the code.
+        if is_too_long {
+            tokio::time::sleep(CLOSING_MAX).await;
+        }
+    }
+}
+
+// === impl End ===
+
+impl From<Close> for End {
+    fn from(close: Close) -> Self {
+        Self::Close(close)
+    }
+}

@@ -1,0 +1,38 @@
+//! The schema as one caller sees it: the methods of the catalog that the rules allow.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use qmesh::Code;
+use qmesh_schema::graphql::Schema;
+
+use super::{checker::Checker, error::Error};
+use crate::dispatch::{catalog::Service, status::Status};
+
+/// For each service, whether the caller may call each of its methods.
+pub(super) type Rights = Vec<Vec<bool>>;
+
+/// A schema. Callers with the same rights share one.
+pub(super) struct View {
+    /// No other view of the gateway has this number.
+    pub(super) number: u64,
+    pub(super) schema: Schema,
+    pub(super) checker: Checker,
+    /// The services, in the places that the schema names.
+    pub(super) services: Vec<Arc<Service>>,
+    /// The JSON for the field `services`.
+    pub(super) names: Bytes,
+}
+
+impl View {
+    pub(super) fn new(number: u64, services: Vec<Arc<Service>>, rights: &Rights) -> Result<Self, Error> {
+        let contracts: Vec<_> = services.iter().map(|service| &service.contract).collect();
+        let schema = Schema::new(&contracts, |contract, method| rights[contract][method]);
+        let checker = Checker::new(&schema).map_err(|error| {
+            Error::from(&Status::refusal(Code::Internal, format!("the schema is not valid: {error}")))
+        })?;
+        let seen = contracts.iter().zip(rights).filter(|(_, rights)| rights.contains(&true));
+        let names: serde_json::Value = seen.map(|(contract, _)| contract.name()).collect();
+        Ok(Self { number, schema, checker, services, names: names.to_string().into() })
+    }
+}

@@ -1,0 +1,119 @@
+//! One watch for each service that live queries read, shared by all of those queries.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use qmesh::{Code, Failure, NodeRef};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::dispatch::status::Status;
+
+#[derive(Default)]
+pub(super) struct Watches(Mutex<BTreeMap<String, Weak<Watch>>>);
+
+/// The watch ends when its last watcher is dropped.
+struct Watch {
+    state: watch::Receiver<State>,
+    _task: AbortOnDropHandle<()>,
+}
+
+#[derive(Clone)]
+enum State {
+    Starting,
+    /// So many changes have been seen.
+    Counting(u64),
+    Broken(Failure),
+}
+
+/// What one live query knows of the changes of one service.
+pub(super) struct Watcher {
+    state: watch::Receiver<State>,
+    /// The number of changes when the query last began to read the service.
+    seen: Option<u64>,
+    _watch: Arc<Watch>,
+}
+
+// === impl Watches ===
+
+impl Watches {
+    pub(super) fn watcher(&self, node: &NodeRef, service: &str) -> Watcher {
+        let mut watches = self.0.lock();
+        // A task that has ended has dropped its sender.
+        let running =
+            watches.get(service).and_then(Weak::upgrade).filter(|it| it.state.has_changed().is_ok());
+        let watch = running.unwrap_or_else(|| {
+            let (tx, state) = watch::channel(State::Starting);
+            let task = node.spawn(count(node.clone(), service.to_owned(), tx));
+            let watch = Arc::new(Watch { state, _task: AbortOnDropHandle::new(task) });
+            watches.retain(|_, watch| watch.strong_count() > 0);
+            watches.insert(service.to_owned(), Arc::downgrade(&watch));
+            watch
+        });
+        Watcher { state: watch.state.clone(), seen: None, _watch: watch }
+    }
+}
+
+async fn count(node: NodeRef, service: String, state: watch::Sender<State>) {
+    let counting = async {
+        let (mut changes, mut count) = (node.changes(&service).await?, 0);
+        state.send_replace(State::Counting(count));
+        while changes.recv().await?.is_some() {
+            count += 1;
+            state.send_replace(State::Counting(count));
+        }
+        Ok(())
+    };
+    if let Err(failure) = counting.await {
+        state.send_replace(State::Broken(failure));
+    }
+}
+
+// === impl Watcher ===
+
+impl Watcher {
+    /// Waits until the service is watched, and may have changed since the last [`take`](Self::take).
+    pub(super) async fn changed(&mut self) -> Result<(), Status> {
+        let seen = self.seen;
+        let is_news = |state: &State| match state {
+            State::Starting => false,
+            State::Counting(count) => seen != Some(*count),
+            State::Broken(_) => true,
+        };
+        match self.state.wait_for(is_news).await.map(|state| state.clone()) {
+            Ok(State::Broken(failure)) => Err(failure.into()),
+            Ok(_) => Ok(()),
+            Err(_ended) => Err(Status::refusal(Code::Unavailable, "the node of the gateway has stopped")),
+        }
+    }
+
+    /// Whether the service has to be read. Call this before reading: a change during the reading
+    /// then counts for the next time.
+    pub(super) fn take(&mut self) -> bool {
+        let State::Counting(count) = *self.state.borrow() else { return false };
+        self.seen.replace(count) != Some(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use qmesh::testing::Mesh;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_watchers_of_a_service_share_one_watch_which_ends_with_the_last_of_them() {
+        let (mesh, watches) = (Mesh::builder().nodes(1).build().await, Watches::default());
+        let [first, second, other] =
+            ["a", "a", "b"].map(|name| watches.watcher(&(&mesh.node(0)).into(), name));
+        assert!(first.state.same_channel(&second.state) && !first.state.same_channel(&other.state));
+        let mut state = first.state.clone();
+        drop(first);
+        state.wait_for(|state| matches!(state, State::Counting(0))).await.unwrap();
+        drop(second);
+        assert!(state.changed().await.is_err(), "the task has ended");
+    }
+}

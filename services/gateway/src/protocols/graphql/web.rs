@@ -1,0 +1,179 @@
+//! GraphQL over HTTP: media types, methods and status codes as its specification has them.
+
+use async_graphql::parser::types::OperationType;
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
+    header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS},
+    request::Parts,
+};
+use hyper::body::Incoming;
+
+use super::{
+    Engine,
+    error::{Error, Refusal},
+    operation::{Asker, Operation},
+    parameters::Parameters,
+};
+use crate::{
+    dispatch::{access::RequestAuth, call::OutsideCall, status::Status},
+    http::body::{self, Body},
+};
+
+/// The media type of a response.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Media {
+    /// Older clients read the errors of a document only from a response with the status 200.
+    Json,
+    GraphQlResponse,
+}
+
+/// Why a request gets no data.
+enum Failed {
+    /// The request is well-formed, but its document or its variables are refused.
+    Document(Refusal),
+    Request(StatusCode, Error),
+    /// The operation needs one of these methods of HTTP.
+    Method(&'static str, Error),
+    Gateway(Status),
+}
+
+pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<Incoming>) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let mut unread = Some(body);
+    let accepted = head.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut response = match Media::accepted(accepted) {
+        Some(media) => match answer(engine, auth, &head, &mut unread).await {
+            Ok(json) => body::typed(StatusCode::OK, media.name(), body::full(json)),
+            Err(failed) => failed.response(media),
+        },
+        None => {
+            let error = Error::invalid("accept application/graphql-response+json or application/json");
+            Failed::Request(StatusCode::NOT_ACCEPTABLE, error).response(Media::Json)
+        }
+    };
+    if let Some(body) = unread {
+        Box::pin(body::discard(body)).await;
+    }
+    let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn answer(
+    engine: &Engine,
+    auth: &RequestAuth,
+    head: &Parts,
+    unread: &mut Option<Incoming>,
+) -> Result<Vec<u8>, Failed> {
+    let shared = &engine.shared;
+    let named = shared.name(auth, None)?;
+    let parameters = match head.method {
+        Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
+        Method::POST => {
+            // Browsers send other media types to any site without asking it first.
+            let Some(body) = unread.take_if(|_| is_json(&head.headers)) else {
+                let text = "send `Content-Type: application/json`, in UTF-8 and not compressed";
+                return Err(Failed::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid(text)));
+            };
+            Parameters::from_json(&body::read(shared, body, shared.limits.message_bytes_max).await?)
+        }
+        _ => return Err(Failed::Method("GET, POST", Error::invalid("GraphQL takes GET and POST"))),
+    };
+    let parameters = parameters.map_err(|error| Failed::Request(StatusCode::BAD_REQUEST, error))?;
+    let asker = Asker::new(shared, named, OutsideCall::from_headers(&head.headers)?);
+    let operation = Operation::new(&engine.cache, &asker, parameters).await.map_err(Failed::Document)?;
+    match operation.kind {
+        OperationType::Mutation if head.method == Method::GET => {
+            Err(Failed::Method("POST", Error::invalid("a mutation needs POST")))
+        }
+        OperationType::Subscription => {
+            let text =
+                "a subscription needs a WebSocket at this path, with the protocol graphql-transport-ws";
+            Err(Failed::Document(Error::invalid(text).into()))
+        }
+        OperationType::Query | OperationType::Mutation => Ok(operation.run(&asker).await),
+    }
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let Some(Ok(value)) = headers.get(CONTENT_TYPE).map(HeaderValue::to_str) else { return false };
+    let (name, is_utf8) = (value.split(';').next().unwrap_or_default().trim(), is_utf8(value));
+    let is_plain = headers.get(CONTENT_ENCODING).is_none_or(|encoding| encoding == "identity");
+    name.eq_ignore_ascii_case("application/json") && is_utf8 && is_plain
+}
+
+fn is_utf8(media_type: &str) -> bool {
+    let names = ["utf-8", "utf8"];
+    parameter(media_type, "charset")
+        .is_none_or(|given| names.iter().any(|name| given.eq_ignore_ascii_case(name)))
+}
+
+fn parameter<'a>(media_type: &'a str, wanted: &str) -> Option<&'a str> {
+    let mut parameters = media_type.split(';').skip(1).filter_map(|parameter| parameter.split_once('='));
+    let (_, value) = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted))?;
+    Some(value.trim().trim_matches('"'))
+}
+
+// === impl Media ===
+
+impl Media {
+    /// The media type that the values of `Accept` prefer. Only a client that names the newer type
+    /// gets it.
+    pub(super) fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Option<Self> {
+        const NAMES: [&str; 4] =
+            ["application/graphql-response+json", "application/json", "application/*", "*/*"];
+        let mut ranges =
+            values.flat_map(|value| value.split(',')).filter(|it| !it.trim().is_empty()).peekable();
+        if ranges.peek().is_none() {
+            return Some(Self::Json);
+        }
+        let mut weights = [None; NAMES.len()];
+        for range in ranges.filter(|range| is_utf8(range)) {
+            let name = range.split(';').next().unwrap_or_default().trim();
+            if let Some(place) = NAMES.iter().position(|known| name.eq_ignore_ascii_case(known)) {
+                weights[place] = parameter(range, "q").map_or(Some(1.0), |weight| weight.parse::<f32>().ok());
+            }
+        }
+        // The most specific range decides for JSON.
+        let json = weights[1..].iter().flatten().next().copied().unwrap_or(0.0);
+        match weights[0] {
+            Some(newer) if newer > 0.0 && newer >= json => Some(Self::GraphQlResponse),
+            _ => (json > 0.0).then_some(Self::Json),
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Json => "application/json; charset=utf-8",
+            Self::GraphQlResponse => "application/graphql-response+json; charset=utf-8",
+        }
+    }
+}
+
+// === impl Failed ===
+
+impl Failed {
+    fn response(self, media: Media) -> Response<Body> {
+        let (mut response, refusal) = match self {
+            Self::Document(refusal) if media == Media::Json => (body::empty(StatusCode::OK), refusal),
+            Self::Document(refusal) => (body::empty(StatusCode::BAD_REQUEST), refusal),
+            Self::Request(status, error) => (body::empty(status), error.into()),
+            Self::Method(allowed, error) => {
+                let mut response = body::empty(StatusCode::METHOD_NOT_ALLOWED);
+                response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+                (response, error.into())
+            }
+            // The status and the headers are those of all ways in.
+            Self::Gateway(status) => (status.problem(), Error::from(&status).into()),
+        };
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media.name()));
+        response.map(|_| body::full(serde_json::to_vec(&refusal).expect("errors can be written")))
+    }
+}
+
+impl From<Status> for Failed {
+    fn from(status: Status) -> Self {
+        Self::Gateway(status)
+    }
+}

@@ -1,0 +1,179 @@
+//! gRPC, gRPC-Web and Connect, for methods that are known only at run time.
+//!
+//! `connectrpc` reads and writes the three protocols. This file names the caller and finds the method before a
+//! byte of the body is read; `dispatch` makes the call.
+
+mod dispatch;
+mod error;
+mod health;
+mod reflection;
+mod routes;
+mod uncompressed;
+mod web_text;
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use connectrpc::{
+    ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, envelope::HEADER_SIZE,
+};
+use http::{
+    HeaderValue, Method, Request, Response, Uri,
+    header::{CACHE_CONTROL, CONTENT_TYPE},
+};
+use http_body_util::{BodyExt as _, Either, Full};
+use hyper::body::Incoming;
+use qmesh::Code;
+use tower::Service as _;
+
+use self::{
+    dispatch::{Admitted, Dispatch},
+    routes::Route,
+};
+use crate::{
+    dispatch::{access::RequestAuth, asked::Asked, shared::Shared, status::Status},
+    http::body::{self, Body, discard},
+};
+
+/// The way in for gRPC, gRPC-Web and Connect.
+pub(crate) struct Grpc {
+    protocols: ConnectRpcService<Dispatch>,
+}
+
+impl Grpc {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        let message_bytes_max = shared.limits.message_bytes_max;
+        let limits = Limits::default()
+            .with_max_message_size(message_bytes_max)
+            .with_max_request_body_size(message_bytes_max.saturating_add(HEADER_SIZE));
+        let protocols = ConnectRpcService::new(Dispatch::new(shared))
+            .with_limits(limits)
+            .with_deadline_policy(DeadlinePolicy::new().with_enforce_on_streams(true));
+        Self { protocols }
+    }
+
+    /// Whether a request is of one of the three protocols. Connect's JSON differs from that of HTTP with JSON
+    /// only by a header.
+    pub(crate) fn takes<B>(request: &Request<B>) -> bool {
+        let headers = request.headers();
+        let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+        let own = ["application/grpc", "application/proto", "application/connect+"];
+        let mut query = request.uri().query().unwrap_or_default().split('&');
+        own.iter().any(|start| content_type.starts_with(start.as_bytes()))
+            || headers.contains_key("connect-protocol-version")
+            || (request.method() == Method::GET && query.any(|parameter| parameter == "connect=v1"))
+    }
+
+    /// Answers one request. Dropping the future, or the body of the response, cancels the call.
+    pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+        let (mut head, body) = request.into_parts();
+        let is_text = web_text::unwrap_headers(&mut head.headers);
+        let is_get = head.method == Method::GET;
+        let read = async {
+            let admitted = match self.admit(&auth, &mut head.uri).await {
+                Ok(admitted) => admitted,
+                Err(refusal) => {
+                    Box::pin(discard(body)).await;
+                    return Err(refusal);
+                }
+            };
+            let body = self.read(body, &admitted.route, is_text).await?;
+            Ok((admitted, body))
+        };
+        let mut response = match read.await {
+            Ok((admitted, body)) => {
+                head.extensions.insert(admitted);
+                let request = Request::from_parts(head, body.map_err(io::Error::other));
+                let Ok(response) = self.protocols.clone().call(request).await;
+                response
+            }
+            Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
+        };
+        if is_get {
+            // The answer depends on a caller whom a cache may not see.
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
+        finish(response, is_text).await
+    }
+
+    /// The response to a request that the router refuses, in the protocol of the request.
+    pub(crate) async fn refuse(status: Status, request: Request<Incoming>) -> Response<Body> {
+        let (mut head, body) = request.into_parts();
+        discard(body).await;
+        let is_text = web_text::unwrap_headers(&mut head.headers);
+        let response = ConnectError::from(status).into_http_response(&head.headers);
+        finish(response, is_text).await
+    }
+
+    /// Names the caller, finds the method, and checks the rules. Where services share the name in `uri`, the
+    /// name becomes that in the mesh, by which `connectrpc` finds the same method.
+    async fn admit(&self, auth: &RequestAuth, uri: &mut Uri) -> Result<Admitted, Status> {
+        let Dispatch { shared, routes } = self.protocols.dispatcher();
+        let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
+        let route = routes.find(path);
+        // The probes of Kubernetes and of load balancers have no token. They learn of no service.
+        if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
+            let has_name = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
+            let named = has_name.then(|| shared.name(auth, None).ok()).flatten();
+            return Ok(Admitted { route: Route::HealthCheck, named });
+        }
+        let named = shared.name(auth, None)?;
+        let (service, method) = path.split_once('/').unwrap_or((path, ""));
+        let asked = Asked { shared, caller: &named.caller, service, method };
+        let (route, exact) = match route {
+            Some(route) => (route, None),
+            None => {
+                let services = shared.catalog.snapshot();
+                let meant = routes::meant(shared, &services, &named.caller, service)?;
+                let path = format!("{}/{method}", meant.map_or(service, |meant| meant.contract.name()));
+                let route = Box::pin(routes.wait_for(&path)).await.map_err(|why| asked.missing(why))?;
+                (route, Some(path))
+            }
+        };
+        if let Route::Method(target) = &route {
+            asked.check(&target.service, target.method())?;
+        }
+        if let Some(path) = exact {
+            let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            *uri = format!("/{path}{query}").parse().map_err(|error| {
+                Status::refusal(Code::InvalidArgument, format!("the path and query are not valid: {error}"))
+            })?;
+        }
+        Ok(Admitted { route, named: Some(named) })
+    }
+
+    /// Reads the body of a request that has one message, within the gateway's bounds of time and memory.
+    async fn read(
+        &self,
+        body: Incoming,
+        route: &Route,
+        is_text: bool,
+    ) -> Result<Either<Full<Bytes>, Incoming>, Status> {
+        let shared = &self.protocols.dispatcher().shared;
+        let bytes_max =
+            route.shape().limits.as_ref().unwrap_or_else(|| self.protocols.limits()).max_request_body_size();
+        let whole = match (route.takes_stream(), is_text) {
+            (false, false) => body::read(shared, body, bytes_max).await?,
+            (false, true) => web_text::decode(&body::read(shared, body, web_text::length(bytes_max)).await?)?,
+            (true, false) => return Ok(Either::Right(body)),
+            (true, true) => {
+                let text = "gRPC-Web as text takes no stream from the client; use gRPC or Connect";
+                return Err(Status::refusal(Code::Unimplemented, text));
+            }
+        };
+        Ok(Either::Left(Full::new(whole)))
+    }
+}
+
+async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Response<Body> {
+    if error::is_early(&response) {
+        return Box::pin(error::early(response)).await;
+    }
+    if matches!(response.body(), ConnectRpcBody::Streaming(_)) {
+        // nginx would keep the items until its buffer is full.
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
+    let response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());
+    let response = uncompressed::compress_others(response);
+    if is_text { web_text::wrap(response) } else { response }
+}

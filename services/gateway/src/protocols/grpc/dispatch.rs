@@ -1,0 +1,276 @@
+//! A request that `connectrpc` has read becomes a call in the mesh.
+
+use std::{future::ready, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use connectrpc::{
+    CodecFormat, ConnectError, Dispatcher, EncodedBody, EncodedStream, ErrorCode, MethodDescriptor,
+    MethodKind, Payload, Protocol, RequestContext, Response, ServiceResult,
+    dispatcher::{RequestStream, StreamingResult, UnaryResult},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use qmesh::{
+    Code, Failure, Outcome, Reason, Receiver,
+    raw::{RawAnswer, RawBody},
+};
+use qmesh_ingress::Named;
+use qmesh_schema::Form;
+use tokio::time::timeout;
+
+use super::{
+    health, reflection,
+    routes::{Route, Routes, Target},
+    uncompressed,
+};
+use crate::dispatch::{
+    call::{self, OutsideCall},
+    metadata,
+    shared::Shared,
+    status::Status,
+};
+
+/// The mesh gives up a sixteenth of the time before the client does, and this much at most. So the client
+/// learns the outcome.
+const EARLIER_MAX: Duration = Duration::from_millis(200);
+/// The header that says how the messages of a gRPC call are compressed. Handlers read it and may set it.
+const ENCODING: &str = "grpc-encoding";
+const GZIP: &str = "gzip";
+
+/// Serves the requests that [`Grpc`](super::Grpc) has admitted.
+pub(super) struct Dispatch {
+    pub(super) shared: Arc<Shared>,
+    pub(super) routes: Routes,
+}
+
+/// What a request carries through `connectrpc`, as an extension.
+#[derive(Clone)]
+pub(super) struct Admitted {
+    pub(super) route: Route,
+    /// `None` for a check of health alone.
+    pub(super) named: Option<Named>,
+}
+
+/// One call of a method.
+struct Call {
+    shared: Arc<Shared>,
+    target: Target,
+    named: Named,
+    context: RequestContext,
+    form: Form,
+}
+
+/// What the client sends.
+enum Input {
+    Message(Bytes),
+    Messages(RequestStream),
+}
+
+impl Dispatch {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), routes: Routes::new(shared) }
+    }
+
+    fn call(&self, target: Target, named: Named, context: RequestContext, format: CodecFormat) -> Call {
+        let form = if format == CodecFormat::Json { Form::ProtoJson } else { Form::Protobuf };
+        Call { shared: Arc::clone(&self.shared), target, named, context, form }
+    }
+
+    /// A stream of the gateway's own services. It counts among the streams, and ends when the caller's proof does.
+    fn own_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
+        let shared = Arc::clone(&self.shared);
+        let taken = shared.counters.streams.take(1, shared.limits.streams);
+        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
+        let lapse = stream::once(async move {
+            let _taken = taken;
+            Some(Err(shared.lapse(&named).await.into()))
+        });
+        let marked = stream::select(items.map(Some).chain(stream::iter([None])), lapse);
+        Response::stream_ok(marked.scan((), |(), item| ready(item)))
+    }
+}
+
+/// The route and the caller of a request, if the method has the shape in which `connectrpc` calls it.
+fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Option<Named>)> {
+    let Admitted { route, named } = context.extensions_mut().remove()?;
+    (route.shape().kind == kind).then_some((route, named))
+}
+
+/// A client has called a method with streams as a unary one, or the method has changed at this very moment.
+fn other_shape<T: Send + 'static>(path: &str) -> BoxFuture<'static, ServiceResult<T>> {
+    let text = format!(
+        "{path} has other streams than the request; Connect has the content type application/connect+proto for streams"
+    );
+    Box::pin(ready(Err(Status::refusal(Code::Unimplemented, text).into())))
+}
+
+// === impl Dispatch ===
+
+impl Dispatcher for Dispatch {
+    fn lookup(&self, path: &str) -> Option<MethodDescriptor> {
+        self.routes.find(path).map(|route| route.shape())
+    }
+
+    fn call_unary(
+        &self,
+        path: &str,
+        mut cx: RequestContext,
+        request: Payload,
+        format: CodecFormat,
+    ) -> UnaryResult {
+        match admitted(&mut cx, MethodKind::Unary) {
+            Some((Route::Method(target), Some(named))) => {
+                Box::pin(self.call(target, named, cx, format).value(Input::Message(request.bytes().clone())))
+            }
+            Some((Route::HealthCheck, named)) => {
+                let caller = named.as_ref().map(|named| &named.caller);
+                Box::pin(ready(health::check(&self.shared, caller, request)))
+            }
+            _ => other_shape(path),
+        }
+    }
+
+    fn call_server_streaming(
+        &self,
+        path: &str,
+        mut cx: RequestContext,
+        request: Bytes,
+        format: CodecFormat,
+    ) -> StreamingResult {
+        match admitted(&mut cx, MethodKind::ServerStreaming) {
+            Some((Route::Method(target), Some(named))) => {
+                Box::pin(self.call(target, named, cx, format).items(Input::Message(request)))
+            }
+            Some((Route::HealthWatch, Some(named))) => {
+                let (shared, caller) = (Arc::clone(&self.shared), named.caller.clone());
+                let statuses = health::watch(shared, caller, Payload::new(request, format));
+                Box::pin(ready(statuses.and_then(|statuses| self.own_stream(named, statuses))))
+            }
+            _ => other_shape(path),
+        }
+    }
+
+    fn call_client_streaming(
+        &self,
+        path: &str,
+        mut cx: RequestContext,
+        requests: RequestStream,
+        format: CodecFormat,
+    ) -> UnaryResult {
+        match admitted(&mut cx, MethodKind::ClientStreaming) {
+            Some((Route::Method(target), Some(named))) => {
+                Box::pin(self.call(target, named, cx, format).value(Input::Messages(requests)))
+            }
+            _ => other_shape(path),
+        }
+    }
+
+    fn call_bidi_streaming(
+        &self,
+        path: &str,
+        mut cx: RequestContext,
+        requests: RequestStream,
+        format: CodecFormat,
+    ) -> StreamingResult {
+        match admitted(&mut cx, MethodKind::BidiStreaming) {
+            Some((Route::Method(target), Some(named))) => {
+                Box::pin(self.call(target, named, cx, format).items(Input::Messages(requests)))
+            }
+            Some((Route::Reflection, Some(named))) => {
+                let (shared, caller) = (Arc::clone(&self.shared), named.caller.clone());
+                Box::pin(ready(
+                    self.own_stream(named, reflection::answers(shared, caller, path, requests, format)),
+                ))
+            }
+            _ => other_shape(path),
+        }
+    }
+}
+
+// === impl Call ===
+
+impl Call {
+    /// Calls a method that answers with one value.
+    async fn value(self, input: Input) -> ServiceResult<EncodedBody> {
+        match self.make(input).await? {
+            (RawBody::Value(value), response) => Ok(response.map_body(|()| value.into())),
+            (RawBody::Items(_), _) => Err(wrong_answer()),
+        }
+    }
+
+    /// Calls a method that answers with a stream.
+    async fn items(self, input: Input) -> ServiceResult<EncodedStream> {
+        let (RawBody::Items(items), response) = self.make(input).await? else { return Err(wrong_answer()) };
+        let items = items.map_ok(EncodedBody::from).map_err(|failure| Status::from(failure).into());
+        Ok(response.map_body(|()| items.boxed()))
+    }
+
+    /// Returns the answer, and a response with its metadata.
+    async fn make(&self, input: Input) -> Result<(RawBody, Response<()>), Status> {
+        let mut call = OutsideCall::from_headers(self.context.headers())?;
+        let is_gzip = self.context.header(ENCODING).is_some_and(|encoding| encoding == GZIP);
+        call.metadata.extend(is_gzip.then(|| (ENCODING.to_owned(), GZIP.to_owned())));
+        match input {
+            Input::Message(arguments) => call.arguments = arguments,
+            Input::Messages(mut messages) => {
+                if self.target.method().opens_with_arguments {
+                    call.arguments = Box::pin(self.arguments(&mut messages)).await?;
+                }
+                let messages = messages.map_err(|error| unread(&error, Outcome::Unknown));
+                call.upload = Some(Receiver::from_stream(messages));
+            }
+        }
+        call.timeout = self.context.time_remaining().map(|left| left - (left / 16).min(EARLIER_MAX));
+        call.until = self.named.until;
+
+        let (caller, service, method) = (&self.named.caller, &self.target.service, self.target.method());
+        let RawAnswer { body, metadata } =
+            call::call(&self.shared, caller, service, method, self.form, call).await?;
+        let mut response = Response::new(());
+        response.compress = match metadata.headers.iter().find(|(name, _)| name == ENCODING) {
+            Some((_, chosen)) => Some(chosen == GZIP),
+            // Most clients of gRPC say that they take gzip, and few want to pay for it.
+            None if !is_gzip && self.context.protocol() == Some(Protocol::Grpc) => Some(false),
+            None => None,
+        };
+        if let RawBody::Items(_) = body
+            && let Some((_, list)) = metadata.headers.iter().find(|(name, _)| name == uncompressed::HEADER)
+        {
+            response.compress = Some(false);
+            if let Ok(list) = list.parse() {
+                response.headers.insert(uncompressed::HEADER, list);
+            }
+        }
+        metadata::add_to(&mut response.headers, "", &metadata.headers);
+        metadata::add_to(&mut response.trailers, "", &metadata.trailers);
+        Ok((body, response))
+    }
+
+    /// The first message of a stream, for a method that has parameters beside its stream.
+    async fn arguments(&self, messages: &mut RequestStream) -> Result<Bytes, Status> {
+        let missing =
+            |code| Status::refusal(code, "the first message of the stream, with the `arguments`, is missing");
+        let first = timeout(self.shared.limits.body_time, messages.try_next()).await;
+        let first = first.map_err(|_late| missing(Code::DeadlineExceeded))?;
+        first.map_err(|error| unread(&error, Outcome::NotSent))?.ok_or_else(|| missing(Code::InvalidArgument))
+    }
+}
+
+/// Why the client's stream could not be read. It cuts the upload, which so never looks complete.
+fn unread(error: &ConnectError, outcome: Outcome) -> Failure {
+    let reason =
+        if error.code == ErrorCode::ResourceExhausted { Reason::TooLarge } else { Reason::BadArguments };
+    Failure::new(
+        outcome,
+        reason,
+        format!("the client's stream broke: {}", error.message.as_deref().unwrap_or_default()),
+    )
+}
+
+fn wrong_answer() -> ConnectError {
+    Status::from(Failure::new(
+        Outcome::Unknown,
+        Reason::BadReply,
+        "the answer has another shape than the method",
+    ))
+    .into()
+}

@@ -1,0 +1,173 @@
+//! `grpc.health.v1.Health`: whether the gateway serves, and whether a service has an endpoint.
+
+use std::sync::Arc;
+
+use connectrpc::{
+    CodecFormat, ConnectError, EncodedResponse, EncodedStream, Limits, Payload, Response,
+    envelope::HEADER_SIZE,
+};
+use connectrpc_health::wire::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use futures_util::stream;
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto,
+    FileDescriptorProto, MethodDescriptorProto, ServiceDescriptorProto,
+    field_descriptor_proto::{Label, Type},
+};
+use qmesh::{Caller, Code};
+
+use super::routes::meant;
+use crate::dispatch::{catalog::Services, shared::Shared, status::Status};
+
+/// The full names of the methods.
+pub(super) const METHODS: [&str; 2] = ["grpc.health.v1.Health.Check", "grpc.health.v1.Health.Watch"];
+
+/// Maximum size of a health request. Larger ones get `RESOURCE_EXHAUSTED`. `Check` is unauthenticated, so it
+/// must not fill the memory shared by all bodies.
+const REQUEST_BYTES_MAX: usize = 1024;
+
+pub(super) fn limits() -> Limits {
+    Limits::default()
+        .with_max_message_size(REQUEST_BYTES_MAX)
+        .with_max_request_body_size(REQUEST_BYTES_MAX + HEADER_SIZE)
+}
+
+/// Answers `Check`. A caller without a name may ask about the gateway alone.
+pub(super) fn check(
+    shared: &Shared,
+    caller: Option<&Caller>,
+    request: Payload,
+) -> Result<EncodedResponse, ConnectError> {
+    let format = request.format();
+    let HealthCheckRequest { service, .. } = request.take_message()?;
+    match health(shared, caller, &service) {
+        ServingStatus::SERVICE_UNKNOWN if caller.is_none() => {
+            let text = "a certificate of the mesh or a token is needed to ask about a service";
+            Err(Status::refusal(Code::Unauthenticated, text).into())
+        }
+        ServingStatus::SERVICE_UNKNOWN => {
+            Err(Status::refusal(Code::NotFound, format!("the gateway knows no service {service}")).into())
+        }
+        status => answer(status, format),
+    }
+}
+
+/// Answers `Watch`: the status now, and each change. The stream ends when the gateway drains.
+pub(super) fn watch(
+    shared: Arc<Shared>,
+    caller: Caller,
+    request: Payload,
+) -> Result<EncodedStream, ConnectError> {
+    let format = request.format();
+    let HealthCheckRequest { service, .. } = request.take_message()?;
+    let (catalog, directory) = (shared.catalog.watch(), shared.node.directory().watch());
+    let watch = Watch { shared, caller, service, catalog, directory, told: None };
+    Ok(Box::pin(stream::unfold(watch, move |mut watch| async move {
+        let status = watch.next().await?;
+        Some((answer(status, format).map(|answer| answer.body), watch))
+    })))
+}
+
+struct Watch {
+    shared: Arc<Shared>,
+    caller: Caller,
+    service: String,
+    catalog: tokio::sync::watch::Receiver<Arc<Services>>,
+    directory: qmesh::Watch,
+    told: Option<ServingStatus>,
+}
+
+impl Watch {
+    async fn next(&mut self) -> Option<ServingStatus> {
+        loop {
+            // Asked first, so that the last status is told before the stream ends.
+            let is_over = self.shared.drain_begun.is_cancelled();
+            let status = health(&self.shared, Some(&self.caller), &self.service);
+            if self.told.replace(status) != Some(status) {
+                return Some(status);
+            }
+            if is_over {
+                return None;
+            }
+            tokio::select! {
+                () = self.shared.draining() => {}
+                changed = self.catalog.changed() => changed.ok()?,
+                _ = self.directory.next() => {}
+            }
+        }
+    }
+}
+
+/// The status of a service, or of the gateway if the name is empty. A service of which the caller may call no
+/// method is unknown. A name that may mean several services does not serve, since its calls are refused.
+fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus {
+    let serving = |is_served: bool| {
+        if is_served && !shared.drain_begun.is_cancelled() {
+            ServingStatus::SERVING
+        } else {
+            ServingStatus::NOT_SERVING
+        }
+    };
+    if name.is_empty() {
+        return serving(true);
+    }
+    let services = shared.catalog.snapshot();
+    match caller.map_or(Ok(None), |caller| meant(shared, &services, caller, name)) {
+        Ok(Some(service)) => serving(shared.catalog.is_offered(service)),
+        Ok(None) => ServingStatus::SERVICE_UNKNOWN,
+        Err(_several) => ServingStatus::NOT_SERVING,
+    }
+}
+
+fn answer(status: ServingStatus, format: CodecFormat) -> Result<EncodedResponse, ConnectError> {
+    let answer = HealthCheckResponse { status: status.into(), ..Default::default() };
+    Response::new(answer).encode::<HealthCheckResponse>(format)
+}
+
+/// The file that describes the service, for reflection. `connectrpc-health` has the messages, but not this.
+pub(super) fn file() -> FileDescriptorProto {
+    let text = |text: &str| Some(text.to_owned());
+    let message = |name, field, kind: Type, type_name| DescriptorProto {
+        name: text(name),
+        field: vec![FieldDescriptorProto {
+            name: text(field),
+            json_name: text(field),
+            number: Some(1),
+            label: Some(Label::Optional.into()),
+            r#type: Some(kind.into()),
+            type_name,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let statuses = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"].into_iter().zip(0..);
+    let value = statuses.map(|(name, number)| EnumValueDescriptorProto {
+        name: text(name),
+        number: Some(number),
+        options: None,
+    });
+    let status = text(".grpc.health.v1.HealthCheckResponse.ServingStatus");
+    let response = DescriptorProto {
+        enum_type: vec![EnumDescriptorProto {
+            name: text("ServingStatus"),
+            value: value.collect(),
+            ..Default::default()
+        }],
+        ..message("HealthCheckResponse", "status", Type::Enum, status)
+    };
+    let method =
+        [("Check", None), ("Watch", Some(true))].map(|(name, server_streaming)| MethodDescriptorProto {
+            name: text(name),
+            input_type: text(".grpc.health.v1.HealthCheckRequest"),
+            output_type: text(".grpc.health.v1.HealthCheckResponse"),
+            server_streaming,
+            ..Default::default()
+        });
+    FileDescriptorProto {
+        name: text("grpc/health/v1/health.proto"),
+        package: text("grpc.health.v1"),
+        syntax: text("proto3"),
+        message_type: vec![message("HealthCheckRequest", "service", Type::String, None), response],
+        service: vec![ServiceDescriptorProto { name: text("Health"), method: method.into(), options: None }],
+        ..Default::default()
+    }
+}

@@ -1,0 +1,117 @@
+//! Server reflection, v1 and v1alpha: the descriptors of what one caller may call.
+
+mod visible;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bytes::Bytes;
+use connectrpc::{
+    CodecFormat, ConnectError, Dispatcher as _, EncodedBody, EncodedStream, RequestContext, Router,
+    dispatcher::RequestStream,
+};
+use connectrpc_reflection::Reflector;
+use futures_util::{StreamExt as _, stream};
+use prost::Message as _;
+use prost_reflect::DescriptorPool;
+use qmesh::{Caller, Code};
+
+use super::{error, health};
+use crate::dispatch::{catalog::Services, shared::Shared, status::Status};
+
+/// One stream of questions. Each answer is from the catalog of its moment.
+struct Reflection {
+    shared: Arc<Shared>,
+    caller: Caller,
+    /// The path of the version that the client speaks.
+    path: String,
+    format: CodecFormat,
+    made: Option<Made>,
+}
+
+/// What answers, and what it was made of.
+struct Made {
+    version: u64,
+    callable: BTreeSet<String>,
+    router: Router,
+}
+
+/// Answers each question, until the client has no more or the gateway drains.
+pub(super) fn answers(
+    shared: Arc<Shared>,
+    caller: Caller,
+    path: &str,
+    questions: RequestStream,
+    format: CodecFormat,
+) -> EncodedStream {
+    let reflection = Reflection { shared, caller, path: path.to_owned(), format, made: None };
+    Box::pin(stream::unfold((reflection, questions), |(mut reflection, mut questions)| async move {
+        let question = tokio::select! {
+            question = questions.next() => question?,
+            () = reflection.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway stops").into()),
+        };
+        let answer = match question {
+            Ok(question) => reflection.answer(question).await,
+            Err(error) => Err(error),
+        };
+        Some((answer, (reflection, questions)))
+    }))
+}
+
+impl Reflection {
+    async fn answer(&mut self, question: Bytes) -> Result<EncodedBody, ConnectError> {
+        let services = self.shared.catalog.snapshot();
+        let (version, callable) = (services.version(), self.callable(&services));
+        let made = match self.made.take() {
+            Some(made) if made.version == version && made.callable == callable => made,
+            _ => {
+                let router = connectrpc_reflection::install(Router::new(), reflector(&services, &callable)?);
+                Made { version, callable, router }
+            }
+        };
+        let (context, question) = (RequestContext::default(), Box::pin(stream::iter([Ok(question)])));
+        let answers =
+            self.made.insert(made).router.call_bidi_streaming(&self.path, context, question, self.format);
+        answers.await?.body.next().await.ok_or_else(|| ConnectError::internal("reflection has no answer"))?
+    }
+
+    /// The full names of the methods that the caller may call now.
+    fn callable(&self, services: &Services) -> BTreeSet<String> {
+        let mut callable = BTreeSet::from(health::METHODS.map(str::to_owned));
+        for service in services.iter() {
+            let (name, methods) =
+                (service.contract.protobuf().full_name(), service.contract.methods().iter());
+            let allowed = methods.filter(|method| self.shared.allows(&self.caller, service, method));
+            callable.extend(allowed.map(|method| format!("{name}.{}", method.pascal_name)));
+        }
+        callable
+    }
+}
+
+fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflector, ConnectError> {
+    let mut pool = DescriptorPool::new();
+    pool.add_file_descriptor_proto(health::file()).expect("the file of the health service is valid");
+    for service in services.iter() {
+        let described = service.contract.protobuf();
+        if !described.methods().any(|method| callable.contains(method.full_name())) {
+            continue;
+        }
+        // Of two files with one name, the pool keeps the first. A client cannot hold both, either.
+        if let Err(error) =
+            pool.add_file_descriptor_protos(described.parent_pool().file_descriptor_protos().cloned())
+        {
+            let service = service.contract.name();
+            tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
+        }
+    }
+    // Last, since a service may bring the whole file of that name.
+    if pool.get_message_by_name("google.rpc.ErrorInfo").is_none()
+        && let Err(error) = pool.add_file_descriptor_proto(error::file())
+    {
+        tracing::debug!(target: "qmesh::gateway", %error, "reflection leaves out the details of errors");
+    }
+    let in_rust = services.iter().filter(|service| service.contract.description().protobuf.is_none());
+    let derived =
+        in_rust.map(|service| service.contract.protobuf().parent_file().name().to_owned()).collect();
+    Reflector::from_descriptor_set_bytes(&visible::files(&pool, callable, &derived).encode_to_vec())
+        .map_err(|error| ConnectError::internal(format!("the services cannot be described: {error}")))
+}

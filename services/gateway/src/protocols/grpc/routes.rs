@@ -1,0 +1,173 @@
+//! Which method a path names.
+
+use std::{collections::HashMap, sync::Arc};
+
+use arc_swap::ArcSwapOption;
+use connectrpc::MethodDescriptor;
+use qmesh::{Caller, Code};
+use qmesh_schema::Method;
+
+use super::health;
+use crate::dispatch::{
+    catalog::{Service, Services},
+    shared::Shared,
+    status::Status,
+};
+
+/// What serves a path.
+#[derive(Clone)]
+pub(super) enum Route {
+    Method(Target),
+    HealthCheck,
+    HealthWatch,
+    Reflection,
+}
+
+/// A method of a service of the mesh.
+#[derive(Clone)]
+pub(super) struct Target {
+    pub(super) service: Arc<Service>,
+    index: usize,
+}
+
+/// The routes of the catalog. The first request after a change of the catalog makes them anew.
+pub(super) struct Routes {
+    shared: Arc<Shared>,
+    table: ArcSwapOption<Table>,
+}
+
+struct Table {
+    version: u64,
+    by_path: HashMap<String, Route>,
+}
+
+/// The services of the gateway itself.
+const OWN: [(&str, Route); 4] = [
+    ("grpc.health.v1.Health/Check", Route::HealthCheck),
+    ("grpc.health.v1.Health/Watch", Route::HealthWatch),
+    ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Route::Reflection),
+    ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Route::Reflection),
+];
+
+impl Routes {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), table: ArcSwapOption::empty() }
+    }
+
+    /// The route of `package.Service/Method`.
+    pub(super) fn find(&self, path: &str) -> Option<Route> {
+        let services = self.shared.catalog.snapshot();
+        if let Some(table) = self.table.load().as_ref().filter(|table| table.version == services.version()) {
+            return table.by_path.get(path).cloned();
+        }
+        let table = Table::of(&services);
+        let route = table.by_path.get(path).cloned();
+        self.table.store(Some(Arc::new(table)));
+        route
+    }
+
+    /// The route of a path that has none now. Waits a moment if its contract may be on the way.
+    ///
+    /// # Errors
+    /// There is no such service or method.
+    pub(super) async fn wait_for(&self, path: &str) -> Result<Route, Status> {
+        let (name, method) = path.split_once('/').unwrap_or((path, ""));
+        let is_own =
+            OWN.iter().any(|(own, _)| own.split_once('/').is_some_and(|(service, _)| service == name));
+        let services = self.shared.catalog.snapshot();
+        if !is_own && !services.iter().any(|service| service.contract.protobuf().full_name() == name) {
+            self.shared.catalog.service(name).await?;
+        }
+        self.find(path).ok_or_else(|| {
+            let text =
+                format!("the gateway serves no method `{method}` of {name}; reflection lists the methods");
+            Status::refusal(Code::Unimplemented, text)
+        })
+    }
+}
+
+/// The service that a caller means by a name: the one with this name in the mesh, or else one with this name in
+/// Protobuf, preferably with an endpoint. A service of which the caller may call no method does not count.
+///
+/// # Errors
+/// Several services with an endpoint have this name in Protobuf.
+pub(super) fn meant<'a>(
+    shared: &Shared,
+    services: &'a Services,
+    caller: &Caller,
+    name: &str,
+) -> Result<Option<&'a Arc<Service>>, Status> {
+    let is_visible = |service: &&Arc<Service>| {
+        service.contract.methods().iter().any(|method| shared.allows(caller, service, method))
+    };
+    if let Some(service) = services.get(name) {
+        return Ok(Some(service).filter(is_visible));
+    }
+    let named = services.iter().filter(|service| service.contract.protobuf().full_name() == name);
+    let (offered, gone): (Vec<_>, Vec<_>) =
+        named.filter(is_visible).partition(|service| shared.catalog.is_offered(service));
+    if offered.len() > 1 {
+        let names = offered.iter().map(|service| service.contract.name()).collect::<Vec<_>>().join(" and ");
+        let text = format!(
+            "{name} may mean {names}; put one of these names into the path, or let the rules allow only one"
+        );
+        return Err(Status::refusal(Code::FailedPrecondition, text));
+    }
+    Ok(offered.into_iter().chain(gone).next())
+}
+
+impl Table {
+    /// A service has its name in the mesh, and its name in Protobuf if no other service has that name.
+    fn of(services: &Services) -> Self {
+        let mut by_name = HashMap::<_, Vec<_>>::new();
+        for service in services.iter() {
+            by_name.entry(service.contract.protobuf().full_name()).or_default().push(service);
+        }
+        by_name.retain(|name, named| named.len() == 1 && services.get(name).is_none());
+        let in_protobuf = by_name.into_iter().map(|(name, named)| (name, named[0]));
+        let in_mesh = services.iter().map(|service| (service.contract.name(), service));
+        let mut by_path = HashMap::new();
+        for (name, service) in in_protobuf.chain(in_mesh) {
+            for (index, method) in service.contract.methods().iter().enumerate() {
+                let target = Target { service: Arc::clone(service), index };
+                by_path.insert(format!("{name}/{}", method.pascal_name), Route::Method(target));
+            }
+        }
+        by_path.extend(OWN.map(|(path, route)| (path.to_owned(), route)));
+        Self { version: services.version(), by_path }
+    }
+}
+
+impl Route {
+    /// The shape of the method. Connect's `GET` is for methods that only read and may be repeated.
+    pub(super) fn shape(&self) -> MethodDescriptor {
+        match self {
+            Self::Method(target) => match target.method() {
+                Method { upload: true, download: true, .. } => MethodDescriptor::bidi_streaming(),
+                Method { upload: true, .. } => MethodDescriptor::client_streaming(),
+                Method { download: true, .. } => MethodDescriptor::server_streaming(),
+                method => MethodDescriptor::unary(method.reads_only && method.idempotent),
+            },
+            Self::HealthCheck => MethodDescriptor::unary(false).with_limits(health::limits()),
+            Self::HealthWatch => MethodDescriptor::server_streaming().with_limits(health::limits()),
+            Self::Reflection => {
+                MethodDescriptor::bidi_streaming().with_limits(connectrpc_reflection::request_limits())
+            }
+        }
+    }
+
+    /// Whether the client sends any number of messages.
+    pub(super) fn takes_stream(&self) -> bool {
+        match self {
+            Self::Method(target) => target.method().upload,
+            Self::HealthCheck | Self::HealthWatch => false,
+            Self::Reflection => true,
+        }
+    }
+}
+
+impl Target {
+    pub(super) fn method(&self) -> &Method {
+        &self.service.contract.methods()[self.index]
+    }
+}

@@ -1,0 +1,100 @@
+//! The items of an answer, as server-sent events or JSON lines. The last event or line says how they ended.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, stream::unfold};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header::ACCEPT};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use qmesh::{Failure, Receiver};
+use tokio::time::timeout;
+
+use super::{JSON_LINES, NDJSON};
+use crate::{
+    dispatch::status::Status,
+    http::body::{self, Body},
+};
+
+const EVENT_STREAM: &str = "text/event-stream";
+/// After this silence the stream sends something that is no item. Proxies close silent connections.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
+/// Items that are there already are sent together, up to about this size.
+const BATCH_BYTES: usize = 16 << 10;
+
+/// How items are told apart.
+#[derive(Clone, Copy)]
+pub(super) enum Framing {
+    Events,
+    /// With the media type by which the caller knows them.
+    Lines(&'static str),
+}
+
+pub(super) fn response(framing: Framing, items: Receiver<Bytes>) -> Response<Body> {
+    let frames = unfold(Some(items), move |items| async move {
+        let (mut items, mut out) = (items?, Vec::new());
+        let mut next = timeout(KEEP_ALIVE_EVERY, items.recv()).await.ok();
+        if next.is_none() {
+            out.extend_from_slice(framing.keep_alive());
+        }
+        let mut goes_on = true;
+        while let Some(received) = next {
+            goes_on = framing.write(received, &mut out);
+            next = if goes_on && out.len() < BATCH_BYTES { items.recv().now_or_never() } else { None };
+        }
+        Some((Ok(Frame::data(Bytes::from(out))), goes_on.then_some(items)))
+    });
+    let media_type = match framing {
+        Framing::Events => EVENT_STREAM,
+        Framing::Lines(media_type) => media_type,
+    };
+    let mut response = body::typed(StatusCode::OK, media_type, StreamBody::new(frames).boxed_unsync());
+    // nginx would keep the items until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+impl Framing {
+    /// The first of the framings that the caller names, or else lines.
+    pub(super) fn accepted(headers: &HeaderMap) -> Self {
+        let lists = headers.get_all(ACCEPT).into_iter().filter_map(|list| list.to_str().ok());
+        let mut named = lists.flat_map(|list| list.split(',')).filter_map(|entry| entry.split(';').next());
+        let framing = named.find_map(|named| match named.trim().to_ascii_lowercase().as_str() {
+            EVENT_STREAM => Some(Self::Events),
+            JSON_LINES => Some(Self::Lines(JSON_LINES)),
+            NDJSON => Some(Self::Lines(NDJSON)),
+            _ => None,
+        });
+        framing.unwrap_or(Self::Lines(JSON_LINES))
+    }
+
+    /// A comment, or a space before the next line. Some readers of JSON lines refuse an empty line.
+    const fn keep_alive(self) -> &'static [u8] {
+        match self {
+            Self::Events => b":\n\n",
+            Self::Lines(_) => b" ",
+        }
+    }
+
+    /// Writes an item or the end. Returns whether the stream goes on.
+    fn write(self, received: Result<Option<Bytes>, Failure>, out: &mut Vec<u8>) -> bool {
+        let (name, json) = match received {
+            Ok(Some(item)) => ("item", item),
+            Ok(None) => ("end", Bytes::from_static(b"true")),
+            Err(failure) => {
+                let status = Status::from(failure);
+                ("error", status.details(status.http_status()).into())
+            }
+        };
+        let (before, after): (&[&str], _) = match self {
+            Self::Events if name == "item" => (&["data: "], "\n\n"),
+            Self::Events => (&["event: ", name, "\ndata: "], "\n\n"),
+            Self::Lines(_) => (&["{\"", name, "\":"], "}\n"),
+        };
+        out.extend(before.iter().flat_map(|part| part.bytes()));
+        // In JSON, a line can only break where a space may stand.
+        out.extend(json.iter().map(|&byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+        out.extend_from_slice(after.as_bytes());
+        name == "item"
+    }
+}

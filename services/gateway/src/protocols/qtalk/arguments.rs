@@ -1,0 +1,89 @@
+//! What a peer sends, as `Form::Json`: the frame of the arguments, and the items of an upload.
+
+use bytes::Bytes;
+use qmesh::Code;
+use qmesh_qtalk::Codec;
+use qmesh_schema::types::{Shape, Type, Types};
+use serde_json::{Map, Value, value::RawValue};
+
+use super::values::to_json;
+use crate::{
+    dispatch::{positional::Found, status::Status},
+    protocols::value_types::{field_type, item_type},
+};
+
+/// The parameters of a call. The frame is an array of arguments, or null for none. Any other value is the only
+/// argument, but for an object that the first parameter cannot take: that object has the parameters by name.
+pub(super) fn parameters(found: &Found, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
+    let malformed =
+        |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));
+    let (types, fields) = (found.service.contract.types(), &found.method().parameters.fields);
+    let json = to_json(codec, frame).map_err(malformed)?;
+    let parameters = match json.first() {
+        Some(b'[') => {
+            let arguments: Result<Vec<&RawValue>, _> = serde_json::from_slice(&json);
+            found.parameters(&arguments.map_err(|why| malformed(why.to_string()))?)?
+        }
+        Some(b'{')
+            if !found.takes_all_arguments()
+                && fields.first().is_none_or(|first| !takes_object(types, &first.ty)) =>
+        {
+            json
+        }
+        _ if json == "null" => found.parameters(&[])?,
+        _ => found.parameters(&[serde_json::from_slice(&json).map_err(|why| malformed(why.to_string()))?])?,
+    };
+    Ok(without_nil(parameters, |parameters| {
+        let mut is_changed = false;
+        for field in fields {
+            is_changed |= parameters.get_mut(&field.name).is_some_and(|value| fill(types, &field.ty, value));
+        }
+        is_changed
+    }))
+}
+
+/// An item of an upload. The error says why the frame is no value.
+pub(super) fn item(found: &Found, ty: &Type, codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
+    Ok(without_nil(to_json(codec, frame)?, |item| fill(found.service.contract.types(), ty, item)))
+}
+
+fn takes_object(types: &Types, ty: &Type) -> bool {
+    match ty {
+        Type::Optional(inner) => takes_object(types, inner),
+        Type::Named(name) => types.get(name).is_some_and(|named| !matches!(named.shape, Shape::Enum(_))),
+        _ => matches!(ty, Type::Map(..) | Type::Any),
+    }
+}
+
+/// Rewrites JSON if `fill` changes something. What is no JSON stays, and the contract reports it.
+fn without_nil(json: Bytes, fill: impl FnOnce(&mut Value) -> bool) -> Bytes {
+    if !str::from_utf8(&json).is_ok_and(|text| text.contains("null")) {
+        return json;
+    }
+    let Ok(mut value) = serde_json::from_slice(&json) else { return json };
+    if fill(&mut value) { value.to_string().into() } else { json }
+}
+
+/// Go writes an empty slice or map as null. Returns whether the value had such a null.
+fn fill(types: &Types, ty: &Type, value: &mut Value) -> bool {
+    let empty = match (ty, &mut *value) {
+        (Type::Optional(_), Value::Null) => return false,
+        (Type::Optional(inner), value) => return fill(types, inner, value),
+        (Type::List(..), Value::Null) => Value::Array(Vec::new()),
+        (Type::Map(..), Value::Null) => Value::Object(Map::new()),
+        (Type::Bytes, Value::Null) => Value::String(String::new()),
+        (Type::List(..) | Type::Tuple(_), Value::Array(items)) => {
+            let filled =
+                items.iter_mut().enumerate().map(|(index, item)| fill(types, item_type(ty, index), item));
+            return filled.filter(|is_changed| *is_changed).count() > 0;
+        }
+        (Type::Map(..) | Type::Named(_), Value::Object(object)) => {
+            let of_members: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
+            let filled = object.values_mut().zip(of_members).map(|(member, ty)| fill(types, ty, member));
+            return filled.filter(|is_changed| *is_changed).count() > 0;
+        }
+        _ => return false,
+    };
+    *value = empty;
+    true
+}

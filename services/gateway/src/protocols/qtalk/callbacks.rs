@@ -1,0 +1,252 @@
+//! The functions that a peer passes as `{"$fnptr": id}`, as the references that a service takes as `Remote<…>`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use qmesh::{
+    Callback, CallbackError, Code, Context,
+    description::Description,
+    raw::{RawAnswer, RawBody, RawCall, RawClient, RawError, RawServer, RawService},
+};
+use qmesh_ingress::Share;
+use qmesh_qtalk::Peer;
+use qmesh_schema::types::{Type, Types};
+use serde_json::{Map, Value};
+use tokio::sync::Mutex;
+use tokio_util::task::TaskTracker;
+
+use super::{
+    publish::{PeerMethod, exchange, values::CODECS},
+    session::Served,
+};
+use crate::{
+    dispatch::{
+        counters::{PEER_CALLBACKS_MAX, Taken},
+        positional::Found,
+        status::Status,
+    },
+    protocols::value_types::{field_type, item_type, type_of},
+};
+
+/// Maximum callbacks per session. A call that passes more is rejected.
+const SESSION_CALLBACKS_MAX: usize = 128;
+/// Maximum length of a callback id. A call with a longer id is rejected.
+const CALLBACK_ID_BYTES_MAX: usize = 128;
+
+/// The key of the object that stands for a function.
+const POINTER: &str = "$fnptr";
+
+/// The callbacks of one session. They end when this is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Callbacks(Mutex<BTreeMap<Function, Running>>);
+
+/// A function of the peer, as the service of one contract.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Function {
+    id: String,
+    contract: String,
+}
+
+#[derive(Debug)]
+struct Running {
+    callback: Callback<RawClient>,
+    _counted: Taken,
+    _share: Share,
+}
+
+/// The handler of a callback.
+#[derive(Clone)]
+struct PeerCallback {
+    peer: Peer,
+    /// In the order of the contract.
+    methods: Arc<[CallbackMethod]>,
+    /// The calls that keep the session open while the node drains.
+    session_calls: TaskTracker,
+}
+
+struct CallbackMethod {
+    method: PeerMethod,
+    /// Whether the contract returns `()`. A function of JavaScript often returns a value that nobody means.
+    returns_nothing: bool,
+}
+
+impl Callbacks {
+    /// Replaces each function that stands where the method takes a `Remote` by a reference to a callback. The
+    /// arguments are an object of `Form::Json`. The session waits for each call of the function.
+    ///
+    /// # Errors
+    /// There are too many callbacks, or the service does not describe their contract.
+    pub(super) async fn refer(
+        &self,
+        served: &Served,
+        found: &Found,
+        peer: &Peer,
+        arguments: Bytes,
+    ) -> Result<Bytes, Status> {
+        if !str::from_utf8(&arguments).is_ok_and(|json| json.contains(POINTER)) {
+            return Ok(arguments);
+        }
+        // The arguments are read twice, since their tree is too large to wait with.
+        let mut functions = BTreeSet::new();
+        auth(found, &arguments, &mut |function, _| {
+            if functions.len() <= SESSION_CALLBACKS_MAX {
+                functions.insert(function);
+            }
+        })?;
+        if functions.is_empty() {
+            return Ok(arguments);
+        }
+        let mut running = self.0.lock().await;
+        functions.retain(|function| !running.contains_key(function));
+        if running.len() + functions.len() > SESSION_CALLBACKS_MAX {
+            let text = format!(
+                "a session has at most {SESSION_CALLBACKS_MAX} callbacks: pass the same function again, or end \
+                 some by qmesh.Release"
+            );
+            return Err(Status::refusal(Code::ResourceExhausted, text));
+        }
+        // The callbacks of this call join those of the session only if all of them start.
+        let mut started = BTreeMap::new();
+        for function in functions {
+            let description = function.description(found.service.contract.description())?;
+            let handler = PeerCallback::new(&function.id, &description, peer, &served.calls);
+            let callback = Running::start(served, description, handler).await?;
+            started.insert(function, callback);
+        }
+        running.append(&mut started);
+        let referring = auth(found, &arguments, &mut |function, place| {
+            *place = running[&function].callback.remote().to_string().into();
+        })?;
+        Ok(referring.to_string().into())
+    }
+
+    /// Ends the callbacks that the arguments of `qmesh.Release` name.
+    ///
+    /// # Errors
+    /// The text for the peer.
+    pub(super) async fn release(&self, arguments: &[u8]) -> Result<(), String> {
+        let wrong =
+            || "qmesh.Release takes the functions that are not needed any longer, or their ids".to_owned();
+        if arguments.len() > 2 * SESSION_CALLBACKS_MAX * CALLBACK_ID_BYTES_MAX {
+            return Err(wrong());
+        }
+        let functions: Vec<Value> = serde_json::from_slice(arguments).map_err(|_malformed| wrong())?;
+        let ids = functions.iter().map(|function| function.as_str().or_else(|| id_of(function)));
+        let ids: Vec<_> = ids.collect::<Option<_>>().ok_or_else(wrong)?;
+        self.0.lock().await.retain(|function, _| !ids.contains(&function.id.as_str()));
+        Ok(())
+    }
+
+    pub(super) async fn is_empty(&self) -> bool {
+        self.0.lock().await.is_empty()
+    }
+}
+
+/// Reads the arguments, and gives `each` every function that stands where the method takes a reference.
+fn auth(
+    found: &Found,
+    arguments: &[u8],
+    each: &mut dyn FnMut(Function, &mut Value),
+) -> Result<Value, Status> {
+    let mut values: Map<String, Value> = serde_json::from_slice(arguments)
+        .map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?;
+    for (name, value) in &mut values {
+        let parameter = found.method().parameters.fields.iter().find(|field| field.name == *name);
+        visit_value(
+            found.service.contract.types(),
+            parameter.map_or(&Type::Any, |field| &field.ty),
+            value,
+            each,
+        );
+    }
+    Ok(Value::Object(values))
+}
+
+/// JSON is at most 128 levels deep.
+fn visit_value(types: &Types, ty: &Type, value: &mut Value, each: &mut dyn FnMut(Function, &mut Value)) {
+    let ty = type_of(types, ty, value);
+    if let Type::String(text) = ty
+        && let (Some(contract), Some(id)) = (text.remote_contract(), id_of(value))
+    {
+        let function = Function { id: id.to_owned(), contract: contract.to_owned() };
+        return each(function, value);
+    }
+    match value {
+        Value::Array(items) => {
+            for (index, item) in items.iter_mut().enumerate() {
+                visit_value(types, item_type(ty, index), item, each);
+            }
+        }
+        Value::Object(object) => {
+            let member_types: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
+            for (ty, member) in member_types.into_iter().zip(object.values_mut()) {
+                visit_value(types, ty, member, each);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn id_of(value: &Value) -> Option<&str> {
+    value.get(POINTER)?.as_str()
+}
+
+impl Function {
+    /// The contract, as the service that takes the function describes it.
+    fn description(&self, called: &Description) -> Result<Description, Status> {
+        if self.id.is_empty() || self.id.len() > CALLBACK_ID_BYTES_MAX {
+            let text = format!("the id of a function has 1 to {CALLBACK_ID_BYTES_MAX} bytes");
+            return Err(Status::refusal(Code::InvalidArgument, text));
+        }
+        called.remote_contract(&self.contract).ok_or_else(|| {
+            let text = format!("{} does not describe the contract {}", called.service, self.contract);
+            Status::refusal(Code::FailedPrecondition, text)
+        })
+    }
+}
+
+impl Running {
+    async fn start(served: &Served, description: Description, handler: PeerCallback) -> Result<Self, Status> {
+        let shared = &served.listening.shared;
+        let share = shared.counters.qtalk_callback_shares.take(served.named.caller.name(), 1);
+        let taken = share.zip(shared.counters.qtalk_callbacks.take(1, PEER_CALLBACKS_MAX));
+        let (share, counted) = taken
+            .ok_or_else(|| Status::overloaded("this caller has its share of the gateway's callbacks"))?;
+        let server = RawServer::new(description, &CODECS, move || handler.clone())
+            .map_err(|why| Status::refusal(Code::FailedPrecondition, why.to_string()))?;
+        let callback = shared.node.callback(server).await.map_err(|why| match why {
+            CallbackError::TooMany => Status::overloaded("the node has too many callbacks"),
+            other => Status::refusal(Code::Unavailable, other.to_string()),
+        })?;
+        Ok(Self { callback, _counted: counted, _share: share })
+    }
+}
+
+impl PeerCallback {
+    /// The only method of a contract has the id as its selector. Several methods have `id.method`.
+    fn new(id: &str, contract: &Description, peer: &Peer, calls: &TaskTracker) -> Self {
+        let methods = contract.methods.iter().map(|method| {
+            let selector =
+                if contract.methods.len() == 1 { id.to_owned() } else { format!("{id}.{}", method.name) };
+            let returns_nothing = method.answer.rust == "()" && !method.download;
+            CallbackMethod { method: PeerMethod::of(method, selector), returns_nothing }
+        });
+        Self { peer: peer.clone(), methods: methods.collect(), session_calls: calls.clone() }
+    }
+}
+
+// === impl PeerCallback ===
+
+impl RawService for PeerCallback {
+    async fn call(&self, cx: &Context, mut call: RawCall) -> Result<RawAnswer, RawError> {
+        let CallbackMethod { method, returns_nothing } = &self.methods[call.method];
+        let answer = exchange::call(cx, &self.peer, method, &mut call, self.session_calls.token()).await?;
+        if !returns_nothing {
+            return Ok(answer);
+        }
+        Ok(RawBody::Value(call.codec.encode(&()).expect("these codecs have a null").into()).into())
+    }
+}

@@ -1,0 +1,144 @@
+//! One call of a peer: finds its method, calls the service, and sends the answer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use qmesh::{
+    Code, Failure, Outcome, Reason,
+    raw::{RawAnswer, RawBody},
+};
+use qmesh_qtalk::{Call, Codec, HandlerError, Peer};
+use qmesh_schema::Form;
+
+use super::{arguments, offers::Offers, session::Served, streams, values};
+use crate::dispatch::{
+    call::{self, OutsideCall},
+    positional::{self, Found},
+    quota::Quota,
+    shared::Shared,
+    status::Status,
+};
+
+/// Maximum length of a selector. A longer one gets `not found`.
+const SELECTOR_BYTES_MAX: usize = 512;
+/// Outgoing frames up to this size do not count towards `sessions_bytes_max`, so that large replies cannot
+/// starve small ones. A larger frame that does not fit fails its call as *unknown*.
+const FREE_FRAME_BYTES: usize = 16 << 10;
+
+/// A call whose method is known and allowed.
+pub(super) struct Exchange {
+    pub(super) served: Arc<Served>,
+    pub(super) found: Found,
+}
+
+/// Answers a call, unless the peer cancels it first. The error says why the answer did not reach the peer.
+pub(super) async fn answer(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
+    tokio::select! {
+        biased;
+        () = call.cancelled() => Ok(()),
+        answered = Box::pin(run(served, call)) => answered,
+    }
+}
+
+async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
+    let Some(offers) = served.offers.upgrade() else {
+        return Ok(call.fail("not sent: the session ends").await?);
+    };
+    let (peer, selector, frame) = (call.peer(), call.selector(), call.arguments());
+    let changed = offers.change(&served, peer, selector, frame).await;
+    let begun = match changed {
+        Some(Ok(())) => return Ok(call.answer(&()).await?),
+        Some(Err(text)) => Err(text),
+        None => Exchange::begin(served, &offers, peer, selector, frame).await,
+    };
+    drop(offers);
+    let (exchange, arguments) = match begun {
+        Ok(begun) => begun,
+        Err(text) => return Ok(call.fail(&text).await?),
+    };
+    let method = exchange.found.method();
+    if method.upload || method.download {
+        return Box::pin(streams::run(Arc::new(exchange), arguments, call)).await;
+    }
+    let frames = exchange.call(arguments).await.and_then(|answer| match answer.body {
+        RawBody::Value(value) => Ok(exchange.return_values(value)?),
+        RawBody::Items(_) => unreachable!("only a method that returns a stream has items"),
+    });
+    let frames =
+        frames.and_then(|frames| Ok((exchange.quota_for(frames.iter().map(Bytes::len).sum())?, frames)));
+    match frames {
+        Ok((_quota, frames)) => Ok(call.answer_frames(&frames).await?),
+        Err(status) => Ok(call.fail(&status.sentence()).await?),
+    }
+}
+
+impl Exchange {
+    /// Finds the method, and converts the arguments. The error is the text for the peer.
+    async fn begin(
+        served: Arc<Served>,
+        offers: &Offers,
+        peer: &Peer,
+        selector: &str,
+        frame: &Bytes,
+    ) -> Result<(Self, OutsideCall), String> {
+        let (shared, named) = (&served.listening.shared, &served.named);
+        let refused = |status: Status| status.sentence();
+        if shared.drain_begun.is_cancelled() {
+            return Err(refused(Status::refusal(Code::Unavailable, "the gateway stops")));
+        }
+        shared.check_proof(&named.caller, named.until).map_err(refused)?;
+        let not_found =
+            || format!("not found: {}", &selector[..selector.floor_char_boundary(SELECTOR_BYTES_MAX)]);
+        let names = selector.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
+        let (service, method) =
+            names.filter(|_| selector.len() <= SELECTOR_BYTES_MAX).ok_or_else(not_found)?;
+        let found = positional::find(shared, &named.caller, &service.replace('/', "."), method).await;
+        let found =
+            found.map_err(
+                |status| if status.code == Code::Unimplemented { not_found() } else { refused(status) },
+            )?;
+        let arguments =
+            arguments::parameters(&found, served.listening.settings.codec, frame).map_err(refused)?;
+        let arguments = offers.callbacks.refer(&served, &found, peer, arguments);
+        let arguments = Box::pin(arguments).await.map_err(refused)?;
+        let call = OutsideCall { arguments, until: named.until, ..OutsideCall::default() };
+        Ok((Self { served, found }, call))
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.served.listening.shared
+    }
+
+    pub(super) fn codec(&self) -> Codec {
+        self.served.listening.settings.codec
+    }
+
+    /// Makes the call in the mesh.
+    pub(super) async fn call(&self, call: OutsideCall) -> Result<RawAnswer, Status> {
+        let (caller, found) = (&self.served.named.caller, &self.found);
+        Box::pin(call::call(self.shared(), caller, &found.service, found.method(), Form::Json, call)).await
+    }
+
+    /// The frames of an answer.
+    pub(super) fn return_values(&self, json: Bytes) -> Result<Vec<Bytes>, Failure> {
+        let (types, method) = (self.found.service.contract.types(), self.found.method());
+        if method.one_way {
+            return Ok(vec![self.codec().null()]);
+        }
+        values::return_values(self.codec(), types, &method.answer, json)
+    }
+
+    /// Counts bytes that wait for the peer, which may never read them.
+    pub(super) fn quota_for(&self, bytes: usize) -> Result<Option<Quota>, Failure> {
+        if bytes <= FREE_FRAME_BYTES {
+            return Ok(None);
+        }
+        let mut quota = Quota::new(self.shared(), self.served.named.caller.to_string());
+        if quota.resize(bytes) {
+            return Ok(Some(quota));
+        }
+        let text =
+            format!("the gateway has no room for an answer of {bytes} bytes; read the earlier answers first");
+        Err(Failure::new(Outcome::Unknown, Reason::Overloaded, text))
+    }
+}

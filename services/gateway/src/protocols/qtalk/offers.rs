@@ -1,0 +1,48 @@
+//! What a peer offers to the mesh, and the two selectors with which the peer changes that.
+
+use bytes::Bytes;
+use qmesh_qtalk::Peer;
+
+use super::{callbacks::Callbacks, publish::request::Publications, session::Served, values::to_json};
+
+/// The services and the callbacks of one session. They end when this is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    publications: Publications,
+    pub(super) callbacks: Callbacks,
+}
+
+impl Offers {
+    /// Runs a call of `qmesh.Publish` or `qmesh.Release`. `None` if the call has another selector. The error is
+    /// the text for the peer.
+    pub(super) async fn change(
+        &self,
+        served: &Served,
+        peer: &Peer,
+        selector: &str,
+        frame: &Bytes,
+    ) -> Option<Result<(), String>> {
+        let is_publish = match selector {
+            "/qmesh/Publish" => true,
+            "/qmesh/Release" => false,
+            _ => return None,
+        };
+        let (shared, named) = (&served.listening.shared, &served.named);
+        let changed = async {
+            shared.check_proof(&named.caller, named.until).map_err(|status| status.sentence())?;
+            let arguments = to_json(peer.codec(), frame)?;
+            if is_publish {
+                self.publications
+                    .publish(&served.listening, &named.caller, peer, &served.calls, &arguments)
+                    .await
+            } else {
+                self.callbacks.release(&arguments).await
+            }
+        };
+        Some(Box::pin(changed).await)
+    }
+
+    pub(super) async fn is_empty(&self) -> bool {
+        self.publications.is_empty().await && self.callbacks.is_empty().await
+    }
+}

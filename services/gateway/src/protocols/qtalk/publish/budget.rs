@@ -1,0 +1,71 @@
+//! How many different services the callers from outside may publish.
+//!
+//! A process never frees the table of methods of a description, and has room for 4 MiB of tables. So each caller
+//! has a share of that room, and all callers together leave half of the room to the node's own program.
+
+use std::collections::{HashMap, HashSet};
+
+use qmesh::description::Description;
+use xxhash_rust::xxh3::Xxh3;
+
+/// Maximum size of the distinct descriptions that one caller publishes during the gateway's lifetime. Further
+/// new descriptions are rejected.
+const CALLER_DESCRIPTIONS_BYTES_MAX: usize = 128 << 10;
+/// Maximum size of the distinct descriptions of all callers. Further new descriptions are rejected.
+const DESCRIPTIONS_BYTES_MAX: usize = 2 << 20;
+/// What a table counts for a method beside its signature, rounded up.
+const METHOD_BYTES: usize = 32;
+
+/// What the callers have published so far.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    /// The hashes of the descriptions.
+    known: HashSet<u128>,
+    /// By the names of the callers.
+    spent: HashMap<String, usize>,
+    spent_by_all: usize,
+}
+
+impl Budget {
+    /// Counts a description, and says whether the caller may publish it. A description that was published
+    /// before is free.
+    pub(super) fn spend(&mut self, caller: &str, description: &Description) -> bool {
+        let (mut hash, mut bytes) = (Xxh3::new(), description.service.len());
+        hash.update(description.service.as_bytes());
+        for method in &description.methods {
+            hash.update(&[b'\n', method.idempotent.into()]);
+            hash.update(method.signature.as_bytes());
+            bytes += method.signature.len() + METHOD_BYTES;
+        }
+        if self.known.contains(&hash.digest128()) {
+            return true;
+        }
+        let spent = self.spent.get(caller).copied().unwrap_or(0) + bytes;
+        if spent > CALLER_DESCRIPTIONS_BYTES_MAX || self.spent_by_all + bytes > DESCRIPTIONS_BYTES_MAX {
+            return false;
+        }
+        self.known.insert(hash.digest128());
+        self.spent.insert(caller.to_owned(), spent);
+        self.spent_by_all += bytes;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocols::qtalk::publish::{PeerMethod, method::description};
+
+    #[test]
+    fn all_callers_together_have_a_bound() {
+        let mut budget = Budget::default();
+        let methods: Vec<_> = (0..256).map(|number| PeerMethod::new(format!("m{number:063}"))).collect();
+        let mut is_taken = |number: &usize| {
+            let service = format!("a.B{number}");
+            budget.spend(&service, &description(&service, &methods))
+        };
+        let taken = (0..100).take_while(&mut is_taken).count();
+        assert_eq!(taken, DESCRIPTIONS_BYTES_MAX / (256 * (64 + "(args: ..) -> _".len() + METHOD_BYTES)));
+        assert!(is_taken(&0));
+    }
+}

@@ -1,0 +1,220 @@
+//! A call with streams: `Continue`, and then items in both directions, as frames or as raw bytes.
+//!
+//! A peer of Go or JavaScript gets hold of the channel only after `Continue`. So it cannot send or end an upload
+//! before, and the gateway says `Continue` without the service's answer if that answer may wait for the upload.
+
+use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use qmesh::{
+    Failure, Outcome, Reason, Receiver,
+    raw::{RawAnswer, RawBody},
+};
+use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError};
+use qmesh_schema::types::Type;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::{arguments, exchange::Exchange, values};
+use crate::dispatch::{call::OutsideCall, status::Status};
+
+/// How long `Continue` waits for a method with two streams to answer. Until then, its error is a plain error.
+/// A later error arrives as the last frame.
+const ANSWER_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Like [`ANSWER_WAIT_MAX`], for methods that return raw bytes. These cannot carry an error, so a later error
+/// looks like an empty stream.
+const RAW_ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The raw bytes in one item of an upload.
+const RAW_ITEM_BYTES_MAX: usize = 32 << 10;
+
+/// The items that a peer sends.
+struct Upload {
+    exchange: Arc<Exchange>,
+    reader: FrameReader,
+    /// Raw bytes that did not fit into the last item.
+    rest: Bytes,
+    cancelled: BoxFuture<'static, ()>,
+    /// An upload may go on after the download has ended.
+    _under_way: TaskTrackerToken,
+}
+
+/// Why an answer did not reach the peer whole.
+enum Cut {
+    Call(Status),
+    Peer(FrameError),
+}
+
+pub(super) async fn run(
+    exchange: Arc<Exchange>,
+    mut arguments: OutsideCall,
+    call: Call,
+) -> Result<(), HandlerError> {
+    let method = exchange.found.method();
+    let (hand_over, handed) = oneshot::channel();
+    arguments.upload = method.upload.then(|| Upload::items(&exchange, handed, call.cancelled().boxed()));
+    let is_raw = method.download && exchange.is_raw(&method.answer);
+    let mut answer = pin!(exchange.call(arguments));
+    let is_late = async {
+        match (method.upload, method.download) {
+            (true, true) => sleep(if is_raw { RAW_ANSWER_WAIT_MAX } else { ANSWER_WAIT_MAX }).await,
+            (true, false) => {}
+            (false, _) => pending().await,
+        }
+    };
+    // The gateway's own refusals come at the first poll.
+    let early = tokio::select! {
+        biased;
+        answer = &mut answer => Some(answer),
+        () = is_late => None,
+    };
+    if let Some(Err(status)) = early {
+        return Ok(call.fail(&status.sentence()).await?);
+    }
+    let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
+    // Without an upload, nobody takes the reader.
+    drop(hand_over.send(reader));
+    let answer = match early {
+        Some(answer) => answer,
+        None => answer.await,
+    };
+    match send(&exchange, answer, &mut writer).await {
+        Ok(()) => {}
+        Err(Cut::Peer(error)) => return Err(error.into()),
+        Err(Cut::Call(status)) if is_raw => {
+            let (service, why) = (exchange.found.service.contract.name(), status.sentence());
+            tracing::debug!(target: "qmesh::gateway", service, why, "raw bytes for a qtalk peer were cut");
+        }
+        Err(Cut::Call(status)) => writer.fail(&status.sentence()).await?,
+    }
+    writer.close_write();
+    Ok(())
+}
+
+/// Sends the answer behind `Continue`. A stream has no time limit here: its end would look like a whole stream.
+async fn send(
+    exchange: &Exchange,
+    answer: Result<RawAnswer, Status>,
+    writer: &mut FrameWriter,
+) -> Result<(), Cut> {
+    let (types, ty) = (exchange.found.service.contract.types(), &exchange.found.method().answer);
+    match answer.map_err(Cut::Call)?.body {
+        RawBody::Value(value) => {
+            let frames = exchange.return_values(value)?;
+            let _quota = exchange.quota_for(frames.iter().map(Bytes::len).sum())?;
+            for frame in frames {
+                writer.send(frame).await?;
+            }
+        }
+        RawBody::Items(mut items) => {
+            while let Some(item) = items.recv().await? {
+                let _quota = exchange.quota_for(item.len())?;
+                if exchange.is_raw(ty) {
+                    writer.write_raw(raw_bytes(item)?).await?;
+                } else {
+                    writer.send(values::to_frame(exchange.codec(), types, ty, item)?).await?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn raw_bytes(json: Bytes) -> Result<Bytes, Failure> {
+    let text = json.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\""));
+    let bytes = text.and_then(|text| BASE64.decode(text).ok());
+    bytes
+        .map(Bytes::from)
+        .ok_or_else(|| Failure::new(Outcome::Unknown, Reason::BadReply, "an item is not bytes"))
+}
+
+impl Exchange {
+    /// Whether a stream of such items travels as raw bytes.
+    fn is_raw(&self, item: &Type) -> bool {
+        *item == Type::Bytes && !self.served.listening.settings.frames_bytes
+    }
+}
+
+impl Upload {
+    /// The items of the reader that `Continue` will bring.
+    fn items(
+        exchange: &Arc<Exchange>,
+        reader: oneshot::Receiver<FrameReader>,
+        cancelled: BoxFuture<'static, ()>,
+    ) -> Receiver<Bytes> {
+        let (exchange, under_way) = (Arc::clone(exchange), exchange.served.calls.token());
+        let items = reader.map(move |reader| {
+            let reader =
+                reader.map_err(|_no_continue| broken("the call has ended before its upload began"))?;
+            let upload = Self { exchange, reader, rest: Bytes::new(), cancelled, _under_way: under_way };
+            Ok::<_, Failure>(stream::try_unfold(upload, |mut upload| async move {
+                Ok(upload.next().await?.map(|item| (item, upload)))
+            }))
+        });
+        Receiver::from_stream(stream::once(items).try_flatten().boxed())
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let exchange = Arc::clone(&self.exchange);
+        let ty = exchange.found.method().upload_item.as_ref().unwrap_or(&Type::Any);
+        let item = if exchange.is_raw(ty) {
+            self.next_raw().await.map_err(broken)?
+        } else {
+            let frame = self.next_frame().await?;
+            let item = frame.map(|frame| arguments::item(&exchange.found, ty, exchange.codec(), &frame));
+            item.transpose().map_err(|why| {
+                Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
+            })?
+        };
+        // A reader ends alike after EOF and after CLOSE, and only EOF says that the upload is whole.
+        if item.is_none() && (&mut self.cancelled).now_or_never().is_some() {
+            return Err(broken("the peer has closed the channel"));
+        }
+        Ok(item)
+    }
+
+    /// An upload may be silent between its items. An unfinished item holds room that other sessions need.
+    async fn next_frame(&mut self) -> Result<Option<Bytes>, Failure> {
+        let (body_time, mut was_begun) = (self.exchange.shared().limits.body_time, false);
+        loop {
+            match timeout(body_time, self.reader.receive()).await {
+                Ok(frame) => return frame.map_err(broken),
+                Err(_) if was_begun => return Err(broken("an item has stalled")),
+                Err(_) => was_begun = self.reader.waiting() > 0,
+            }
+        }
+    }
+
+    async fn next_raw(&mut self) -> Result<Option<Bytes>, FrameError> {
+        if self.rest.is_empty() {
+            let Some(bytes) = self.reader.read_raw().await? else { return Ok(None) };
+            self.rest = bytes;
+        }
+        // An item has to fit into a message as base64.
+        let most = RAW_ITEM_BYTES_MAX.min(self.exchange.shared().limits.message_bytes_max.div_ceil(2));
+        let bytes = self.rest.split_to(self.rest.len().min(most));
+        Ok(Some(format!("\"{}\"", BASE64.encode(&bytes)).into()))
+    }
+}
+
+fn broken(why: impl std::fmt::Display) -> Failure {
+    Failure::new(Outcome::Unknown, Reason::Cancelled, format!("the upload broke off: {why}"))
+}
+
+// === impl Cut ===
+
+impl From<Failure> for Cut {
+    fn from(failure: Failure) -> Self {
+        Self::Call(failure.into())
+    }
+}
+
+impl From<FrameError> for Cut {
+    fn from(error: FrameError) -> Self {
+        Self::Peer(error)
+    }
+}

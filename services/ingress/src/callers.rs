@@ -1,0 +1,227 @@
+//! Authenticates external clients by certificate, bearer token or JWT.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use jsonwebtoken::{DecodingKey, Validation, jwk::JwkSet};
+use qmesh::{Caller, NodeRef, PeerIdentity};
+use serde::Deserialize;
+
+/// The name that only a rule of a listener gives.
+const ANONYMOUS: &str = "anonymous";
+/// The shortest token in bytes.
+const TOKEN_BYTES_MIN: usize = 16;
+
+/// How a listener names its callers. A certificate of the mesh always names its owner. Without further
+/// settings, nobody else gets in.
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Callers {
+    /// By the digest of the token, so that the time of a lookup says nothing about tokens.
+    tokens: BTreeMap<Vec<u8>, Caller>,
+    jwt: Option<Jwt>,
+    without_proof: Option<Caller>,
+}
+
+#[derive(Clone)]
+struct Jwt {
+    keys: Vec<DecodingKey>,
+    issuer: String,
+    audience: String,
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    sub: String,
+    exp: f64,
+}
+
+/// A caller that has a name.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Named {
+    /// The caller, as rules name it.
+    pub caller: Caller,
+    /// When its token or its certificate expires.
+    pub until: Option<SystemTime>,
+}
+
+/// Why a caller has no name. The text has no part of a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unnamed {
+    /// It has neither a certificate nor a token, and no rule names such callers.
+    #[error("a certificate of the mesh or a token is needed")]
+    NoProof,
+    /// Its token is unknown, expired, or for somebody else.
+    #[error("the token is unknown, expired or for another audience, or its subject is no valid name")]
+    WrongToken,
+}
+
+/// Why the proof of a caller counts no longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Lapsed {
+    /// The time of its token is over.
+    #[error("the token has expired")]
+    TokenExpired,
+    /// The time of its certificate is over.
+    #[error("the certificate has expired")]
+    CertificateExpired,
+    /// The node knows a revocation of its certificate.
+    #[error("the certificate is revoked")]
+    Revoked,
+}
+
+/// A setting of [`Callers`] that is not valid. The text has no part of a token.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CallersError(String);
+
+impl Callers {
+    /// Admits only the owners of certificates of the mesh.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds bearer tokens. Each line of the text has a name, a space and a token of at least 16 characters;
+    /// its bearer is `client/NAME`. Lines that begin with `#` are comments.
+    ///
+    /// # Errors
+    /// A line has another form, two names have the same token, or there is no token.
+    pub fn tokens(mut self, text: &str) -> Result<Self, CallersError> {
+        let (text, known) = (text.trim_start_matches('\u{feff}').replace("\r\n", "\n"), self.tokens.len());
+        let lines = text.split(['\n', '\r']).map(str::trim).zip(1..);
+        for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
+            let wrong = |why: &str| CallersError(format!("line {number}: {why}"));
+            let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+                return Err(wrong("write a name, a space and a token"));
+            };
+            let caller = proven(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(|| {
+                wrong("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
+            })?;
+            if token.len() < TOKEN_BYTES_MIN {
+                return Err(wrong("a token has at least 16 characters; make one by `openssl rand -hex 16`"));
+            }
+            if token.starts_with(['"', '\'']) {
+                return Err(wrong("write the token without quotes"));
+            }
+            if self.tokens.insert(hash(token), caller).is_some() {
+                return Err(wrong("an earlier line has the same token"));
+            }
+        }
+        if self.tokens.len() == known {
+            return Err(CallersError(
+                "there is no token; write a name, a space and a token on each line".to_owned(),
+            ));
+        }
+        Ok(self)
+    }
+
+    /// Takes JSON Web Tokens that a key of this set (JWKS) has signed, of this issuer and for this audience.
+    /// A token needs `exp`, and its bearer is `client/SUB`.
+    ///
+    /// # Errors
+    /// The set cannot be read, or has no key that can check a signature.
+    pub fn jwt(mut self, key_set: &str, issuer: &str, audience: &str) -> Result<Self, CallersError> {
+        let set: JwkSet = serde_json::from_str(key_set.trim_start_matches('\u{feff}')).map_err(|error| {
+            CallersError(format!("line {} is not part of a key set such as {{\"keys\":[…]}}", error.line()))
+        })?;
+        let keys: Vec<_> = set.keys.iter().filter_map(|key| DecodingKey::from_jwk(key).ok()).collect();
+        if keys.is_empty() {
+            return Err(CallersError("the key set has no key that can check a signature".to_owned()));
+        }
+        self.jwt = Some(Jwt { keys, issuer: issuer.to_owned(), audience: audience.to_owned() });
+        Ok(self)
+    }
+
+    /// The listener's rule: a caller with neither a certificate nor a token is `client/NAME`. The usual name
+    /// is `anonymous`.
+    ///
+    /// # Errors
+    /// No client can have that name.
+    pub fn without_proof(mut self, name: &str) -> Result<Self, CallersError> {
+        let wrong =
+            || CallersError(format!("{name:?} is no name: write 1 to 63 of a-z, 0-9, `-`, `_` and `.`"));
+        self.without_proof =
+            Some(Caller::outside(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(wrong)?);
+        Ok(self)
+    }
+
+    /// Names a caller: by its verified certificate, or else by its token, or else by the rule.
+    ///
+    /// # Errors
+    /// The caller has no name. A wrong token does not fall back to the rule.
+    pub fn name(&self, certificate: Option<&PeerIdentity>, token: Option<&str>) -> Result<Named, Unnamed> {
+        let lasting = |caller: &Caller| Named { caller: caller.clone(), until: None };
+        match (certificate, token) {
+            (Some(peer), _) => Ok(Named { caller: peer.clone().into(), until: peer.valid_until() }),
+            (None, Some(token)) => {
+                let known = self.tokens.get(&hash(token)).map(lasting);
+                known.or_else(|| self.jwt.as_ref()?.name(token)).ok_or(Unnamed::WrongToken)
+            }
+            (None, None) => self.without_proof.as_ref().map(lasting).ok_or(Unnamed::NoProof),
+        }
+    }
+
+    /// Whether a listener should ask for credentials: they are required, or tokens are accepted.
+    #[must_use]
+    pub fn asks_for_proof(&self) -> bool {
+        self.without_proof.is_none() || !self.tokens.is_empty() || self.jwt.is_some()
+    }
+}
+
+impl Jwt {
+    fn name(&self, token: &str) -> Option<Named> {
+        let claims = self.keys.iter().find_map(|key| {
+            let mut validation = Validation::new_for_family(key.family());
+            validation.set_issuer(&[&self.issuer]);
+            validation.set_audience(&[&self.audience]);
+            validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+            (validation.validate_nbf, validation.leeway) = (true, 0);
+            jsonwebtoken::decode::<Claims>(token, key, &validation).ok()
+        });
+        let Claims { sub, exp } = claims?.claims;
+        let until = Duration::try_from_secs_f64(exp).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
+        // Users may choose their own subjects, and these two names are those of operators.
+        Some(Named { caller: proven(&sub).filter(|_| sub != "cli" && sub != "console")?, until })
+    }
+}
+
+/// Checks that the proof of a caller still counts. It expires at [`until`](Named::until), by the clock of `node`.
+/// A listener checks this for as long as the caller is connected.
+///
+/// # Errors
+/// The proof has expired, or is revoked.
+pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -> Result<(), Lapsed> {
+    let has_expired = until.is_some_and(|until| until <= node.now());
+    match caller.identity() {
+        None if has_expired => Err(Lapsed::TokenExpired),
+        Some(_) if has_expired => Err(Lapsed::CertificateExpired),
+        Some(peer) if node.credentials().revocations().revoke(peer) => Err(Lapsed::Revoked),
+        _ => Ok(()),
+    }
+}
+
+fn proven(name: &str) -> Option<Caller> {
+    Caller::outside(name).filter(|_| name != ANONYMOUS)
+}
+
+fn hash(token: &str) -> Vec<u8> {
+    digest(&SHA256, token.as_bytes()).as_ref().to_vec()
+}
+
+// === impl Callers ===
+
+impl fmt::Debug for Callers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Callers").field("without_proof", &self.without_proof).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;

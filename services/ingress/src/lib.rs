@@ -1,0 +1,26 @@
+//! The parts that every qmesh listener for external clients shares: authentication and the accept loop.
+//!
+//! ```
+//! use qmesh_ingress::Callers;
+//!
+//! # fn main() -> Result<(), qmesh_ingress::CallersError> {
+//! let callers = Callers::new().tokens("billing 5f1c0e7a9b3d4e2f8a6c")?;
+//! let named = callers.name(None, Some("5f1c0e7a9b3d4e2f8a6c")).expect("the token is known");
+//! assert_eq!(named.caller.to_string(), "client/billing");
+//! assert!(callers.name(None, None).is_err(), "no rule allows callers without proof");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Modules, in reading order
+//! - `callers`: [`Callers`] authenticates a client and gives it a name
+//! - `shares`: fair shares of a limited resource
+//! - [`accept`]: the accept loop, with a connection limit, backoff and drain
+
+pub mod accept;
+mod callers;
+mod shares;
+
+pub use callers::{Callers, CallersError, Lapsed, Named, Unnamed, check_proof};
+#[doc(hidden)]
+pub use shares::{Share, Shares};
