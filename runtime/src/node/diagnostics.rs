@@ -21,6 +21,13 @@ pub(crate) enum Novelty {
     Known,
 }
 
+/// Whether two reasons differ only in numbers, such as a time or a count.
+pub(crate) fn is_same_reason(one: &str, other: &str) -> bool {
+    let words =
+        |reason| str::split(reason, |letter: char| letter.is_ascii_digit()).filter(|part| !part.is_empty());
+    words(one).eq(words(other))
+}
+
 impl Novelty {
     /// Whether to report the problem. If the other side of the same refusal was already reported, only a new
     /// reason justifies another event.

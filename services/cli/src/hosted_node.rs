@@ -9,13 +9,13 @@ use qmesh::{
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 
 use crate::{
-    Process,
     connect::identity::NodeIdentity,
     exit::Problem,
     held_log::HeldLog,
     hosting::{self, Plan, Started},
     output::OutputFormat,
     parse::names,
+    process::Process,
     signals::{self, INTERRUPTED, Signals},
 };
 

@@ -3,18 +3,10 @@
 use std::{env, io};
 
 use indicatif::MultiProgress;
-use qmesh::__cli::logs::{self, Logs, OF_A_NODE};
+use qmesh::__cli::logs::{self, OF_A_NODE};
 use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
 
-use crate::{args::Command, held_log::HeldLog};
-
-/// The log of this process.
-#[derive(Debug)]
-pub(crate) struct Log {
-    /// Says what is logged, and can be changed.
-    pub(crate) filter: Logs,
-    pub(crate) held: HeldLog,
-}
+use crate::{args::Command, held_log::HeldLog, process::Log};
 
 /// Writes to standard error above the progress bars that are drawn there.
 struct AboveBars(MultiProgress);

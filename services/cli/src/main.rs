@@ -8,9 +8,9 @@
 //!   and `commands` has a file for each command
 //! - Commands that ask a node: `connect`; for mailboxes and topics, `stock_calls` and `payload`
 //! - Commands that dial a qtalk peer: `peer`
-//! - Commands that run a node: `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
+//! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
-//! - What people see: `output`, `text`, `pretty`, `branches`, `next_steps`, `local_time`, `logs`,
+//! - What people see: `output`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
 //!   `held_log`, `exit`, and `top` for the screen of `qmesh top`
 //! - `demo`: `qmesh demo`
 
@@ -33,6 +33,7 @@ mod parse;
 mod payload;
 mod peer;
 mod pretty;
+mod process;
 mod rules;
 mod session_path;
 mod signals;
@@ -43,25 +44,13 @@ mod top;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
-use qmesh::{
-    __cli::{Exporting, local_time, settings::Settings},
-    Telemetry,
-};
+use qmesh::__cli::{Exporting, settings::Settings};
 
 use crate::{
     args::{Args, Command},
     command_line::Parsed,
-    logs::Log,
+    process::{Log, Process},
 };
-
-/// What the process has for its commands.
-#[derive(Debug)]
-struct Process {
-    /// The settings, for the commands that have any.
-    settings: Option<Settings>,
-    log: Log,
-    telemetry: Telemetry,
-}
 
 fn main() -> ExitCode {
     let Parsed { args, settings } = match command_line::parse() {

@@ -12,9 +12,8 @@ use webpki::EndEntityCert;
 use super::{
     AUTHORITY_LIFETIME, CLOCK_SKEW, IdentityError, IssueOptions, Issued, PrivateKey, Role,
     certificate::template,
-    credentials::Validity,
     error::check_name,
-    fields::CertificateFields,
+    fields::{CertificateFields, Validity},
     files,
     lineage::IssuingHost,
     name::{self, SpiffeId},

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use rcgen::{CertificateParams, DistinguishedName, DnType, SanType, SerialNumber};
 use time::OffsetDateTime;
 
-use super::{IdentityError, credentials::Validity};
+use super::{IdentityError, fields::Validity};
 
 /// The longest common name that X.509 allows (RFC 5280, `ub-common-name`). Longer names are shortened.
 const COMMON_NAME_CHARS_MAX: usize = 64;

@@ -12,8 +12,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{
     Authority, CertificateRefused, IdentityError, PeerIdentity, RETURN_LIFETIME, RevocationError,
-    RevocationList, Revocations, Role, fields::CertificateFields, files, peer::SIGNATURE_CONTEXT, pem,
-    revocation, trust::Trust,
+    RevocationList, Revocations, Role, fields::Validity, files, peer::SIGNATURE_CONTEXT, pem, revocation,
+    trust::Trust,
 };
 use crate::{
     CertificateRequest, NodeId,
@@ -45,13 +45,6 @@ struct Inner {
     authorities: Vec<CertificateDer<'static>>,
     /// Derives further secrets from the private key.
     derive: hmac::Key,
-}
-
-/// The validity period of a certificate.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Validity {
-    pub(super) not_before: SystemTime,
-    pub(super) not_after: SystemTime,
 }
 
 impl Credentials {
@@ -325,28 +318,6 @@ impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Inner { peer, .. } = &*self.inner;
         write!(f, "Credentials(spiffe://{}/{}/{} {})", peer.mesh(), peer.role(), peer.name(), peer.id())
-    }
-}
-
-// === impl Validity ===
-
-impl Validity {
-    /// Whether half of the period has passed, or the period has not started.
-    pub(super) fn is_half_over(&self, now: SystemTime) -> bool {
-        let half = self.not_after.duration_since(self.not_before).unwrap_or_default() / 2;
-        now < self.not_before || now > self.not_before + half
-    }
-
-    /// Whether at most a third of the period is left.
-    pub(super) fn is_near_end(&self, now: SystemTime) -> bool {
-        let third = self.not_after.duration_since(self.not_before).unwrap_or_default() / 3;
-        now + third >= self.not_after
-    }
-
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertificateRefused> {
-        CertificateFields::of(certificate)
-            .and_then(|fields| fields.validity())
-            .ok_or(CertificateRefused::Malformed)
     }
 }
 

@@ -15,8 +15,9 @@ use rcgen::{
     PKCS_RSA_SHA256, PublicKeyData, SignatureAlgorithm,
     string::{BmpString, UniversalString},
 };
+use rustls_pki_types::CertificateDer;
 
-use super::{IdentityError, credentials::Validity};
+use super::{CertificateRefused, IdentityError};
 
 const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
@@ -68,6 +69,13 @@ struct Entry<'a> {
 pub(super) struct CertifiableKey {
     algorithm: &'static SignatureAlgorithm,
     key: Vec<u8>,
+}
+
+/// The validity period of a certificate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Validity {
+    pub(super) not_before: SystemTime,
+    pub(super) not_after: SystemTime,
 }
 
 impl<'a> CertificateFields<'a> {
@@ -141,6 +149,28 @@ impl<'a> CertificateFields<'a> {
 
     fn extension(&self, kind: &ObjectIdentifier) -> Option<&'a [u8]> {
         Some(self.extensions.iter().find(|extension| extension.kind == kind.as_bytes())?.value)
+    }
+}
+
+// === impl Validity ===
+
+impl Validity {
+    /// Whether half of the period has passed, or the period has not started.
+    pub(super) fn is_half_over(&self, now: SystemTime) -> bool {
+        let half = self.not_after.duration_since(self.not_before).unwrap_or_default() / 2;
+        now < self.not_before || now > self.not_before + half
+    }
+
+    /// Whether at most a third of the period is left.
+    pub(super) fn is_near_end(&self, now: SystemTime) -> bool {
+        let third = self.not_after.duration_since(self.not_before).unwrap_or_default() / 3;
+        now + third >= self.not_after
+    }
+
+    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertificateRefused> {
+        CertificateFields::of(certificate)
+            .and_then(|fields| fields.validity())
+            .ok_or(CertificateRefused::Malformed)
     }
 }
 

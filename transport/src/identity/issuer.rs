@@ -15,7 +15,11 @@ use data_encoding::HEXLOWER;
 
 use super::{
     Authority, INVITATION_LIFETIME, IdentityError, Invitation, IssueOptions, JoinRequest, PeerIdentity, Role,
-    credentials::Validity, error::check_name, fields::CertifiableKey, files, invitation::fingerprint, pem,
+    error::check_name,
+    fields::{CertifiableKey, Validity},
+    files,
+    invitation::fingerprint,
+    pem,
 };
 use crate::{Address, NodeId};
 

@@ -7,7 +7,7 @@ use qmesh_transport::Address;
 use tokio::time::Instant;
 
 use crate::{
-    node::{diagnostics::Novelty, peers::peer::is_same_reason},
+    node::diagnostics::{Novelty, is_same_reason},
     report::RefusedInfo,
 };
 

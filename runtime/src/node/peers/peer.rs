@@ -23,6 +23,7 @@ use crate::{
     events,
     node::{
         NodeInner,
+        diagnostics::is_same_reason,
         peers::{PeerEvent, dial::DialProblem, hello::GreetedSession, nat::PeerNat, paths::Paths},
     },
     supervisor::{ActorKind, ActorReport, ChildSpec, SupervisorRef, Work, looper},
@@ -119,13 +120,6 @@ struct ChannelWork {
 
 #[derive(Debug)]
 struct NotifyOnDrop(Arc<Notify>);
-
-/// Whether two reasons differ only in numbers, such as a time or a count.
-pub(crate) fn is_same_reason(one: &str, other: &str) -> bool {
-    let words =
-        |reason| str::split(reason, |letter: char| letter.is_ascii_digit()).filter(|part| !part.is_empty());
-    words(one).eq(words(other))
-}
 
 impl Peer {
     pub(crate) fn new(id: NodeId) -> Self {

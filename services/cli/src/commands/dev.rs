@@ -7,13 +7,13 @@ use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_services::Stock;
 
 use crate::{
-    Process,
     connect::identity::DataDir,
     exit::Problem,
     hosting::{self, Hosting, Plan, Started},
     next_steps::{self, NextStep},
     output::{self, OutputFormat},
     parse::names::{self, Name},
+    process::Process,
     signals::{self, Signals},
 };
 

@@ -5,13 +5,12 @@ mod merge;
 use std::{collections::BTreeSet, io, process::ExitCode, time::Duration};
 
 use jiff::Timestamp;
-use qmesh::{ControlClient, ControlError, Happened, MeshEvent, Severity};
+use qmesh::{__cli::local_time, ControlClient, ControlError, Happened, MeshEvent, Severity};
 use tokio::time::sleep;
 
 use self::merge::Merge;
 use crate::{
     connect::Target,
-    local_time,
     output::{self, Columns, OutputFormat, Shade, coloured, has_colours, notice},
     parse::{moments, names, one_of::OneOf},
 };

@@ -8,10 +8,10 @@ use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{DRAIN_MAX, Exposure};
 
 use crate::{
-    Process,
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
     parse::{durations, plain},
+    process::Process,
 };
 
 /// Which server to expose.

@@ -10,11 +10,11 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::{
-    Process,
     exit::Problem,
     hosted_node::{HostedNode, Offer},
     output::{self, OutputFormat, bold},
     parse::plain,
+    process::Process,
 };
 
 /// Which port to open.

@@ -9,9 +9,9 @@ use qmesh::__cli::args::NodeArgs;
 use qmesh_gateway::__cli::{GatewayArgs, parse_address};
 
 use crate::{
-    Process,
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
+    process::Process,
 };
 
 /// The port on 127.0.0.1, unless an address is given.

@@ -15,12 +15,12 @@ use qmesh_qtalk::Address;
 
 use self::qtalk::Program;
 use crate::{
-    Process,
     exit::Problem,
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
     parse::durations,
     peer::Speech,
+    process::Process,
 };
 
 /// Which service to import.

@@ -13,7 +13,6 @@ use tokio::{
 };
 
 use crate::{
-    Process,
     connect::identity::{IdentityArgs, NodeIdentity},
     exit::Problem,
     hosting::{self, Hosting, Plan},
@@ -22,6 +21,7 @@ use crate::{
         names::{self, Name},
         stock,
     },
+    process::Process,
     signals::{self, INTERRUPTED, Signals},
 };
 

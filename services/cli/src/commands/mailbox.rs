@@ -19,8 +19,8 @@ use serde_json::json;
 
 use self::counter::{Counter, MailboxTarget};
 use crate::{
-    Process,
     output::{self, OutputFormat},
+    process::Process,
     signals::run_until_interrupted,
     text,
 };

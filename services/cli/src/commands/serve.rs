@@ -7,12 +7,12 @@ use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::Stock;
 
 use crate::{
-    Process,
     exit::Problem,
     hosted_node::{HostedNode, Offer},
     hosting,
     output::OutputFormat,
     parse::stock,
+    process::Process,
     rules,
 };
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{ControlClient, ControlError, Failure, Reason, Tap, Tapped};
+use qmesh::{__cli::local_time, ControlClient, ControlError, Failure, Reason, Tap, Tapped};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -15,7 +15,6 @@ use crate::{
     commands::services,
     connect::Target,
     exit::{Exit, Problem},
-    local_time,
     output::{self, Columns, OutputFormat, Printer, Shade, notice},
     text,
 };

@@ -13,13 +13,13 @@ use qmesh_services::{
 use serde_json::json;
 
 use crate::{
-    Process,
     connect::Target,
     exit::{Exit, Problem},
     hosted_node::{HostedNode, Offer},
     listeners::{self, ListenerArgs},
     output::{self, OutputFormat, Printer, Shade, Table, TableCell},
     payload::{PayloadArgs, one_line},
+    process::Process,
     signals::run_until_interrupted,
     stock_calls::{advise, open_stream, serving_nodes},
     text,

@@ -8,13 +8,12 @@ mod waterfall;
 use std::{cmp::Reverse, collections::BTreeSet, process::ExitCode, time::Duration};
 
 use jiff::Timestamp;
-use qmesh::{ControlClient, HumanDuration, TraceFilter, TraceInfo, TraceRow};
+use qmesh::{__cli::local_time, ControlClient, HumanDuration, TraceFilter, TraceInfo, TraceRow};
 
 use selection::select;
 
 use crate::{
     connect::Target,
-    local_time,
     output::{self, OutputFormat, Shade, Table, TableCell, faint, notice},
     parse::{durations, moments, names, one_of::OneOf},
     text,

@@ -29,3 +29,24 @@ async fn a_subscriber_gets_the_last_value_and_what_another_node_publishes() {
     assert!(counts.any(|line| line.contains("\"published\"") && line.ends_with(" 2")), "{metrics}");
     assert_eq!(host.run(&["topic", "pub", "orders.*", "wrong"]).await.code, 2);
 }
+
+#[tokio::test]
+async fn the_nats_port_warns_unless_rules_restrict_its_clients() {
+    let host = Host::new();
+    let rules = "[[allow]]\ncallers = [\"*\"]\ncalls = [\"topics.Topics/*\"]\n";
+    std::fs::write(host.path().join("rules.toml"), rules).unwrap();
+    let serve = ["topic", "serve", "--nats", "0", "--without-proof", "anonymous", "-o", "json"];
+    for (flags, warns) in [
+        (&[][..], true),
+        (&["--nats-allow", "client/anonymous=echo.Echo/*"], false),
+        (&["--authorize", "rules.toml"], false),
+    ] {
+        let mut node = host.talk(&[&serve[..], flags].concat());
+        while !node.hear().await.unwrap().contains(r#""protocol":"nats""#) {}
+        node.interrupt().await;
+        let ran = node.ended().await;
+        assert_eq!(ran.stderr.contains("--nats-allow"), warns, "{flags:?}: {ran:?}");
+    }
+    let ran = host.run(&[&serve[..], &["--nats-allow", "echo.Echo"]].concat()).await;
+    assert!(ran.code == 2 && ran.stderr.contains("--nats-allow: "), "{ran:?}");
+}

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{Authority, ControlClient, ControlError, Identity, RevocationList, Role};
+use qmesh::{__cli::local_time, Authority, ControlClient, ControlError, Identity, RevocationList, Role};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -10,7 +10,6 @@ use super::AuthorityArgs;
 use crate::{
     connect::{Target, identity::NamedIdentity},
     exit::{Exit, Problem},
-    local_time,
     output::{self, OutputFormat, Shade, Table, TableCell, bold, notice},
     parse::names::{self, Name},
     text,

@@ -12,11 +12,11 @@ use tokio::{
 
 use super::Args;
 use crate::{
-    Process,
     exit::{Exit, Problem},
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
     peer::{self, Speech},
+    process::Process,
 };
 
 /// The pause before a new session. It doubles while sessions fail, or end sooner than the longest pause.

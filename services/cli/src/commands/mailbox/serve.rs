@@ -13,12 +13,12 @@ use qmesh_services::{
 use tokio::time::sleep;
 
 use crate::{
-    Process,
     exit::{Exit, Problem},
     hosted_node::{HostedNode, Offer},
     listeners::{self, ListenerArgs, OpenPort},
     output::OutputFormat,
     parse::{durations, paths},
+    process::Process,
 };
 
 /// Where the mailboxes are, and their bounds.

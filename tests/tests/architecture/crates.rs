@@ -1,0 +1,327 @@
+//! The layers of each product crate, with the permitted exceptions and import cycles.
+
+/// The intended structure of one crate. Modules are named by their file below `src`, without `.rs`.
+pub(crate) struct Crate {
+    pub(crate) name: &'static str,
+    /// From the lowest to the highest. A layer includes its submodules, except those that are listed themselves.
+    pub(crate) layers: &'static [&'static str],
+    /// Imports from a lower layer of a higher one: the lower layer, the higher layer, and the reason.
+    pub(crate) exceptions: &'static [(&'static str, &'static str, &'static str)],
+    /// Import cycles: one of the files, and the reason.
+    pub(crate) cycles: &'static [(&'static str, &'static str)],
+}
+
+pub(crate) static CRATES: [Crate; 11] =
+    [TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, SERVICES, SCHEMA, GATEWAY, CLI];
+
+/// The reason for most small cycles.
+const SUBMODULES: &str = "a module uses its submodules, which use items that it defines";
+
+const TRANSPORT: Crate = Crate {
+    name: "qmesh-transport",
+    layers: &[
+        // Identities and addresses.
+        "crypto",
+        "text",
+        "node_id",
+        "identity/name",
+        "address",
+        "bind",
+        "process_exit",
+        "identity",
+        "join",
+        // The interface of a transport.
+        "session",
+        "channel",
+        "dialer",
+        "hosts",
+        "listener",
+        "handshake",
+        // The transports and their parts.
+        "mux",
+        "memory",
+        "tls",
+        "sniff",
+        "websocket",
+        "outside",
+        "quic",
+        "stream",
+        "stdio",
+        // Joining a mesh dials over those transports.
+        "identity/join",
+        "lib",
+    ],
+    exceptions: &[
+        ("identity", "join", "credentials create and verify a `CertificateRequest`"),
+        ("session", "channel", "a session opens channels, and a channel's errors include the session's"),
+        ("sniff", "websocket", "the dispatcher upgrades the WebSocket connections that it detects"),
+        ("sniff", "stream", "`Ends` describes the two ends of any byte stream"),
+        ("websocket", "stream", "`Ends` describes the two ends of any byte stream"),
+        ("outside", "stream", "Unix ports for external clients bind their socket as nodes do"),
+    ],
+    cycles: &[
+        ("session", "a session opens channels, and a channel's errors include the session's"),
+        ("identity", SUBMODULES),
+        ("identity/authority", "the CA issues credentials, which are verified against the CA"),
+        ("identity/revocation", "trust verifies revocation lists, which apply to the peers that it verifies"),
+        ("mux", SUBMODULES),
+        ("outside/certificate", "`PortCertificate::accept` is a shortcut for `PortTls::accept`"),
+        ("quic/dial", "the dialer sends join requests, which dial as sessions do"),
+        ("sniff/http", "protocol detection and the HTTP parser share the result type"),
+        (
+            "stream/connect",
+            "`connect` selects a carrier, and each carrier returns its `Connected` and `Ends`",
+        ),
+    ],
+};
+
+const QTALK: Crate = Crate {
+    name: "qmesh-qtalk",
+    layers: &["config", "codec", "qmux", "seam", "channel", "session", "carrier", "call", "lib"],
+    exceptions: &[("seam", "carrier", "the seam selects between qmux and QUIC's own streams")],
+    cycles: &[
+        ("seam", "the seam selects between qmux and QUIC, and the QUIC carrier creates sessions"),
+        ("call/peer", "a peer runs handlers, which can call back through that peer"),
+        ("codec", SUBMODULES),
+    ],
+};
+
+const DISCOVERY: Crate = Crate {
+    name: "qmesh-discovery",
+    layers: &[
+        // Data and interfaces.
+        "now",
+        "stats",
+        "tally",
+        "record",
+        "config",
+        "carrier",
+        "membership",
+        "directory",
+        // The two gossip protocols, and the handle in front of them.
+        "neighbours",
+        "suspicions",
+        "gossip",
+        "pulse",
+        "gopher_map",
+        "seeds",
+        "lib",
+    ],
+    exceptions: &[],
+    cycles: &[("gossip", SUBMODULES), ("seeds", SUBMODULES)],
+};
+
+const MACROS: Crate = Crate {
+    name: "qmesh-macros",
+    layers: &["problems", "options", "signature", "protobuf", "contract", "describe", "expand", "lib"],
+    exceptions: &[],
+    cycles: &[("expand", SUBMODULES)],
+};
+
+const BUILD: Crate = Crate {
+    name: "qmesh-build",
+    layers: &["error", "comments", "files", "modules", "receivers", "services", "protos", "lib"],
+    exceptions: &[],
+    cycles: &[],
+};
+
+const RUNTIME: Crate = Crate {
+    name: "qmesh",
+    layers: &[
+        // The types that contracts use, with or without a node.
+        "contract",
+        // Settings and shared utilities.
+        "config",
+        "random",
+        "time",
+        "task",
+        "call",
+        "codec",
+        "description",
+        "events",
+        "supervisor",
+        "report",
+        "http",
+        // A call: its telemetry, its wire format, the server side, the node, and the client side.
+        "telemetry",
+        "wire",
+        "layer",
+        "service",
+        "node",
+        "client",
+        // Control queries, and the entry points of programs.
+        "control",
+        "builder",
+        "handle",
+        "console",
+        "run",
+        "testing",
+        "lib",
+    ],
+    exceptions: &[
+        ("client", "builder", "`ServiceClient::local` starts its own node, for unit tests of a service"),
+        ("client", "handle", "`ServiceClient::local` starts its own node, for unit tests of a service"),
+        ("builder", "handle", "the builder returns the handle, and `Node::builder` returns a builder"),
+    ],
+    cycles: &[
+        ("node/state", "the peer and service loops run on the node's state, which owns their data"),
+        ("node/diagnostics", SUBMODULES),
+        ("client/invocation", "`ServiceClient::local` starts a node, whose control server makes calls"),
+        ("telemetry/span", "the recorder stores a span, and samples by the span's trace"),
+        ("telemetry/export", "exporters are configured by variables, whose errors are export errors"),
+        ("telemetry/watch", "the watch feeds flows and taps, which drop the entries that it stops tracking"),
+        ("service/endpoint", "an endpoint serves a channel, whose calls go to that endpoint"),
+        ("console/guard", "the guard checks requests against the console's token"),
+        ("client/route", "a route owns its remote endpoints, which open channels with the route's state"),
+        ("control/certificates", "a certificate request may be forwarded to other nodes"),
+        ("events/follow", "the event log creates the event stream, which reads from the log"),
+        ("service/actor/keyed", "the runner hands off keyed calls, and gets them back if the key is local"),
+        ("service/entities", "the manager runs activations, which report back to it"),
+        ("service/host", "a service's core holds its host, and passes itself to that host"),
+        ("service/reply", "a reply writes to its channel's sending half, which encodes reply heads"),
+        ("telemetry/logged", "the log span carries the trace of the handler that runs inside it"),
+        ("testing/mesh", "a test mesh and its builder create each other, and checks read the mesh"),
+        ("wire/credit", SUBMODULES),
+    ],
+};
+
+const INGRESS: Crate = Crate {
+    name: "qmesh-ingress",
+    layers: &["callers", "shares", "accept", "lib"],
+    exceptions: &[],
+    cycles: &[],
+};
+
+const SERVICES: Crate = Crate {
+    name: "qmesh-services",
+    layers: &[
+        // Shared utilities.
+        "content", "outside", "overview", "pattern", "port", "rate", "sorted", // The services.
+        "echo", "clock", "stock", "tunnel", "store", "topics", "mailbox",
+        // Listeners for external clients.
+        "nats", "qight", "lib",
+    ],
+    exceptions: &[("store", "mailbox", "the file store verifies the checksums inside mailbox rows")],
+    cycles: &[
+        ("mailbox/backup/import", "the backup client's steps share the protocol's types and one transport"),
+        ("mailbox/client", SUBMODULES),
+        ("mailbox/instance", "an instance owns the mailbox states, which add their changes to its batch"),
+        ("mailbox/signature", "an envelope carries a signature, which covers that envelope"),
+        ("nats", SUBMODULES),
+        ("qight", SUBMODULES),
+        ("store/embedded/commit", "the tables create a writer, which rewrites their blocks"),
+        ("store/embedded/direct", "the file uses direct writes, which are aligned to its page size"),
+        (
+            "store/postgres/settings",
+            "the settings hold the TLS setup and the session's timeout, and configure both",
+        ),
+        ("topics/hub", "the hub owns the table and the links, and subscriptions refer back to the hub"),
+        ("tunnel/forwarder", "the forwarder routes PostgreSQL sessions, which return its error type"),
+        ("tunnel/ledger", "the relay counts bytes in the ledger, by the relay's `Side`"),
+    ],
+};
+
+const SCHEMA: Crate = Crate {
+    name: "qmesh-schema",
+    layers: &[
+        // Resolving a description into a contract.
+        "names",
+        "protobuf/comments",
+        "protobuf/soundness",
+        "types",
+        "protobuf",
+        "lock",
+        "protobuf/descriptors",
+        "contract",
+        // Outputs and conversions, which read a contract.
+        "protobuf/text",
+        "convert",
+        "check",
+        "json_schema",
+        "openapi",
+        "graphql",
+        "typescript",
+        "lib",
+    ],
+    exceptions: &[
+        ("protobuf/soundness", "contract", "its errors are `ContractError`s"),
+        ("types", "contract", "its errors are `ContractError`s"),
+        ("lock", "contract", "a lock file is updated from contracts, which take their field numbers from it"),
+        ("protobuf/descriptors", "contract", "it generates descriptors from a contract's methods"),
+    ],
+    cycles: &[
+        ("contract", "a lock file is updated from contracts, which take their field numbers from it"),
+        ("check", SUBMODULES),
+        ("convert", SUBMODULES),
+    ],
+};
+
+const GATEWAY: Crate = Crate {
+    name: "qmesh-gateway",
+    layers: &[
+        // The shared core, and the parts of HTTP that protocols use.
+        "dispatch",
+        "http",
+        // The protocol adapters, and the server that routes requests to them.
+        "protocols",
+        "http/router",
+        "http/connection",
+        // The entry points of programs.
+        "port",
+        "gateway",
+        "import",
+        "args",
+        "run",
+        "lib",
+    ],
+    exceptions: &[],
+    cycles: &[
+        ("dispatch/call", SUBMODULES),
+        ("dispatch/catalog", SUBMODULES),
+        ("protocols/browser", SUBMODULES),
+        ("protocols/gopherpipe/arguments", SUBMODULES),
+        ("protocols/graphql/input", "an input value may contain variables, whose values are inputs"),
+        ("protocols/grpc/health", "the health service has a route, and looks up services as routes do"),
+        ("protocols/json", SUBMODULES),
+        ("protocols/qtalk/session", "a session runs exchanges and callbacks, which use the session's state"),
+    ],
+};
+
+const CLI: Crate = Crate {
+    name: "qmesh-cli",
+    layers: &[
+        // Output and errors.
+        "text",
+        "pretty",
+        "branches",
+        "session_path",
+        "output",
+        "exit",
+        "held_log",
+        "top",
+        // Helpers of the commands.
+        "parse",
+        "payload",
+        "signals",
+        "health",
+        "connect",
+        "next_steps",
+        "stock_calls",
+        "peer",
+        "rules",
+        // Hosting a node.
+        "process",
+        "hosting",
+        "hosted_node",
+        "listeners",
+        // The commands, and the entry point.
+        "demo",
+        "commands",
+        "args",
+        "command_line",
+        "logs",
+        "main",
+    ],
+    exceptions: &[],
+    cycles: &[("commands/import", SUBMODULES), ("demo", SUBMODULES)],
+};
