@@ -248,7 +248,7 @@ impl Client {
         let Some(named) = self.named.clone().or_else(by_certificate) else { return Ok(()) };
         check_proof(&self.shared.node, &named.caller, named.until).map_err(|why| match why {
             Lapsed::TokenExpired | Lapsed::CertificateExpired => Violation::Expired,
-            Lapsed::Revoked => Violation::Unauthorized,
+            _ => Violation::Unauthorized,
         })
     }
 

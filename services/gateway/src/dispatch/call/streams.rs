@@ -17,7 +17,7 @@ use qmesh_schema::{Form, Method, Part};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{converted, to_outside};
+use super::{converted, take_arguments, to_outside};
 use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Taken, limits::Limits, shared::Shared, status::Status,
 };
@@ -53,7 +53,7 @@ impl Streams {
     pub(super) async fn call(self, mut request: RawRequest) -> Result<RawAnswer, Status> {
         let taken = self.shared.counters.streams.take(1, self.shared.limits.streams);
         let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
-        let taken = (taken, self.shared.take_arguments(&request)?);
+        let taken = (taken, take_arguments(&self.shared, &request)?);
         let answered = CancellationToken::new();
         if self.holds_up_others() {
             request.upload = request.upload.map(|items| self.timed(items, answered.clone()));
