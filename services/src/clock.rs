@@ -40,7 +40,7 @@ pub struct Reading {
     pub node: String,
 }
 
-/// The service, for a node to run.
+/// Returns the service, for a node to serve.
 pub fn server() -> Server<ClockContract, impl Clock> {
     ClockServer::new(|| ClockService { since: Instant::now() }).version(env!("CARGO_PKG_VERSION"))
 }

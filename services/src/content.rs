@@ -1,11 +1,11 @@
-//! A payload as tools show it in JSON: as text if it is text.
+//! The JSON form of a payload: text if it is UTF-8, and base64 otherwise.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
 use qmesh::Describe;
 use serde::{Deserialize, Serialize};
 
-/// Longer texts are written in base64: JSON may take six bytes for a character.
+/// Longer strings are encoded as base64, since JSON may use six bytes per character.
 const TEXT_BYTES_MAX: usize = 512 << 10;
 
 /// A payload in JSON: `{"text":"hello"}` or `{"base64":"AAE="}`.
@@ -19,7 +19,7 @@ pub enum Content {
 }
 
 impl Content {
-    /// The form for this payload.
+    /// Chooses the representation for a payload.
     #[must_use]
     pub fn of(payload: &[u8]) -> Self {
         match str::from_utf8(payload) {

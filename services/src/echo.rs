@@ -52,7 +52,7 @@ pub enum EchoError {
     Cut(u64, Failure),
 }
 
-/// The service, for a node to run.
+/// Returns the service, for a node to serve.
 pub fn server() -> Server<EchoContract, impl Echo> {
     EchoServer::new(|| EchoService).version(env!("CARGO_PKG_VERSION"))
 }

@@ -1,8 +1,8 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and
 //! with the feature `__fuzzing`, which is for `fuzz/` alone.
 //!
-//! Each function takes any bytes. It panics if a decoder reads them differently when they come in
-//! other pieces.
+//! Each function accepts arbitrary bytes. It panics if a decoder's result depends on how the input is
+//! chunked.
 
 pub use crate::{
     mailbox::backup::fuzzing::services_backup,

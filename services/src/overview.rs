@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use qmesh::{Failure, FromNode};
 
-/// How long an instance may take for its report.
+/// Timeout for an instance's report.
 pub(crate) const REPORT_MAX: Duration = Duration::from_secs(2);
 
-/// The reports of the instances. `silent` makes one for a node that gave none, from its name and the reason.
+/// Collects the reports of the instances. `silent` builds a placeholder from the name and error of a node
+/// that did not reply.
 pub(crate) fn reports<R>(
     answers: Vec<FromNode<Result<R, Failure>>>,
     silent: fn(String, String) -> R,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use tokio_util::task::AbortOnDropHandle;
 
-/// An open port. Dropping it closes the port and all its connections; so does the end of its node.
+/// An open port. Dropping it, or stopping its node, closes the port and all its connections.
 #[derive(Debug)]
 #[must_use = "the port is closed when this is dropped"]
 pub struct Port {
@@ -13,7 +13,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// The address, with the port that the system has chosen.
+    /// Returns the bound address, including a port number chosen by the OS.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address

@@ -1,11 +1,11 @@
-//! How fast a count grows.
+//! Measures the rate of a counter.
 
 use std::time::Duration;
 
 /// How often rates are computed.
 pub(crate) const RATE_PERIOD: Duration = Duration::from_secs(1);
 
-/// A count, and how much it grew in the last period.
+/// A counter, and its increase in the last period.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rate {
     pub(crate) total: u64,

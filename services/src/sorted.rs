@@ -1,11 +1,11 @@
-//! An ordered map for keys that mostly come in order, and leave in order. Pure.
+//! An ordered map optimized for keys that are mostly inserted and removed in order. Pure.
 //!
-//! At its two ends, it needs no search. A `BTreeMap` searches for each key, and leaves its nodes half empty
-//! when the keys come in order.
+//! Operations at either end need no search. A `BTreeMap` searches for every key, and leaves its nodes half
+//! empty when keys are inserted in order.
 
 use std::{collections::VecDeque, ops::Index};
 
-/// How many pairs a chunk has at most.
+/// Maximum pairs per chunk.
 const CHUNK: usize = 64;
 
 /// Values by key. Without values, it is a set.
@@ -94,13 +94,13 @@ impl<K: Copy + Ord, V> Sorted<K, V> {
         if chunk.is_empty() {
             self.chunks.remove(number);
         } else if chunk.len() * 8 <= chunk.capacity() {
-            // A few keys that stay for long must not keep the room of whole chunks.
+            // A few long-lived keys must not pin the memory of whole chunks.
             chunk.shrink_to_fit();
         }
         Some(value)
     }
 
-    /// The number of the chunk for a key, and the place in it where the key is or belongs.
+    /// Returns the index of the key's chunk, and the key's position or insertion point in that chunk.
     fn find(&self, key: K) -> (usize, Result<usize, usize>) {
         let last_key = |chunk: &VecDeque<(K, V)>| chunk[chunk.len() - 1].0;
         let (Some(first), Some(last)) = (self.chunks.front(), self.chunks.back()) else { return (0, Err(0)) };

@@ -6,7 +6,7 @@ use qmesh::{Failure, Node, NodeBuilder};
 
 use crate::{clock, echo};
 
-/// A built-in service, known by its name.
+/// A built-in service, selected by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Stock {
@@ -16,7 +16,7 @@ pub enum Stock {
     Echo,
 }
 
-/// A name that no built-in service has.
+/// The error for an unknown built-in service name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("there is no built-in service `{name}`; the built-in services are {}", Stock::names())]
 pub struct UnknownService {
@@ -27,8 +27,8 @@ pub struct UnknownService {
 impl Stock {
     /// All built-in services, sorted by name.
     pub const ALL: [Self; 2] = [Self::Clock, Self::Echo];
-    /// How long a [`call`](Self::call) of the clock takes, in milliseconds. It is long enough for
-    /// calls to be under way when a node ends.
+    /// How long a [`call`](Self::call) to the clock takes, in milliseconds. It is long enough for calls to be
+    /// in flight when a node stops.
     pub const WAIT_MS: u64 = 20;
 
     /// The name that callers use, for example `echo.Echo`.
@@ -48,8 +48,8 @@ impl Stock {
         }
     }
 
-    /// Calls the service once on any node, for programs that test a mesh. The echo answers at once,
-    /// the clock after [`WAIT_MS`](Self::WAIT_MS).
+    /// Calls the service once on any node, for programs that test a mesh. Echo replies immediately, and the
+    /// clock after [`WAIT_MS`](Self::WAIT_MS).
     ///
     /// # Errors
     /// The call failed.

@@ -1,6 +1,6 @@
-//! Tunnels: TCP and Unix servers that know nothing of qmesh, by a name of the mesh.
+//! Tunnels: reach ordinary TCP and Unix socket servers through a name in the mesh.
 //!
-//! An [`Exposure`] puts a server behind a name. A [`Forwarding`] opens a local port to that name, on any
+//! An [`Exposure`] publishes a server under a name. A [`Forwarding`] opens a local port to that name, on any
 //! node:
 //!
 //! ```no_run
@@ -20,8 +20,8 @@
 //! # }
 //! ```
 //!
-//! A tunnel is a service of the contract [`Tunnel`]. So rules, the directory, health, draining, `qmesh
-//! top` and `qmesh why` treat it as every other service.
+//! A tunnel is a service with the contract [`Tunnel`], so rules, the directory, health, draining, `qmesh top`
+//! and `qmesh why` treat it like any other service.
 
 mod exposer;
 mod exposers;
@@ -51,16 +51,17 @@ pub use self::{
 /// one, and a full forwarder leaves clients waiting.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// How long open connections may take to end when their node ends in order. [`Forwarder::close`] waits no
-/// longer. For an exposer, set [`Config::drain_timeout`](qmesh::Config::drain_timeout) to it. Connections
-/// that are still open are then reset.
+/// How long open connections may take to finish when their node shuts down gracefully. [`Forwarder::close`]
+/// waits at most this long. For an exposer, set [`Config::drain_timeout`](qmesh::Config::drain_timeout) to
+/// this value. Connections that are still open are then reset.
 pub const DRAIN_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// Connects callers with a server that knows nothing of qmesh.
+/// Connects callers to an ordinary server that does not use qmesh.
 #[qmesh::service(name = "tunnel.Tunnel")]
 pub trait Tunnel {
-    /// Connects to the server. It gets the bytes of the one stream, and its own come on the other. Each
-    /// stream ends as its direction of the connection does: a complete stream is a FIN, a cut one a reset.
+    /// Connects to the server. The argument stream carries bytes to the server, and the returned stream
+    /// carries bytes from it. Completing a stream corresponds to a FIN in that direction, and aborting it to
+    /// a reset.
     async fn connect(
         &self,
         cx: &Context,
@@ -68,12 +69,12 @@ pub trait Tunnel {
         sent: Receiver<Bytes>,
     ) -> Result<Receiver<Bytes>, ConnectError>;
 
-    /// Returns the open connections, the last that ended, and how many ended in which way.
+    /// Returns the open connections, the most recently closed ones, and counts by close reason.
     #[idempotent]
     async fn connections(&self) -> Connections;
 }
 
-/// Where a connection comes from, as the node says that accepted it.
+/// The origin of a connection, as reported by the node that accepted it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The address of the client. None if it came by a Unix socket.
@@ -82,7 +83,7 @@ pub struct Origin {
     pub server: Option<SocketAddr>,
 }
 
-/// Why there is no connection to the server. Another instance of the tunnel may have one.
+/// An error from connecting to the server. Another instance of the tunnel may succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -90,7 +91,7 @@ pub enum ConnectError {
     /// The server does not accept connections.
     #[error("the server cannot be reached: {0}")]
     Unreachable(String),
-    /// The tunnel has as many connections as it may have.
+    /// The tunnel has reached its connection limit.
     #[error("the tunnel has {0} connections, and takes no more")]
     Full(usize),
 }

@@ -1,4 +1,4 @@
-//! Reads what a client of NATS sends. Pure.
+//! Parses the commands of a NATS client. Pure.
 
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 
@@ -18,7 +18,7 @@ pub(super) enum Command<'a> {
         group: Option<&'a str>,
         sid: &'a str,
     },
-    /// At once, or after so many messages in all.
+    /// Unsubscribes immediately, or after a total number of messages.
     Unsubscribe {
         sid: &'a str,
         after: Option<u64>,
@@ -27,7 +27,7 @@ pub(super) enum Command<'a> {
     Pong,
 }
 
-/// What ends a connection. The texts are those that clients know.
+/// An error that closes a connection. The messages are the strings that NATS clients recognize.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
     #[error("Unknown Protocol Operation")]
@@ -48,12 +48,12 @@ pub(super) enum Violation {
     Stale,
     #[error("maximum connections exceeded")]
     Crowded,
-    /// The client is not told: it would close for good, and not connect again.
+    /// Not reported to the client, which would otherwise close permanently instead of reconnecting.
     #[error("Slow Consumer")]
     Slow,
 }
 
-/// Takes a command off the front. `None`, and no change, if its bytes are not all there yet.
+/// Parses and consumes one command. Returns `None`, consuming nothing, if the command is incomplete.
 pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Violation> {
     let Some(end) = bytes.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
         return if bytes.len() < LINE_BYTES_MAX { Ok(None) } else { Err(Violation::LongLine) };

@@ -1,11 +1,11 @@
-//! What clients of NATS send, as a fuzz target.
+//! The fuzz target for the NATS command parser.
 
 use crate::nats::command::take;
 
 /// The commands of a client.
 ///
 /// # Panics
-/// If further bytes change what was read.
+/// If appending bytes changes what was already parsed.
 pub fn services_nats(bytes: &[u8]) {
     let whole = take(&mut &*bytes);
     for length in 0..bytes.len().min(300) {

@@ -1,4 +1,4 @@
-//! What waits to be written to a client of NATS, and the subscriptions that add to it.
+//! The output buffer of a NATS client, and the subscriptions that write to it.
 
 use std::{
     io::{self, Write as _},
@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::topics::{Message, Parts, Sink};
 
-/// When more bytes wait for a client, it is a slow consumer, and is disconnected.
+/// Maximum bytes buffered for a client. Beyond it, the client is disconnected as a slow consumer.
 const UNWRITTEN_BYTES_MAX: usize = 32 << 20;
 
 /// The bytes for one client.
@@ -43,7 +43,7 @@ pub(super) struct Outlet {
     pub(super) output: Arc<Output>,
     pub(super) sid: String,
     pub(super) takes_headers: bool,
-    /// The origin of the messages that the client does not want: its own.
+    /// The client's own origin, if it does not want to receive its own messages.
     pub(super) not_from: Option<u64>,
     pub(super) delivered: AtomicU64,
     /// The subscription ends after this many messages.
@@ -72,8 +72,8 @@ impl Output {
         }
     }
 
-    /// Reports a refused command. The text always begins as a permissions error:
-    /// after other texts, the clients for Go and Python close for good.
+    /// Reports a rejected command. The message always starts like a permissions error, because the Go and
+    /// Python clients close permanently after any other error.
     pub(super) fn refuse(&self, what: &str, why: &str) {
         let text = format!("{what}: {why}").replace(|one: char| one.is_control() || one == '\'', "");
         self.line(&format!("-ERR 'Permissions Violation for {text}'"));
@@ -84,7 +84,7 @@ impl Output {
         std::mem::take(&mut self.state.lock().used_up)
     }
 
-    /// Takes no further bytes but the reason, if there is one.
+    /// Closes the output. Only the reason, if any, is still appended.
     pub(super) fn end(&self, reason: Option<impl std::fmt::Display>) {
         let mut state = self.state.lock();
         if self.has_overflowed.load(Relaxed) {
@@ -146,7 +146,7 @@ impl Outlet {
         true
     }
 
-    /// Ends the subscription after this many messages in all. Returns whether it has had them.
+    /// Limits the subscription to this many messages in total. Returns whether the limit is already reached.
     pub(super) fn limit(&self, most: u64) -> bool {
         let _no_message_meanwhile = self.output.state.lock();
         self.most.store(most, Relaxed);

@@ -1,6 +1,6 @@
-//! The commands and envelopes of Qight, and the messages of mailboxes that they stand for. Pure.
+//! Qight's commands and envelopes, and their mapping to mailbox messages. Pure.
 //!
-//! Numbers are little-endian, and a text or a payload follows its length in eight bytes.
+//! Numbers are little-endian. Strings and payloads have an eight-byte length prefix.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 
 use crate::mailbox::{self, Message};
 
-/// The headers that keep what only Qight's envelope has.
+/// The headers that store the fields specific to Qight's envelope.
 const SENDER: &str = "qight-sender";
 const SENDER_KEY: &str = "qight-sender-key";
 const SIGNATURE: &str = "qight-signature";
 const TIME: &str = "qight-time";
 const TTL: &str = "qight-ttl";
 
-/// What a client asks on one stream.
+/// A client's request. Each stream carries one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command<'a> {
     Hello(&'a str),
@@ -26,7 +26,7 @@ pub(super) enum Command<'a> {
     Unknown,
 }
 
-/// A message as Qight has it.
+/// A message in Qight's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Envelope<'a> {
     names: Names<'a>,
@@ -38,14 +38,14 @@ pub(super) struct Envelope<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Names<'a> {
-    /// The present envelope. Its signature covers the payload alone.
+    /// The current envelope format. Its signature covers only the payload.
     Keys { id: [u8; 32], sender_key: [u8; 32], recipient: [u8; 32], signature: [u8; 64] },
-    /// The older one.
+    /// The older envelope format.
     Texts { id: &'a str, recipient: &'a str },
 }
 
 impl<'a> Command<'a> {
-    /// Reads all bytes of a stream. `None` if they are incomplete, or no envelope.
+    /// Parses all bytes of a stream. Returns `None` if they are incomplete or the envelope is invalid.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         if let Some(mut rest) = bytes.strip_prefix(b"SEND") {
             let length = rest.try_get_u32().ok()?;
@@ -64,7 +64,7 @@ impl<'a> Command<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// Nothing marks the form. An envelope has the one whose lengths add up.
+    /// The format is not tagged, so pick the format whose lengths add up.
     fn parse(bytes: &'a [u8]) -> Option<Self> {
         Self::with_keys(bytes).or_else(|| Self::with_texts(bytes))
     }
@@ -92,7 +92,7 @@ impl<'a> Envelope<'a> {
         })
     }
 
-    /// Appends the envelope behind its length, as `SEND` and the answer to `FETCH` have it.
+    /// Appends the length-prefixed envelope, as used in `SEND` and the reply to `FETCH`.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         let put_sized = |out: &mut Vec<u8>, bytes: &[u8]| {
             out.put_u64_le(bytes.len() as u64);
@@ -120,13 +120,13 @@ impl<'a> Envelope<'a> {
         out[start..start + 4].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// Whether the signature is right. The older envelope has none.
+    /// Whether the signature is valid. The older envelope has no signature.
     pub(super) fn is_genuine(&self) -> bool {
         let Names::Keys { sender_key, signature, .. } = &self.names else { return true };
         UnparsedPublicKey::new(&ED25519, sender_key).verify(self.payload, signature).is_ok()
     }
 
-    /// The message for a mailbox. A key is the name of its mailbox as 64 hexadecimal digits.
+    /// Converts to a mailbox message. A recipient key maps to a mailbox name of 64 hexadecimal digits.
     pub(super) fn to_message(&self, now_secs: u64) -> Message {
         let payload = Bytes::copy_from_slice(self.payload);
         let message = match &self.names {
@@ -136,14 +136,14 @@ impl<'a> Envelope<'a> {
             }
             Names::Texts { id, recipient } => Message::to(*recipient, payload).id(*id),
         };
-        // A clock that is ahead does not make the time longer.
+        // A sender's clock that runs ahead must not extend the time to live.
         let left = u64::from(self.ttl_secs).saturating_sub(now_secs.saturating_sub(self.unix_secs));
         let message = message.header(SENDER, self.sender).ttl(Duration::from_secs(left));
         message.header(TIME, self.unix_secs.to_string()).header(TTL, self.ttl_secs.to_string())
     }
 
-    /// The envelope for a message, with keys if its mailbox has the name of one. A message from the mesh has
-    /// zeros for the sender's key and for the signature.
+    /// Converts a message to an envelope, in the key format if the mailbox name is a key. A message from the
+    /// mesh has zeros for the sender's key and the signature.
     pub(super) fn of(stored: &'a mailbox::Envelope) -> Self {
         let header = |name| stored.headers.get(name).map(String::as_str);
         let names = match hex(&stored.recipient) {
@@ -166,7 +166,7 @@ impl<'a> Envelope<'a> {
     }
 }
 
-/// The mailbox that `FETCH` means.
+/// The mailbox that a `FETCH` refers to.
 pub(super) fn mailbox_of(recipient: &str) -> String {
     hex::<32>(recipient).map_or_else(|| recipient.to_owned(), |key| HEX.encode(&key))
 }
@@ -199,7 +199,7 @@ fn text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    /// From Qight's own encoder: alice signs `hi` with the secret key of 32 times 7.
+    /// Generated by Qight's own encoder: alice signs `hi` with the secret key `[7; 32]`.
     fn vector() -> Vec<u8> {
         let key = "ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c";
         let signature = "3c20bf0fff7ff3f59a138c1a0b52a8312544e832e870c93f6e8a6fee071f00a8\

@@ -1,11 +1,11 @@
-//! What clients of Qight send, as a fuzz target.
+//! The fuzz target for the Qight command parser.
 
 use crate::qight::envelope::Command;
 
 /// All bytes of one stream.
 ///
 /// # Panics
-/// If an envelope changes when it is written again.
+/// If an envelope does not round-trip.
 pub fn services_qight(bytes: &[u8]) {
     if let Some(Command::Send(envelope)) = Command::parse(bytes) {
         let mut written = b"SEND".to_vec();

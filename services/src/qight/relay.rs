@@ -1,4 +1,4 @@
-//! Answers the commands of Qight's clients: one command on each stream.
+//! Handles the commands of Qight clients, one command per stream.
 
 use std::{
     io,
@@ -33,10 +33,10 @@ const COMMANDS_MAX: usize = 4;
 /// Maximum size of a command before authentication, which is enough for a token. Larger commands are
 /// rejected.
 const UNNAMED_BYTES_MAX: usize = 16 << 10;
-/// How many messages one `FETCH` returns. The next one gets the rest.
+/// Maximum messages that one `FETCH` returns. The rest need another `FETCH`.
 const FETCHED_MAX: u32 = 1000;
 
-/// What the connections of a port share.
+/// The state shared by a port's connections.
 pub(super) struct Relay {
     settings: QightListener,
     node: NodeRef,
@@ -54,7 +54,7 @@ impl Relay {
         Self { settings, mailboxes: Mailboxes::new(node.clone()), node }
     }
 
-    /// Serves a connection until it ends, and its commands until they have ended.
+    /// Serves a connection until it closes, and then finishes its pending commands.
     pub(super) async fn serve(self: Arc<Self>, arrival: QuicArrival) {
         let visitor = match timeout(HANDSHAKE_MAX, arrival.handshake(self.node.credentials())).await {
             Ok(Ok(visitor)) => visitor,
@@ -113,7 +113,7 @@ impl Relay {
                 .send(client, &envelope)
                 .await
                 .map_or_else(|why| format!("ERROR: {why}\n"), |()| "OK\n".to_owned()),
-            // The answer has no place for a reason: the stream ends without the mark of its end.
+            // The reply cannot carry an error, so on failure the stream closes without its end marker.
             Ok(Some(Command::Fetch(recipient))) => {
                 return deliver(
                     self.fetch(client, &mailbox_of(recipient)).await.map_err(io::Error::other)?,

@@ -1,5 +1,5 @@
-//! The end of a tunnel beside the server: connects callers with it, and takes the tunnel out of the
-//! directory while the server accepts no connections.
+//! The server side of a tunnel. It connects callers to the server, and withdraws the tunnel from the
+//! directory while the server is not accepting connections.
 
 use std::{
     convert::Infallible,
@@ -29,10 +29,10 @@ use crate::tunnel::{
 
 /// Timeout for connecting to the server. After it, the next exposer is tried.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// How often to look whether a server is back.
+/// How often to check whether a server has recovered.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
-/// A TCP or Unix server that is to have a name in the mesh.
+/// A TCP or Unix socket server to publish under a name in the mesh.
 #[derive(Clone, Debug)]
 pub struct Exposure {
     address: Address,
@@ -44,11 +44,11 @@ pub struct Exposure {
 /// The service behind a tunnel.
 struct Exposer(Arc<Backend>);
 
-/// The server, for the connections and for the checks.
+/// The server state shared by connections and health checks.
 struct Backend {
     tunnel: String,
     exposure: Exposure,
-    /// Each connection has one.
+    /// One permit per connection.
     places: Arc<Semaphore>,
     ledger: Arc<Ledger>,
     /// Notified when the server has not accepted a connection.
@@ -58,45 +58,46 @@ struct Backend {
 }
 
 impl Exposure {
-    /// A server at this address: `tcp://127.0.0.1:5432`, or `unix:///run/app.sock`.
+    /// Exposes the server at this address: `tcp://127.0.0.1:5432`, or `unix:///run/app.sock`.
     #[must_use]
     pub const fn of(address: Address) -> Self {
         let check_every = Duration::from_secs(10);
         Self { address, tells_callers: false, check_every, connections_max: CONNECTIONS_MAX }
     }
 
-    /// Begins each connection with a header of the PROXY protocol, version 2 (default: no). It has the
-    /// address of the client, and in the field `0xD0` who calls: `spiffe://MESH/node/NAME`.
+    /// Sets whether each connection starts with a PROXY protocol version 2 header (default: no). The header
+    /// contains the client's address, and the caller's identity in the field `0xD0`:
+    /// `spiffe://MESH/node/NAME`.
     ///
-    /// The server has to expect the header. Anybody who reaches the server by another way can forge it, so
-    /// let the server listen on this host alone.
+    /// The server must expect the header. Any client that reaches the server directly can forge it, so bind
+    /// the server to the local host only.
     #[must_use]
     pub const fn proxy_header(mut self, is_sent: bool) -> Self {
         self.tells_callers = is_sent;
         self
     }
 
-    /// How often to check whether the server still accepts connections, if nobody has connected meanwhile
-    /// (default 10 s). A check opens a connection and closes it.
+    /// Sets the health check interval (default 10 s). A check opens a connection and closes it, and is
+    /// skipped if a client has connected since the last check.
     #[must_use]
     pub const fn check_every(mut self, period: Duration) -> Self {
         self.check_every = period;
         self
     }
 
-    /// How many connections may be open at a time (default 1024). Further ones go to other exposers.
+    /// Sets the maximum number of open connections (default 1024). Further connections go to other exposers.
     #[must_use]
     pub const fn connections_max(mut self, count: usize) -> Self {
         self.connections_max = count;
         self
     }
 
-    /// The tunnel with this name, for a node to [serve](qmesh::NodeBuilder::serve). Several nodes may serve
-    /// a tunnel of the same name: new connections go to the one with the fewest.
+    /// Returns the tunnel with this name, for a node to [serve](qmesh::NodeBuilder::serve). Several nodes may
+    /// serve the same name: new connections go to the node with the fewest connections.
     ///
-    /// It is in the directory while the server accepts connections. Connections that are open when the node
-    /// drains have its [`drain_timeout`](qmesh::Config::drain_timeout) to end. The node does not start if the
-    /// address is of another kind.
+    /// The tunnel is in the directory while the server accepts connections. When the node drains, open
+    /// connections have its [`drain_timeout`](qmesh::Config::drain_timeout) to finish. The node does not
+    /// start if the address is neither TCP nor Unix.
     pub fn server(self, name: impl Into<String>) -> Server<TunnelContract, impl Tunnel> {
         let name = name.into();
         let backend = Arc::new(Backend {
@@ -124,7 +125,7 @@ impl Exposure {
 }
 
 impl Exposer {
-    /// Begins to watch the server.
+    /// Starts the server's health checks.
     fn watch(&mut self, cx: &Context) -> Ready<()> {
         let (backend, readiness) = (Arc::clone(&self.0), cx.readiness());
         cx.spawn(async move {
@@ -178,7 +179,7 @@ fn identity(caller: &Caller) -> String {
 }
 
 impl Backend {
-    /// Connects to the server, and tells it who calls, if it wants to know.
+    /// Connects to the server, and sends the PROXY header if it is enabled.
     async fn connect(&self, header: impl FnOnce() -> Vec<u8>) -> io::Result<Socket> {
         let connected = timeout(CONNECT_MAX, async {
             let socket = Socket::connect(&self.exposure.address).await?;
@@ -194,7 +195,7 @@ impl Backend {
         self.connect(proxy_header::of_check).await.map(Socket::finish)
     }
 
-    /// Waits until the server accepts no connections.
+    /// Waits until the server stops accepting connections.
     async fn wait_for_failure(&self) {
         loop {
             tokio::select! {

@@ -1,4 +1,4 @@
-//! Who exposes a tunnel, and which of them gets the next connection.
+//! Finds the exposers of a tunnel and balances connections among them.
 
 use std::{
     collections::BTreeMap,
@@ -20,10 +20,10 @@ use crate::tunnel::{
 };
 
 /// Time that a connection waits for an exposer before it is reset.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How long an exposer may take to connect with its server.
+const EXPOSER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Timeout for an exposer to connect to its server.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);
-/// After this time without an answer, the next exposer is tried beside it.
+/// After this time without a reply, the next exposer is tried concurrently.
 const HEAD_START: Duration = Duration::from_millis(500);
 
 type Exposer = qmesh::Candidate<TunnelClient>;
@@ -33,14 +33,14 @@ type Exposer = qmesh::Candidate<TunnelClient>;
 pub(super) struct Exposers {
     node: Node,
     open: Arc<Mutex<OpenConnections>>,
-    /// Takes equal exposers in turn.
+    /// The round-robin counter for equal exposers.
     turn: AtomicUsize,
 }
 
 /// How many connections of this forwarder each exposer has.
 type OpenConnections = BTreeMap<NodeId, usize>;
 
-/// A connection with a server, from which nothing was read yet.
+/// A connection to a server, from which nothing has been read yet.
 #[derive(Debug)]
 pub(super) struct Connected {
     pub(super) exposer: Arc<NodeRecord>,
@@ -55,7 +55,7 @@ pub(super) struct Place {
     exposer: NodeId,
 }
 
-/// Why there is no connection with any server.
+/// The reason why no server could be reached.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum NotConnected {
     #[error("no node exposes {0}")]
@@ -71,15 +71,15 @@ impl Exposers {
         Self { node, open: Arc::default(), turn: AtomicUsize::new(0) }
     }
 
-    /// Connects with the server behind one exposer after another, the `preferred` one first. Waits if there
-    /// is none.
+    /// Tries the exposers in turn, starting with `preferred`, until one connects to its server. Waits if
+    /// there is no exposer.
     pub(super) async fn connect(
         &self,
         tunnel: &str,
         preferred: Option<NodeId>,
         origin: Origin,
     ) -> Result<Connected, NotConnected> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + EXPOSER_WAIT_MAX;
         let mut directory = self.node.directory().watch();
         let (mut tried, mut last, mut attempts) = (Vec::new(), None, FuturesUnordered::new());
         loop {
@@ -89,7 +89,8 @@ impl Exposers {
             } else if tried.is_empty() {
                 qmesh::NodeRef::from(&self.node).note_unserved(tunnel);
             }
-            // Only the preferred exposer may be able to serve the connection, so it has all of its time.
+            // The preferred exposer may be the only one that can serve the connection, so give it the full
+            // timeout.
             let head_start = if preferred.is_some() { ATTEMPT_MAX } else { HEAD_START };
             match timeout(head_start, attempts.next()).await {
                 Ok(Some(Ok(connected))) => return Ok(connected),
@@ -139,7 +140,7 @@ impl Exposers {
     }
 }
 
-/// What decides between exposers.
+/// The properties by which an exposer is chosen.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     is_first: bool,
@@ -151,8 +152,8 @@ struct Candidate {
     weight: u32,
 }
 
-/// Picks the exposer that was asked for, or else one of the best rank. The weights take their `turn`s, so that each is
-/// a share of the connections. Of equal weights, the exposer on this node comes first, and then the fewest connections.
+/// Picks the requested exposer, or else one with the best rank. `turn` drives a weighted round robin. Among
+/// equal weights, the local exposer comes first, then the exposer with the fewest connections.
 fn pick(candidates: &[Candidate], turn: usize) -> Option<usize> {
     if let Some(asked_for) = candidates.iter().position(|one| one.is_first) {
         return Some(asked_for);
@@ -171,7 +172,8 @@ fn pick(candidates: &[Candidate], turn: usize) -> Option<usize> {
     picked.map(|(number, _)| number)
 }
 
-/// Visits each of `total` points once in `total` turns, and far from the one before. So large weights come in no blocks.
+/// Visits each of `total` points once in `total` turns, each far from the previous point, so that large
+/// weights do not cause bursts.
 fn interleave(turn: usize, total: usize) -> usize {
     let is_coprime = |stride: &usize| {
         let (mut one, mut other) = (*stride, total);

@@ -1,14 +1,14 @@
-//! What clients and servers of tunnels say, as fuzz targets.
+//! Fuzz targets for the protocol parsers of tunnels.
 
 use crate::tunnel::{
     postgres::{KeySearch, Opening, opening},
     socks::{self, Read},
 };
 
-/// What a client of PostgreSQL and its server say first. The first byte is the size of the pieces.
+/// Parses the first messages of a PostgreSQL client and server. The first byte is the chunk size.
 ///
 /// # Panics
-/// If something is wrong.
+/// If chunking or appending bytes changes the result.
 pub fn services_postgres(bytes: &[u8]) {
     let Some((piece, bytes)) = bytes.split_first() else { return };
     let in_pieces = |size: usize| {
@@ -18,7 +18,7 @@ pub fn services_postgres(bytes: &[u8]) {
     assert_eq!(in_pieces(usize::from(*piece)), in_pieces(bytes.len()), "in pieces of {piece}");
     for length in 0..bytes.len().min(300) {
         let (sooner, later) = (opening(&bytes[..length]), opening(bytes));
-        // Who asks for encryption and does not wait for the answer begins a session.
+        // A client that requests encryption and does not wait for the reply is treated as starting a session.
         let may_change = matches!(sooner, Opening::More | Opening::AsksForEncryption);
         assert!(may_change || sooner == later, "{sooner:?} became {later:?} after {length} bytes");
     }
@@ -30,7 +30,7 @@ pub fn services_socks(bytes: &[u8]) {
     steady(bytes, socks::request);
 }
 
-/// Checks that further bytes do not change what was read.
+/// Checks that appending bytes does not change what was already parsed.
 fn steady<T: PartialEq + std::fmt::Debug>(bytes: &[u8], parse: fn(&[u8]) -> Read<T>) {
     let whole = parse(bytes);
     if let Read::Done(_, length) = &whole {

@@ -1,4 +1,4 @@
-//! The connections of a tunnel at one of its ends: who has them, what they carry, and how they ended.
+//! Connection accounting at one end of a tunnel: peers, byte counts and close reasons.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,15 +17,15 @@ use crate::tunnel::relay::Side;
 /// Maximum closed connections that are listed individually. The rest are counted.
 const ENDED_MAX: usize = 64;
 
-/// The connections of a tunnel, at the end that was asked.
+/// The connections of a tunnel, as seen by the end that was queried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Connections {
-    /// Those that are open, the oldest first.
+    /// The open connections, oldest first.
     pub open: Vec<Connection>,
-    /// The last that ended, the latest first.
+    /// The most recently closed connections, latest first.
     pub ended: Vec<Connection>,
-    /// How many have ended in which way since the start.
+    /// The number of closed connections by reason, since startup.
     pub ends: BTreeMap<End, u64>,
     /// The bytes that clients have sent on all connections since the start.
     pub sent_bytes: u64,
@@ -37,7 +37,7 @@ pub struct Connections {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Connection {
-    /// The node at the other end: at the server's end, who connected, as `node/NAME`.
+    /// The node at the other end. On the server side, this is the caller as `node/NAME`.
     pub peer: String,
     /// The address of the client, unless it came by a Unix socket.
     pub client: Option<String>,
@@ -56,31 +56,31 @@ pub struct Connection {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum End {
-    /// Both sides had sent all.
+    /// Both sides finished sending.
     Finished,
     /// The client reset it, or its process ended.
     ClientReset,
     /// The server reset it, or its process ended.
     ServerReset,
-    /// One side had sent all, and the other was silent for an hour.
+    /// One side finished sending, and the other was idle for an hour.
     HalfOpen,
-    /// The mesh cut it: a node ended, could not be reached any more, or had drained for long enough; or
-    /// the rules forbid it now.
+    /// The mesh aborted it: a node stopped, became unreachable or reached its drain timeout, or the rules now
+    /// deny it.
     Cut,
 }
 
-/// Keeps account of all connections.
+/// Tracks all connections.
 #[derive(Debug, Default)]
 pub(super) struct Ledger(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
-    /// By the order of their beginning.
+    /// In the order in which they were opened.
     open: BTreeMap<u64, Arc<Entry>>,
     begun: u64,
     ended: VecDeque<Connection>,
     ends: BTreeMap<End, u64>,
-    /// Of the connections that have ended.
+    /// The total of the closed connections.
     sent_bytes: u64,
     received_bytes: u64,
 }
@@ -94,7 +94,7 @@ struct Entry {
     received_bytes: AtomicU64,
 }
 
-/// The account of one connection. It counts as cut if nobody says how it ended.
+/// The counters of one connection. If dropped without being closed, the connection counts as `End::Cut`.
 #[derive(Debug)]
 pub(super) struct Account {
     ledger: Arc<Ledger>,
@@ -104,7 +104,7 @@ pub(super) struct Account {
 }
 
 impl Ledger {
-    /// Begins the account of a connection that is open from now on.
+    /// Starts tracking a newly opened connection.
     pub(super) fn begin(self: &Arc<Self>, peer: String, client: Option<String>) -> Account {
         let (sent_bytes, received_bytes) = Default::default();
         let entry = Arc::new(Entry { peer, client, since: Instant::now(), sent_bytes, received_bytes });

@@ -1,20 +1,20 @@
-//! What a tunnel has to know of PostgreSQL's protocol, so that a request to cancel a query reaches the
-//! server that runs it. Such a request comes on a connection of its own, with the key that the server gave
-//! to the connection of the query. (PostgreSQL, "Message Flow" and "Message Formats".) Pure.
+//! The parts of PostgreSQL's protocol needed to route a cancel request to the server that runs the query. A
+//! cancel request arrives on its own connection, with the key that the server gave to the query's connection.
+//! (PostgreSQL, "Message Flow" and "Message Formats".) Pure.
 
 mod sessions;
 
 pub(super) use sessions::Sessions;
 
-/// The codes of first messages that are no start of a session.
+/// The codes of first messages that do not start a session.
 const CANCEL: u32 = 80_877_102;
 const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 /// Length and code.
 const HEAD_BYTES: usize = 8;
-/// The first byte of a client that begins with TLS at once.
+/// The first byte of a client that starts with direct TLS.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The longest key: a number of the process, and a secret of 256 bytes.
+/// The longest key: a process id and a secret of 256 bytes.
 const KEY_BYTES_MAX: usize = 4 + 256;
 /// Minimum length of a cancellation key: a process id and a secret of four bytes.
 const KEY_BYTES_MIN: usize = 4 + 4;
@@ -26,12 +26,12 @@ const KEY_MESSAGE: u8 = b'K';
 const READY: u8 = b'Z';
 const ERROR: u8 = b'E';
 
-/// How a client begins, or goes on after the server has answered its question.
+/// A client's first message, or its next message after the server has replied to an encryption request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Opening {
     /// More bytes are needed.
     More,
-    /// It asks whether the server can encrypt. The server answers with one byte.
+    /// The client requests encryption. The server replies with one byte.
     AsksForEncryption,
     /// It asks to cancel the query of the connection with this key.
     Cancels(Vec<u8>),
@@ -41,7 +41,7 @@ pub(super) enum Opening {
     Session,
 }
 
-/// What the server answers if it can encrypt, and the client is to begin.
+/// Whether the server's reply accepts an encryption request.
 pub(super) const fn is_encrypting(answer: u8) -> bool {
     matches!(answer, b'S' | b'G')
 }
@@ -75,7 +75,7 @@ fn number(bytes: &[u8]) -> Option<u32> {
     bytes.first_chunk().map(|bytes| u32::from_be_bytes(*bytes))
 }
 
-/// Looks for the key of a connection in what the server says before the first query.
+/// Searches the server's messages before the first query for the connection's cancel key.
 #[derive(Debug)]
 pub(super) enum KeySearch {
     /// In the kind and the length of a message.
@@ -127,14 +127,14 @@ impl KeySearch {
         None
     }
 
-    /// The search within a message whose length counts itself, but not its kind.
+    /// The initial state for a message body. The length includes itself, but not the kind byte.
     fn within(kind: u8, length: u32) -> Self {
         let body = usize::try_from(length).ok().and_then(|length| length.checked_sub(4));
         match (kind, body) {
             (KEY_MESSAGE, Some(body)) if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&body) => {
                 Self::Key(Vec::with_capacity(body), body)
             }
-            // There is no key before the first query, or this is no message.
+            // The server sent no key before the first query, or the message is invalid.
             (READY | ERROR, _) | (_, None) => Self::Over,
             (_, Some(body)) => Self::Other(body),
         }

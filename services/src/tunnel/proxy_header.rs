@@ -1,12 +1,12 @@
-//! The header of the PROXY protocol, version 2, which tells a server who is behind a connection.
-//! (HAProxy, "The PROXY protocol", section 2.2.)
+//! The PROXY protocol version 2 header, which identifies a connection's client to the server. (HAProxy, "The
+//! PROXY protocol", section 2.2.)
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::tunnel::Origin;
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, with a connection of the proxy itself, and one that it makes for a client.
+/// The version 2 commands for the proxy's own connections and for proxied connections.
 const LOCAL: u8 = 0x20;
 const PROXY: u8 = 0x21;
 /// The kinds of addresses.
@@ -37,7 +37,7 @@ pub(super) fn of_client(origin: Origin, identity: &str) -> Vec<u8> {
     header(PROXY, kind, &facts)
 }
 
-/// The header of a connection that only checks whether the server is there.
+/// The header of a health check connection.
 pub(super) fn of_check() -> Vec<u8> {
     header(LOCAL, UNKNOWN, &[])
 }

@@ -1,5 +1,5 @@
-//! Joins a connection with the two streams of a call, so that the client and the server at the far ends
-//! see what they would see without a tunnel: each direction ends by itself, and a reset is a reset.
+//! Relays between a socket and the two streams of a call. The tunnel is transparent to the client and server:
+//! each direction closes independently, and resets propagate.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -16,16 +16,16 @@ use crate::tunnel::{
     socket::{ReadBuffer, Socket},
 };
 
-/// How many chunks wait between a connection and its stream. With the one that is being sent, a direction
-/// holds 256 KiB at most, besides the window of its channel.
+/// The number of chunks buffered between a connection and its stream. Including the chunk being sent, a
+/// direction holds at most 256 KiB, plus its channel's window.
 pub(super) const CHUNKS: usize = 2;
 
 /// Idle timeout of a half-closed connection. After it, the connection is reset.
 const HALF_OPEN_MAX: Duration = Duration::from_secs(60 * 60);
-/// How often it is looked at in this time.
-const LOOKS: u32 = 60;
-/// How long what was sent before a reset may take to pass. A server may answer and close while its client
-/// still sends.
+/// How many times a half-closed connection is checked within that timeout.
+const IDLE_CHECKS: u32 = 60;
+/// Time allowed for forwarding data sent before a reset. A server may reply and close while its client is
+/// still sending.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Which end of the tunnel a connection is at.
@@ -35,7 +35,7 @@ pub(super) enum Side {
     Server,
 }
 
-/// The stream to the other end of the tunnel, and the one from there.
+/// The streams to and from the other end of the tunnel.
 #[derive(Debug)]
 pub(super) struct Streams {
     pub(super) to: Sender<Bytes>,
@@ -46,7 +46,7 @@ pub(super) struct Streams {
 enum Broken {
     /// The connection at this end was reset.
     Here,
-    /// The other end gave up, and said why.
+    /// The other end aborted, with its reason if it gave one.
     There(Option<Failure>),
     HalfOpen,
 }
@@ -64,7 +64,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                 Ok(()) => tokio::select! {
                     biased;
                     ended = &mut reading => ended,
-                    () = stands_still(account) => Err(Broken::HalfOpen),
+                    () = idle_timeout(account) => Err(Broken::HalfOpen),
                 },
                 Err(Broken::Here) => {
                     is_reset.store(true, Relaxed);
@@ -77,9 +77,9 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                 Ok(()) => tokio::select! {
                     biased;
                     ended = &mut writing => ended,
-                    // No read tells any more.
+                    // The read side is closed, so a read can no longer report a reset.
                     () = socket.was_reset() => Err(Broken::Here),
-                    () = stands_still(account) => Err(Broken::HalfOpen),
+                    () = idle_timeout(account) => Err(Broken::HalfOpen),
                 },
                 broken @ Err(Broken::There(_)) => {
                     let _either_way = timeout(CLOSE_GRACE, writing).await;
@@ -98,7 +98,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
         (Err(Broken::Here), Side::Server) => End::ServerReset,
         (Err(Broken::HalfOpen), _) => End::HalfOpen,
         (Err(Broken::There(why)), _) => match (why.map(|why| why.reason()), side) {
-            // Whoever resets a connection drops its streams.
+            // The end whose connection is reset drops its streams.
             (None | Some(Reason::Cancelled), Side::Client) => End::ServerReset,
             (None | Some(Reason::Cancelled), Side::Server) => End::ClientReset,
             (Some(_), _) => End::Cut,
@@ -106,8 +106,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
     }
 }
 
-/// Passes on what the connection brings. After a write has found that it `is_reset`, reads report no
-/// error any more, but an end.
+/// Forwards data from the socket. Once a write has set `is_reset`, reads return EOF instead of an error.
 async fn read(
     socket: &Socket,
     to: Sender<Bytes>,
@@ -148,10 +147,10 @@ async fn write(
 }
 
 /// Resolves when the connection has carried nothing for [`HALF_OPEN_MAX`].
-async fn stands_still(account: &Account) {
+async fn idle_timeout(account: &Account) {
     let (mut carried, mut looks) = (account.carried(), 0);
-    while looks < LOOKS {
-        sleep(HALF_OPEN_MAX / LOOKS).await;
+    while looks < IDLE_CHECKS {
+        sleep(HALF_OPEN_MAX / IDLE_CHECKS).await;
         let now = account.carried();
         looks = if now == carried { looks + 1 } else { 0 };
         carried = now;

@@ -21,16 +21,17 @@ use {
 
 use crate::tunnel::Origin;
 
-/// After this time without a packet, the system asks whether the other end is still there.
+/// Idle time before the first TCP keepalive probe.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How often it asks again, and how often it may ask in vain.
+/// The interval between keepalive probes, and the maximum number of unanswered probes.
 const KEEPALIVE_AGAIN: (Duration, u32) = (Duration::from_secs(15), 4);
-/// The most that is read at once. With its frame, it is no [large item](qmesh::Receiver) yet.
+/// Maximum bytes per read. Including its frame, a chunk stays below the size of a [large
+/// item](qmesh::Receiver).
 const READ_BYTES_MAX: usize = 64 * 1024 - 64;
-/// The room for the first read, and the least that is made for any.
+/// The buffer size of the first read, and the minimum for any read.
 const READ_BYTES_MIN: usize = 4 * 1024;
-/// How many unsent bytes the system takes for a connection. It would hold megabytes for each program that
-/// does not read.
+/// Maximum unsent bytes that the OS buffers per connection. By default it would hold megabytes for each peer
+/// that does not read.
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
@@ -48,11 +49,11 @@ enum Stream {
     Unix(UnixStream),
 }
 
-/// Room for what is read. It grows while reads fill it, and an idle connection keeps little.
+/// The read buffer. It grows while reads fill it, and stays small for an idle connection.
 #[derive(Debug)]
 pub(super) struct ReadBuffer {
     bytes: BytesMut,
-    /// How much room the next read gets.
+    /// The buffer size for the next read.
     room: usize,
 }
 
@@ -69,7 +70,7 @@ pub(super) enum Listener {
 #[derive(Debug)]
 pub(super) struct SocketFile(std::path::PathBuf);
 
-/// Does the same with a stream of either kind.
+/// Runs the same code on a TCP or Unix stream.
 macro_rules! on_either {
     ($stream:expr, $name:ident => $does:expr) => {
         match $stream {
@@ -86,10 +87,10 @@ pub(super) struct AcceptedSocket {
     pub(super) origin: Origin,
 }
 
-/// Checks that a plain program can be at this address.
+/// Checks that this is a TCP or Unix socket address.
 ///
 /// # Errors
-/// The address belongs to nodes of a mesh alone.
+/// The address uses a transport that only mesh nodes support.
 pub(super) fn check(address: &Address) -> io::Result<()> {
     match address {
         Address::Tcp { .. } => Ok(()),
@@ -97,7 +98,7 @@ pub(super) fn check(address: &Address) -> io::Result<()> {
         Address::Unix(_) => Ok(()),
         other => {
             let what =
-                format!("{other} is no address of a plain program: write tcp://HOST:PORT or unix:///PATH");
+                format!("{other} is not a TCP or Unix socket address: write tcp://HOST:PORT or unix:///PATH");
             Err(io::Error::new(ErrorKind::InvalidInput, what))
         }
     }
@@ -131,7 +132,7 @@ impl Socket {
         Self { stream, is_finished: false }
     }
 
-    /// Reads what has come. `None` at the end.
+    /// Reads the available bytes. Returns `None` at EOF.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -143,16 +144,16 @@ impl Socket {
             match on_either!(&self.stream, stream => stream.try_read_buf(&mut bytes)) {
                 Ok(0) => return Ok(None),
                 Ok(_) => return Ok(Some(buffer.take(room))),
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Adds what has come to `bytes`.
+    /// Appends the available bytes to `bytes`.
     ///
     /// # Errors
-    /// The connection is broken, or nothing more will come.
+    /// The connection is broken or has reached EOF.
     pub(super) async fn read_more(&self, buffer: &mut ReadBuffer, bytes: &mut BytesMut) -> io::Result<()> {
         let more = self.read(buffer).await?.ok_or(ErrorKind::UnexpectedEof)?;
         bytes.extend_from_slice(&more);
@@ -164,7 +165,7 @@ impl Socket {
         while !bytes.is_empty() {
             match on_either!(&self.stream, stream => stream.try_write(bytes)) {
                 Ok(written) => bytes = &bytes[written..],
-                Err(error) if is_passing(&error) => {
+                Err(error) if is_transient(&error) => {
                     on_either!(&self.stream, stream => stream.writable().await)?;
                 }
                 Err(error) => return Err(error),
@@ -173,7 +174,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Ends this side's direction: the other end reads what was written, and then the end.
+    /// Shuts down the write side. The other end reads the remaining data, then EOF.
     pub(super) fn end_writing(&self) -> io::Result<()> {
         on_either!(&self.stream, stream => SockRef::from(stream).shutdown(Shutdown::Write))
     }
@@ -183,18 +184,18 @@ impl Socket {
     /// # Cancel safety
     /// Cancel safe.
     pub(super) async fn was_reset(&self) {
-        // An error says that nobody will tell any more.
+        // An error means that no further readiness events will arrive.
         let _ready = on_either!(&self.stream, stream => stream.ready(Interest::ERROR).await);
     }
 
-    /// Closes the connection in order.
+    /// Closes the connection gracefully.
     pub(super) fn finish(mut self) {
         self.is_finished = true;
     }
 }
 
-/// Whether the call is to be repeated.
-fn is_passing(error: &io::Error) -> bool {
+/// Whether the operation should be retried.
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
@@ -203,7 +204,7 @@ impl ReadBuffer {
         Self { bytes: BytesMut::new(), room: READ_BYTES_MIN }
     }
 
-    /// Makes room for a read. Returns how much there is.
+    /// Reserves space for a read, and returns its size.
     fn make_room(&mut self) -> usize {
         if self.bytes.capacity() < self.room / 2 {
             self.bytes.reserve(self.room);
@@ -211,7 +212,7 @@ impl ReadBuffer {
         self.bytes.capacity().min(READ_BYTES_MAX)
     }
 
-    /// Takes what was read into this room.
+    /// Takes the bytes read into the reserved space.
     fn take(&mut self, room: usize) -> Bytes {
         let read = self.bytes.len();
         if read == room {
@@ -272,7 +273,7 @@ impl Listener {
     }
 }
 
-/// Removes the socket that an ended process has left there. Everything else stays, and is in the way.
+/// Removes a stale socket file left by an exited process. Any other file is kept, and makes binding fail.
 #[cfg(unix)]
 async fn remove_dead_socket(path: &str) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
@@ -296,7 +297,7 @@ impl Drop for Socket {
 #[cfg(unix)]
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Somebody else may have removed it.
+        // Another process may have removed it.
         let _gone = std::fs::remove_file(&self.0);
     }
 }

@@ -1,35 +1,36 @@
-//! The beginning of a connection by SOCKS 5 (RFC 1928), which names where it wants to go. Pure.
+//! The SOCKS 5 handshake (RFC 1928), in which a client names its destination. Pure.
 
 /// The version of the protocol.
 const VERSION: u8 = 5;
 /// The command that asks for a connection.
 const CONNECT: u8 = 1;
-/// How the destination is written.
+/// The address types of the destination.
 const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
-/// "No authentication", and "none of yours" as the answer to a greeting without it.
+/// The methods "no authentication" and "no acceptable methods", the reply to a greeting that lacks the
+/// former.
 const NO_AUTHENTICATION: u8 = 0;
 const NO_METHOD: u8 = 0xFF;
-/// What names of tunnels end in, so that they are told from other hosts.
+/// The suffix that distinguishes tunnel names from other hosts.
 const DOMAIN: &str = ".mesh";
 
 /// The longest message: a request with a name of 255 bytes.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(super) const BYTES_MAX: usize = 4 + 1 + 255 + 2;
 
-/// What the bytes so far amount to.
+/// The result of parsing the bytes received so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Read<T> {
     /// More bytes are needed.
     More,
-    /// This, in this many bytes.
+    /// The parsed value, and the number of bytes consumed.
     Done(T, usize),
-    /// The client is to get these bytes, and then the end.
+    /// Send these bytes to the client, then close.
     Refused(Vec<u8>),
 }
 
-/// How a request ends, by its number in the protocol.
+/// The reply code for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Answer {
@@ -41,10 +42,10 @@ pub(super) enum Answer {
     AddressNotSupported = 8,
 }
 
-/// The answer to a greeting that is accepted.
+/// The reply to an accepted greeting.
 pub(super) const WELCOME: [u8; 2] = [VERSION, NO_AUTHENTICATION];
 
-/// Reads the greeting, which lists the client's ways to prove who it is.
+/// Parses the greeting, which lists the client's authentication methods.
 pub(super) fn greeting(bytes: &[u8]) -> Read<()> {
     match bytes {
         [] | [VERSION] => Read::More,
@@ -53,7 +54,7 @@ pub(super) fn greeting(bytes: &[u8]) -> Read<()> {
             Some(methods) if methods.contains(&NO_AUTHENTICATION) => Read::Done((), 2 + methods.len()),
             Some(_) => Read::Refused(vec![VERSION, NO_METHOD]),
         },
-        // Another protocol. Nothing that we say would be understood.
+        // Another protocol, whose client would not understand a reply.
         _ => Read::Refused(Vec::new()),
     }
 }
@@ -70,7 +71,7 @@ pub(super) fn request(bytes: &[u8]) -> Read<String> {
         return refused(Answer::CommandNotSupported);
     }
     if matches!(kind, IPV4 | IPV6) {
-        // The client has looked the name up by itself.
+        // The client resolved the name itself.
         return refused(Answer::NotAllowed);
     }
     if kind != NAME {
@@ -85,7 +86,7 @@ pub(super) fn request(bytes: &[u8]) -> Read<String> {
     name.map_or_else(|| refused(Answer::NotAllowed), |name| Read::Done(name, 5 + length + 2))
 }
 
-/// The tunnel that a host's name means.
+/// The tunnel that a host name refers to.
 fn tunnel(host: &str) -> Option<String> {
     let host = host.strip_suffix('.').unwrap_or(host);
     let (name, domain) = host.split_at_checked(host.len().checked_sub(DOMAIN.len())?)?;
@@ -95,7 +96,7 @@ fn tunnel(host: &str) -> Option<String> {
 // === impl Answer ===
 
 impl Answer {
-    /// The answer as it is sent. It names no address, since the connection has none here.
+    /// Encodes the reply. It has no bound address, since the connection has no address here.
     pub(super) const fn bytes(self) -> [u8; 10] {
         [VERSION, self as u8, 0, IPV4, 0, 0, 0, 0, 0, 0]
     }

@@ -1,5 +1,5 @@
-//! The sessions of PostgreSQL behind a port: which server runs which, so that it gets the requests to cancel
-//! its queries.
+//! Tracks which server runs each PostgreSQL session of a port, so that cancel requests reach the right
+//! server.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,11 +20,11 @@ use crate::tunnel::{
 pub(in crate::tunnel) struct Sessions {
     /// The exposer behind each open session, by the session's key.
     keys: Mutex<BTreeMap<Vec<u8>, NodeId>>,
-    /// The exposer of all encrypted sessions. Nobody sees their keys, so they have to stay together.
+    /// The exposer of all encrypted sessions. Their keys are not visible, so they must all use one server.
     of_encrypted: Mutex<Option<NodeId>>,
 }
 
-/// A session whose key is being looked for, or is known until this is dropped.
+/// A session whose key is being searched for, or stays registered until this is dropped.
 struct Session {
     sessions: Arc<Sessions>,
     exposer: NodeId,
@@ -33,8 +33,7 @@ struct Session {
 }
 
 impl Sessions {
-    /// Connects a client with the server that it needs, and passes on what the client has sent to find that
-    /// out.
+    /// Connects a client to the right server, and forwards the bytes that were read to choose it.
     pub(in crate::tunnel) async fn connect(
         self: &Arc<Self>,
         exposers: &Exposers,
@@ -87,17 +86,18 @@ impl Sessions {
         }
     }
 
-    /// Lets an encrypted session begin at this exposer. Returns `false` if another one has them all.
+    /// Assigns an encrypted session to this exposer. Returns `false` if another exposer has the encrypted
+    /// sessions.
     fn keep_encrypted_at(&self, exposer: NodeId, wanted: Option<NodeId>) -> bool {
         let mut kept = self.of_encrypted.lock();
         if kept.is_none() || *kept == wanted {
-            // The one that had them is gone, if this is another.
+            // If this is a different exposer, the previous exposer is gone.
             *kept = Some(exposer);
         }
         *kept == Some(exposer)
     }
 
-    /// The exposer that has to serve a client which begins so; any will do if there is none.
+    /// The exposer that must serve a client with this opening, or `None` if any exposer can.
     fn exposer_of(&self, opening: &Opening) -> Option<NodeId> {
         match opening {
             Opening::More | Opening::Session => None,
@@ -131,7 +131,7 @@ impl Session {
         Self { sessions, exposer, search: KeySearch::new(), key: None }
     }
 
-    /// Looks at what the server says.
+    /// Inspects the bytes that the server sends.
     fn read(&mut self, bytes: Bytes) -> Bytes {
         if let Some(key) = self.search.read(&bytes) {
             self.sessions.keys.lock().insert(key.clone(), self.exposer);
