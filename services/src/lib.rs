@@ -22,11 +22,11 @@
 //! - [`echo`]: returns what it is sent
 //! - [`clock`]: returns the time of its node
 //! - [`Stock`]: the services by name, for programs whose users choose the services
-//! - [`tunnel`]: servers that know nothing of qmesh, by a name of the mesh
+//! - [`tunnel`]: reach ordinary TCP and Unix socket servers through a name in the mesh
 //! - [`store`]: durable rows in a file or in PostgreSQL, for services that keep state
-//! - [`mailbox`]: messages that wait on disk for their recipient
+//! - [`mailbox`]: durable message queues
 //! - [`topics`]: publish and subscribe
-//! - [`outside`]: names for callers from outside of the mesh; [`nats`] and [`qight`] are listeners for them
+//! - [`outside`]: authentication of external clients; [`nats`] and [`qight`] are listeners for such clients
 
 pub mod clock;
 mod content;

@@ -1,5 +1,5 @@
-//! A listener for clients of NATS: they publish and subscribe to the [topics](crate::topics) of the mesh, and
-//! call its services by requests.
+//! A listener for NATS clients. They can publish and subscribe to the mesh's [topics](crate::topics), and
+//! call its services with requests.
 //!
 //! ```no_run
 //! use qmesh_services::{nats::NatsListener, outside::Callers, topics::Topics};
@@ -43,7 +43,7 @@ const CLIENTS_MAX: usize = 2048;
 /// Maximum calls in flight per port, shared fairly among callers. Further calls are rejected.
 const PORT_CALLS_MAX: usize = 8192;
 
-/// The settings of a port for clients of NATS.
+/// The settings of a port for NATS clients.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct NatsListener {
@@ -52,19 +52,20 @@ pub struct NatsListener {
     rules: Option<Rules>,
 }
 
-/// What the connections of a port share.
+/// The state shared by a port's connections.
 struct Shared {
     settings: NatsListener,
     node: NodeRef,
     topics: Topics,
     address: SocketAddr,
-    /// By the name of a client, and by its IP address until it has one.
+    /// Keyed by client name, or by IP address until the client is authenticated.
     clients: Shares<CLIENTS_MAX>,
     calls: Shares<PORT_CALLS_MAX>,
 }
 
 impl NatsListener {
-    /// A listener that admits these callers. A client gives its token as `auth_token`, or as its password.
+    /// Creates a listener that admits these callers. A client sends its token as `auth_token` or as its
+    /// password.
     pub const fn new(callers: Callers) -> Self {
         Self { callers, certificate: None, rules: None }
     }
@@ -79,16 +80,17 @@ impl NatsListener {
         self
     }
 
-    /// Requires TLS, with this certificate. Only a port on loopback may do without.
+    /// Requires TLS with this certificate. TLS is optional only on loopback.
     pub fn tls(mut self, certificate: PortCertificate) -> Self {
         self.certificate = Some(certificate);
         self
     }
 
-    /// Opens the port, once the node knows the subscriptions of the mesh. `topics` are those that it serves.
+    /// Opens the port, once the node has received the mesh's subscriptions. `topics` must be served by that
+    /// node.
     ///
     /// # Errors
-    /// The system refuses the address, or other hosts would reach the port without TLS.
+    /// The address cannot be bound, or other hosts could reach the port without TLS.
     pub async fn listen(
         self,
         node: impl Into<NodeRef>,

@@ -1,4 +1,5 @@
-//! A listener for the clients of Qight's relay. What they send lies in the [mailboxes](crate::mailbox) of the mesh.
+//! A listener for clients of Qight's relay. Their messages are stored in the mesh's
+//! [mailboxes](crate::mailbox).
 //!
 //! ```no_run
 //! use qmesh::outside::PortCertificate;
@@ -33,11 +34,11 @@ use crate::{Port, outside::Callers};
 
 /// The name of the protocol in the handshake.
 const PROTOCOL: &str = "qight";
-/// How many clients a port has at a time. Further ones wait.
+/// Maximum concurrent clients per port. Further clients wait.
 const CLIENTS_MAX: usize = 256;
 
-/// The settings of a port for the clients of Qight. Its node has to serve
-/// [`MailboxService`](crate::mailbox::MailboxService): only such nodes may call for others.
+/// The settings of a port for Qight clients. Its node must serve
+/// [`MailboxService`](crate::mailbox::MailboxService), because only such nodes may act on behalf of clients.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct QightListener {
@@ -47,13 +48,13 @@ pub struct QightListener {
 }
 
 impl QightListener {
-    /// A listener that admits these callers. A client gives its token as the id of its `HELLO`.
+    /// Creates a listener that admits these callers. A client sends its token as the id of its `HELLO`.
     pub const fn new(callers: Callers, certificate: PortCertificate) -> Self {
         Self { callers, certificate, readable: Vec::new() }
     }
 
-    /// Lets `FETCH` read these mailboxes (default: none): a name, or the beginning of names and a `*`.
-    /// `FETCH` does not prove that the client is the recipient, so every admitted client can take their messages.
+    /// Lets `FETCH` read these mailboxes (default: none): a name, or a prefix followed by `*`. `FETCH` does
+    /// not prove that the client is the recipient, so every admitted client can take their messages.
     pub fn reads(mut self, mailboxes: impl Into<String>) -> Self {
         self.readable.push(mailboxes.into());
         self
@@ -62,7 +63,7 @@ impl QightListener {
     /// Opens the UDP port.
     ///
     /// # Errors
-    /// The system refuses the address.
+    /// The address cannot be bound.
     pub fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
         let node = node.into();
         let port = QuicPort::bind(address, PROTOCOL, self.certificate.clone(), node.credentials())?;

@@ -126,10 +126,10 @@ pub struct Header {
 pub enum Event {
     /// The subscription has started.
     Subscribed {
-        /// As [`Subscription::unconfirmed`].
+        /// See [`Subscription::unconfirmed`].
         unconfirmed: Vec<String>,
     },
-    /// As [`Item::Message`].
+    /// See [`Item::Message`].
     Message {
         /// The topic.
         topic: String,
@@ -140,9 +140,9 @@ pub enum Event {
         /// The payload.
         payload: Content,
     },
-    /// As [`Item::Missed`].
+    /// See [`Item::Missed`].
     Missed(u64),
-    /// As [`Item::Interrupted`].
+    /// See [`Item::Interrupted`].
     Interrupted(String),
 }
 

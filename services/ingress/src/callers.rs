@@ -11,17 +11,17 @@ use jsonwebtoken::{DecodingKey, Validation, jwk::JwkSet};
 use qmesh::{Caller, NodeRef, PeerIdentity};
 use serde::Deserialize;
 
-/// The name that only a rule of a listener gives.
+/// The name reserved for unauthenticated callers. No token can have it.
 const ANONYMOUS: &str = "anonymous";
 /// The shortest token in bytes.
 const TOKEN_BYTES_MIN: usize = 16;
 
-/// How a listener names its callers. A certificate of the mesh always names its owner. Without further
-/// settings, nobody else gets in.
+/// The authentication settings of a listener, which map each client to a caller name. A mesh certificate
+/// always authenticates its owner. By default, all other clients are rejected.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Callers {
-    /// By the digest of the token, so that the time of a lookup says nothing about tokens.
+    /// Keyed by the token's digest, so that lookup timing reveals nothing about tokens.
     tokens: BTreeMap<Vec<u8>, Caller>,
     jwt: Option<Jwt>,
     without_proof: Option<Caller>,
@@ -40,59 +40,61 @@ struct Claims {
     exp: f64,
 }
 
-/// A caller that has a name.
+/// An authenticated caller.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(alias = "Authenticated")]
 pub struct Named {
-    /// The caller, as rules name it.
+    /// The caller's identity, which rules match on.
     pub caller: Caller,
     /// When its token or its certificate expires.
     pub until: Option<SystemTime>,
 }
 
-/// Why a caller has no name. The text has no part of a token.
+/// An authentication failure. The message never contains any part of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "Unauthenticated")]
 pub enum Unnamed {
-    /// It has neither a certificate nor a token, and no rule names such callers.
+    /// The client has neither a certificate nor a token, and anonymous clients are not allowed.
     #[error("a certificate of the mesh or a token is needed")]
     NoProof,
-    /// Its token is unknown, expired, or for somebody else.
-    #[error("the token is unknown, expired or for another audience, or its subject is no valid name")]
+    /// The token is unknown, expired, or for another audience.
+    #[error("the token is unknown, expired or for another audience, or its subject is not a valid name")]
     WrongToken,
 }
 
-/// Why the proof of a caller counts no longer.
+/// The reason why a caller's credentials are no longer valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Lapsed {
-    /// The time of its token is over.
+    /// The token has expired.
     #[error("the token has expired")]
     TokenExpired,
-    /// The time of its certificate is over.
+    /// The certificate has expired.
     #[error("the certificate has expired")]
     CertificateExpired,
-    /// The node knows a revocation of its certificate.
+    /// The node has received a revocation of the certificate.
     #[error("the certificate is revoked")]
     Revoked,
 }
 
-/// A setting of [`Callers`] that is not valid. The text has no part of a token.
+/// An invalid [`Callers`] setting. The message never contains any part of a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct CallersError(String);
 
 impl Callers {
-    /// Admits only the owners of certificates of the mesh.
+    /// Creates settings that accept only mesh certificates.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds bearer tokens. Each line of the text has a name, a space and a token of at least 16 characters;
-    /// its bearer is `client/NAME`. Lines that begin with `#` are comments.
+    /// Adds bearer tokens. Each line of `text` has a name, a space and a token of at least 16 characters. The
+    /// token authenticates its bearer as `client/NAME`. Lines that start with `#` are comments.
     ///
     /// # Errors
-    /// A line has another form, two names have the same token, or there is no token.
+    /// A line is malformed, two names have the same token, or there is no token.
     pub fn tokens(mut self, text: &str) -> Result<Self, CallersError> {
         let (text, known) = (text.trim_start_matches('\u{feff}').replace("\r\n", "\n"), self.tokens.len());
         let lines = text.split(['\n', '\r']).map(str::trim).zip(1..);
@@ -105,7 +107,9 @@ impl Callers {
                 wrong("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
             })?;
             if token.len() < TOKEN_BYTES_MIN {
-                return Err(wrong("a token has at least 16 characters; make one by `openssl rand -hex 16`"));
+                return Err(wrong(
+                    "a token has at least 16 characters; generate one with `openssl rand -hex 16`",
+                ));
             }
             if token.starts_with(['"', '\'']) {
                 return Err(wrong("write the token without quotes"));
@@ -122,8 +126,8 @@ impl Callers {
         Ok(self)
     }
 
-    /// Takes JSON Web Tokens that a key of this set (JWKS) has signed, of this issuer and for this audience.
-    /// A token needs `exp`, and its bearer is `client/SUB`.
+    /// Accepts JSON Web Tokens from this issuer and for this audience, signed by a key in this set (JWKS). A
+    /// token must have `exp`, and authenticates its bearer as `client/SUB`.
     ///
     /// # Errors
     /// The set cannot be read, or has no key that can check a signature.
@@ -139,23 +143,24 @@ impl Callers {
         Ok(self)
     }
 
-    /// The listener's rule: a caller with neither a certificate nor a token is `client/NAME`. The usual name
-    /// is `anonymous`.
+    /// Admits clients with neither a certificate nor a token as `client/NAME`. The usual name is `anonymous`.
     ///
     /// # Errors
-    /// No client can have that name.
+    /// The name is not a valid client name.
     pub fn without_proof(mut self, name: &str) -> Result<Self, CallersError> {
-        let wrong =
-            || CallersError(format!("{name:?} is no name: write 1 to 63 of a-z, 0-9, `-`, `_` and `.`"));
+        let wrong = || {
+            CallersError(format!("{name:?} is not a valid name: write 1 to 63 of a-z, 0-9, `-`, `_` and `.`"))
+        };
         self.without_proof =
             Some(Caller::outside(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(wrong)?);
         Ok(self)
     }
 
-    /// Names a caller: by its verified certificate, or else by its token, or else by the rule.
+    /// Authenticates a client by its verified certificate, or else by its token, or else as anonymous if that
+    /// is allowed.
     ///
     /// # Errors
-    /// The caller has no name. A wrong token does not fall back to the rule.
+    /// Authentication failed. An invalid token does not fall back to anonymous access.
     pub fn name(&self, certificate: Option<&PeerIdentity>, token: Option<&str>) -> Result<Named, Unnamed> {
         let lasting = |caller: &Caller| Named { caller: caller.clone(), until: None };
         match (certificate, token) {
@@ -187,16 +192,16 @@ impl Jwt {
         });
         let Claims { sub, exp } = claims?.claims;
         let until = Duration::try_from_secs_f64(exp).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
-        // Users may choose their own subjects, and these two names are those of operators.
+        // Users may choose their own subjects, and these two names are reserved for operators.
         Some(Named { caller: proven(&sub).filter(|_| sub != "cli" && sub != "console")?, until })
     }
 }
 
-/// Checks that the proof of a caller still counts. It expires at [`until`](Named::until), by the clock of `node`.
-/// A listener checks this for as long as the caller is connected.
+/// Checks that a caller's credentials are still valid. They expire at [`until`](Named::until), by the clock
+/// of `node`. A listener repeats this check while the caller is connected.
 ///
 /// # Errors
-/// The proof has expired, or is revoked.
+/// The credentials have expired or are revoked.
 pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -> Result<(), Lapsed> {
     let has_expired = until.is_some_and(|until| until <= node.now());
     match caller.identity() {

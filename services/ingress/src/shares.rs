@@ -1,14 +1,15 @@
-//! A bounded resource that callers share, so that one of them cannot use it up.
+//! Fair sharing of a limited resource, so that one caller cannot exhaust it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-/// `TOTAL` units. No holder gets more than then remain free: one gets half, the next a quarter, and so on.
+/// A pool of `TOTAL` units. A holder may not hold more units than remain free, so the first can get half, the
+/// next a quarter, and so on.
 #[derive(Debug, Default)]
 pub struct Shares<const TOTAL: usize>(Arc<Mutex<Usage>>);
 
-/// Units of one holder. Dropping it frees them.
+/// Units held by one holder. Dropping it frees them.
 #[derive(Debug)]
 pub struct Share {
     usage: Arc<Mutex<Usage>>,
@@ -23,7 +24,7 @@ struct Usage {
 }
 
 impl<const TOTAL: usize> Shares<TOTAL> {
-    /// Takes units, unless the holder has its share.
+    /// Acquires units, unless that would exceed the holder's fair share.
     #[must_use]
     pub fn take(&self, holder: &str, units: usize) -> Option<Share> {
         let mut usage = self.0.lock();

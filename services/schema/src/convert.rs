@@ -58,11 +58,11 @@ pub enum Form {
 pub struct ValueError {
     /// The path to the value, such as `items[2].sku`. Empty for the top-level value.
     pub path: String,
-    /// What is wrong.
+    /// A description of the problem.
     pub problem: String,
 }
 
-/// What a part of a call holds.
+/// The content of one part of a call.
 #[derive(Clone, Copy)]
 enum Content<'a> {
     Parameters(&'a Record),

@@ -141,7 +141,7 @@ pub struct Variant {
     pub name: String,
     /// The doc comment.
     pub docs: String,
-    /// What the variant carries. Named fields are a record of their own.
+    /// The payload of the variant. Named fields are a record of their own.
     pub payload: Option<Type>,
     /// The number in Protobuf.
     pub number: u32,

@@ -114,6 +114,6 @@ impl<T> Backups<T> {
 
 impl<T> fmt::Debug for Backups<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Backups").field("patience", &self.retry_deadline).finish_non_exhaustive()
+        f.debug_struct("Backups").field("retry_deadline", &self.retry_deadline).finish_non_exhaustive()
     }
 }

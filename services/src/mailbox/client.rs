@@ -143,7 +143,7 @@ impl Mailboxes {
     /// message.
     ///
     /// # Errors
-    /// As [`receive`](Self::receive).
+    /// Same as [`receive`](Self::receive).
     ///
     /// # Cancel safety
     /// Dropping the future releases the messages received so far.
@@ -216,7 +216,7 @@ impl Mailboxes {
     /// Returns the first messages of a mailbox without leasing them. Use `NAME.dead` for the dead letters.
     ///
     /// # Errors
-    /// As [`receive`](Self::receive).
+    /// Same as [`receive`](Self::receive).
     pub async fn peek(&self, mailbox: &str, max: u32) -> Result<Vec<Envelope>, MailboxError> {
         let peek = |client: MailboxClient| client.peek(mailbox, max).fail_fast();
         let mut parts = Box::pin(self.at_owner(mailbox, Repeat::Always, peek)).await?;
@@ -232,7 +232,7 @@ impl Mailboxes {
     /// Deletes all messages of a mailbox, or of `NAME.dead`. Returns their number.
     ///
     /// # Errors
-    /// As [`receive`](Self::receive).
+    /// Same as [`receive`](Self::receive).
     pub async fn purge(&self, mailbox: &str) -> Result<u64, MailboxError> {
         self.at_owner(mailbox, Repeat::IfNotExecuted, |client| client.purge(mailbox).fail_fast()).await
     }
@@ -251,7 +251,7 @@ impl Mailboxes {
     /// returns.
     ///
     /// # Errors
-    /// As [`receive`](Self::receive); or a setting is not valid.
+    /// Same as [`receive`](Self::receive); or a setting is not valid.
     pub async fn configure(&self, mailbox: &str, settings: Settings) -> Result<(), MailboxError> {
         let configure = |client: MailboxClient| client.configure(mailbox, Some(settings.clone())).fail_fast();
         self.at_owner(mailbox, Repeat::Always, configure).await.map(drop)

@@ -1,4 +1,4 @@
-//! One client of NATS, from its greeting to its end.
+//! The connection of one NATS client.
 
 use std::{
     collections::BTreeMap,
@@ -36,11 +36,11 @@ use crate::{
 
 /// Timeout for the TLS handshake, and then for authentication. After it, the client is disconnected.
 const GREETING_MAX: Duration = Duration::from_secs(5);
-/// How long the last bytes may take.
-const GOODBYE_MAX: Duration = Duration::from_secs(2);
-/// How often the rights of a client are checked again.
+/// Timeout for flushing the remaining output when a connection closes.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// How often a client's permissions are rechecked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// After this silence a client gets a ping, and after twice as long it is disconnected.
+/// Idle time after which a client is pinged. After twice this time, it is disconnected.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Maximum calls in flight per client. Further calls are rejected.
 const CALLS_MAX: usize = 256;
@@ -51,13 +51,13 @@ const NOT_ALLOWED: &str = "the rules of this node do not allow it";
 
 /// A connection that the port has accepted.
 pub(super) struct Accepted {
-    /// Counts the connections of the port.
+    /// The connection's sequence number on this port.
     pub(super) id: u64,
     pub(super) ip: IpAddr,
     pub(super) share: Share,
 }
 
-/// What a client says in `CONNECT`.
+/// The options that a client sends in `CONNECT`.
 #[derive(Deserialize)]
 #[serde(default)]
 struct Options {
@@ -72,9 +72,9 @@ struct Options {
 struct Client {
     shared: Arc<Shared>,
     output: Arc<Output>,
-    /// Its place among the clients of the port.
+    /// Its slot among the port's clients.
     share: Option<Share>,
-    /// Marks the messages of this client: the upper half stands for its name.
+    /// Tags this client's messages. The upper half identifies its name.
     origin: u64,
     certificate: Option<PeerIdentity>,
     options: Options,
@@ -85,9 +85,9 @@ struct Client {
     connected_at: Instant,
     checked_at: Instant,
     heard_at: Instant,
-    /// The last subscription, until the client has waited for the other nodes.
+    /// The latest subscription, until the client has waited for other nodes to confirm it.
     unconfirmed: Option<u64>,
-    /// Whether a node did not confirm the last time. A second for each wait would add up.
+    /// Whether a node failed to confirm last time. Waiting a full second each time would add up.
     is_hurried: bool,
     is_pinged: bool,
 }
@@ -108,8 +108,8 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, accepted: Acce
 
 async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -> io::Result<()> {
     let (settings, node) = (&shared.settings, &shared.node);
-    // Clients choose features by the version: with an earlier one, they ask for a newer server where they should
-    // report that JetStream is not enabled.
+    // Clients select features by version. With an older version, they ask for a newer server instead of
+    // reporting that JetStream is not enabled.
     let info = serde_json::json!({
         "server_id": node.id().to_string(), "server_name": node.name(), "version": "2.9.0", "proto": 1, "go": "",
         "host": shared.address.ip(), "port": shared.address.port(), "headers": true, "max_payload": PAYLOAD_BYTES_MAX,
@@ -155,7 +155,7 @@ async fn talk(
     let violation = tokio::select! {
         biased;
         () = output.overflowed.notified() => Some(Violation::Slow),
-        // First, or a client that publishes without a pause would use up each turn of this task.
+        // Poll the writer first, or a client that publishes continuously would starve it.
         failed = &mut written => return failed,
         read = client.read(reading) => read.err(),
     };
@@ -169,7 +169,7 @@ async fn talk(
     }
     drop(client);
     output.end(violation.filter(|violation| *violation != Violation::Slow));
-    timeout(GOODBYE_MAX, written).await?
+    timeout(FLUSH_MAX, written).await?
 }
 
 impl Client {
@@ -182,7 +182,7 @@ impl Client {
             tokio::select! {
                 biased;
                 _ = checks.tick() => self.check()?,
-                // Until other nodes hear of it, they send messages here that no subscriber takes.
+                // Unsubscribe promptly, or other nodes keep sending messages that no subscriber accepts.
                 () = self.output.used_up.notified() => self.drop_used_up(),
                 Some(answer) = self.calls.join_next() => answer.iter().for_each(|answer| self.answer(answer.parts())),
                 read = stream.read_buf(&mut buffer) => {
@@ -192,7 +192,7 @@ impl Client {
                     let mut rest = &buffer[..];
                     while let Some(command) = command::take(&mut rest)? {
                         self.handle(command).await?;
-                        // A command may wait for seconds, and a buffer has many.
+                        // A command may block for seconds, and a buffer holds many commands.
                         if self.checked_at.elapsed() > CHECK_EVERY {
                             self.heard_at = Instant::now();
                             self.check()?;
@@ -205,7 +205,7 @@ impl Client {
         }
     }
 
-    /// Applies what has changed with time: tokens, certificates, revocations, rules, silence.
+    /// Rechecks everything that changes over time: tokens, certificates, revocations, rules and idleness.
     fn check(&mut self) -> Result<(), Violation> {
         self.checked_at = Instant::now();
         if self.named.is_none()
@@ -242,7 +242,7 @@ impl Client {
     }
 
     fn check_proof(&self) -> Result<(), Violation> {
-        // A certificate counts from the handshake on, also if its owner never sends a command.
+        // A certificate authenticates the client from the handshake on, even if it never sends a command.
         let by_certificate =
             || self.shared.settings.callers.name(Some(self.certificate.as_ref()?), None).ok();
         let Some(named) = self.named.clone().or_else(by_certificate) else { return Ok(()) };
@@ -256,7 +256,7 @@ impl Client {
         if self.named.is_none() {
             self.name(command)?;
         }
-        // Subscriptions do not wait for each other. What could depend on them does.
+        // Subscriptions are not confirmed one by one. Only commands that could depend on them wait.
         if matches!(command, Command::Publish(_) | Command::Ping) {
             self.confirm().await;
         }
@@ -297,7 +297,7 @@ impl Client {
         self.is_hurried = !Box::pin(self.shared.topics.confirm(id, limit)).await.is_empty();
     }
 
-    /// Names the client at its first command.
+    /// Authenticates the client on its first command.
     fn name(&mut self, first: Command<'_>) -> Result<(), Violation> {
         if let Command::Connect(options) = first {
             self.options = serde_json::from_str(options).map_err(|_no_json| Violation::Malformed)?;
@@ -336,7 +336,7 @@ impl Client {
                     let call = request.call(Arc::clone(&self.shared), caller.clone());
                     self.calls.spawn(call.inspect(move |_| drop(share)));
                 }
-                None => self.answer(request.refuse("this client has too many calls under way").parts()),
+                None => self.answer(request.refuse("this client has too many calls in flight").parts()),
             }
             return Ok(());
         }
@@ -358,7 +358,7 @@ impl Client {
         Ok(())
     }
 
-    /// Gives a message to this client alone.
+    /// Sends a message to this client only.
     fn answer(&self, parts: Parts<'_>) {
         for subscribed in self.subscriptions.values().filter(|one| matches(&one.filter, parts.topic)) {
             subscribed.outlet.send(parts);
@@ -403,7 +403,7 @@ impl Client {
     }
 }
 
-/// A subscription, in the words by which clients find the one that an error is about.
+/// Describes a subscription in the wording that clients parse to match an error to it.
 fn subscription_to(filter: &str, group: Option<&str>) -> String {
     let queue = group.map(|group| format!(" using queue \"{group}\"")).unwrap_or_default();
     format!("Subscription to \"{filter}\"{queue}")

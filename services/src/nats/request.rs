@@ -1,4 +1,4 @@
-//! A request of a client of NATS to `SERVICE.METHOD` calls that method, with JSON.
+//! Maps a NATS request for the subject `SERVICE.METHOD` to a call of that method, with JSON.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 /// The headers that tell a client that no subscriber got its request.
 pub(super) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
 
-/// A call for a client.
+/// A call made on behalf of a client.
 pub(super) struct Request {
     service: String,
     method: String,
@@ -22,7 +22,7 @@ pub(super) struct Request {
     parent: TraceParent,
 }
 
-/// The answer to a request.
+/// The reply to a request.
 pub(super) struct Answer {
     reply_to: String,
     headers: String,
@@ -30,7 +30,7 @@ pub(super) struct Answer {
 }
 
 impl Request {
-    /// The call that a message asks for, if it wants an answer and names a service of the mesh.
+    /// Returns the call that a message requests, if it expects a reply and names a mesh service.
     pub(super) fn of(parts: Parts<'_>, node: &NodeRef) -> Option<Self> {
         let (service, method) = parts.topic.rsplit_once('.').filter(|_| !parts.reply_to.is_empty())?;
         node.directory().snapshot().endpoints(service).first()?;
@@ -54,7 +54,7 @@ impl Request {
         })
     }
 
-    /// Answers without a call.
+    /// Rejects the request without making a call.
     pub(super) fn refuse(self, why: &str) -> Answer {
         Answer::of(self.reply_to, Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()))
     }
@@ -77,7 +77,7 @@ impl Request {
 }
 
 impl Answer {
-    /// Errors have the headers by which services of NATS report theirs.
+    /// Errors use the standard error headers of NATS services.
     fn of(reply_to: String, result: Result<Json, CallError<ServiceError<Json>>>) -> Self {
         let error = |code: u16, text: &str| {
             let text: String = text.chars().filter(|character| !character.is_control()).take(1024).collect();
@@ -110,7 +110,7 @@ impl Answer {
     }
 }
 
-/// Only 500 says that the call may have run.
+/// Only 500 means that the call may have run.
 fn code(failure: &Failure) -> u16 {
     match failure.reason() {
         _ if failure.outcome() == Outcome::Unknown => 500,

@@ -112,7 +112,7 @@ impl Topics {
     /// Like [`publish`](Self::publish), but can set headers and a reply topic, or retain the message.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish).
+    /// Same as [`publish`](Self::publish).
     pub async fn publish_with(&self, publication: &Publication) -> Result<Published, TopicError> {
         if TraceParent::current().is_none() {
             return self.publish_unchanged(publication).await;

@@ -1,4 +1,4 @@
-//! The end of a tunnel beside the client: a port of this host that leads to the tunnel.
+//! The client side of a tunnel: a local port that forwards connections to the tunnel.
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
@@ -23,12 +23,12 @@ use crate::tunnel::{
     socks::{self, Answer, Read},
 };
 
-/// Connections that fail are reported at most this often.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+/// The minimum time between two log lines about failed connections.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a SOCKS or PostgreSQL client to name its destination. After it, the connection is closed.
 const OPENING_MAX: Duration = Duration::from_secs(60);
 
-/// A port that is to lead to a tunnel.
+/// The settings of a local port that forwards to a tunnel.
 #[derive(Clone, Debug)]
 pub struct Forwarding {
     /// None if each client names its tunnel.
@@ -37,19 +37,19 @@ pub struct Forwarding {
     connections_max: usize,
 }
 
-/// What a port knows of the protocol that its clients speak.
+/// The protocol that a port's clients speak.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Protocol {
-    /// Nothing: it passes bytes on, and looks at none.
+    /// Any protocol. Bytes are forwarded without being inspected.
     #[default]
     Any,
-    /// PostgreSQL. A request to cancel a query reaches the server that runs the query. The sessions that are
-    /// encrypted all go to one server, since their keys cannot be seen.
+    /// PostgreSQL. A cancel request is routed to the server that runs the query. All encrypted sessions go to
+    /// one server, since their cancel keys are not visible.
     Postgres,
 }
 
-/// An open port that leads to a tunnel. Dropping it closes the port, and resets its connections.
+/// An open port that forwards to a tunnel. Dropping it closes the port and resets its connections.
 pub struct Forwarder {
     address: Address,
     port: Arc<Port>,
@@ -61,50 +61,51 @@ struct Port {
     exposers: Exposers,
     sessions: Arc<Sessions>,
     ledger: Arc<Ledger>,
-    /// Notified when no more connections are to be accepted.
+    /// Notified to stop accepting connections.
     closing: Notify,
     told: Mutex<Option<Instant>>,
 }
 
-/// Why a client is not connected with a server.
+/// The reason why a client was not connected to a server.
 #[derive(Debug)]
 pub(super) enum Unserved {
-    /// It has left, or does not speak the protocol.
+    /// The client disconnected, or does not speak the protocol.
     Client,
     Tunnel(NotConnected),
 }
 
 impl Forwarding {
-    /// Leads to the tunnel of this name.
+    /// Forwards to the tunnel with this name.
     pub fn to(tunnel: impl Into<String>) -> Self {
         Self { tunnel: Some(tunnel.into()), ..Self::socks() }
     }
 
-    /// Lets each client name its tunnel, by SOCKS 5: the host `db.mesh` is the tunnel `db`, at any port.
+    /// Lets each client choose its tunnel through SOCKS 5: the host `db.mesh` is the tunnel `db`, on any
+    /// port.
     #[must_use]
     pub const fn socks() -> Self {
         Self { tunnel: None, protocol: Protocol::Any, connections_max: CONNECTIONS_MAX }
     }
 
-    /// What the clients of the port speak (default: it does not matter). No effect with SOCKS.
+    /// Sets the protocol of the port's clients (default: any). Has no effect with SOCKS.
     #[must_use]
     pub const fn protocol(mut self, protocol: Protocol) -> Self {
         self.protocol = protocol;
         self
     }
 
-    /// How many connections may be open at a time (default 1024). Further clients wait.
+    /// Sets the maximum number of open connections (default 1024). Further clients wait.
     #[must_use]
     pub const fn connections_max(mut self, count: usize) -> Self {
         self.connections_max = count;
         self
     }
 
-    /// Opens the port: at `tcp://127.0.0.1:5432`, or at `unix:///run/db.sock`. Port 0 is any free one, which
-    /// [`Forwarder::address`] tells.
+    /// Opens the port at an address such as `tcp://127.0.0.1:5432` or `unix:///run/db.sock`. Port 0 picks a
+    /// free port, which [`Forwarder::address`] returns.
     ///
-    /// Whoever reaches the port uses the tunnel in the name of this node. So let it be reached from this host
-    /// alone, unless the network may use the server, too.
+    /// Any client that reaches the port uses the tunnel with this node's identity. Bind it to the local host
+    /// only, unless the whole network may use the server.
     ///
     /// The node lives at least as long as the port.
     ///
@@ -127,25 +128,26 @@ impl Forwarding {
 }
 
 impl Forwarder {
-    /// Where clients connect.
+    /// Returns the address to which clients connect.
     #[must_use]
     pub const fn address(&self) -> &Address {
         &self.address
     }
 
-    /// The connections that came by this port.
+    /// Returns the connections accepted on this port.
     #[must_use]
     pub fn connections(&self) -> Connections {
         self.port.ledger.connections()
     }
 
-    /// Closes the port, and waits until its connections have ended. After [`DRAIN_MAX`], resets the others.
+    /// Closes the port and waits for its connections to finish. After [`DRAIN_MAX`], resets the remaining
+    /// connections.
     ///
     /// # Cancel safety
     /// Dropping it resets the connections.
     pub async fn close(mut self) {
         self.port.closing.notify_one();
-        // It ends early only with the node.
+        // The task exits early only if the node stops.
         let _late = timeout(DRAIN_MAX, &mut self.listening).await;
     }
 }
@@ -212,14 +214,14 @@ impl Port {
     /// Logs why a connection failed, unless another one was just reported.
     fn tell(&self, why: &dyn fmt::Display) {
         let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= TELL_EVERY) {
+        if told.is_none_or(|told| told.elapsed() >= LOG_INTERVAL) {
             *told = Some(Instant::now());
             tracing::warn!(target: "qmesh::tunnel", "a client was not connected: {why}");
         }
     }
 }
 
-/// Reads the name of the tunnel that a client of SOCKS wants. What follows stays in `begun`.
+/// Reads the tunnel name that a SOCKS client requests. Any further bytes stay in `begun`.
 async fn read_name(socket: &Socket, begun: &mut BytesMut) -> io::Result<String> {
     read(socket, begun, socks::greeting).await?;
     socket.write_all(&socks::WELCOME).await?;
@@ -246,7 +248,7 @@ async fn read<T>(socket: &Socket, begun: &mut BytesMut, parse: fn(&[u8]) -> Read
 // === impl NotConnected, Unserved, Forwarder ===
 
 impl NotConnected {
-    /// The answer to a client of SOCKS.
+    /// The reply to a SOCKS client.
     fn answer(&self) -> Answer {
         match self {
             Self::Failed { why: CallError::Service(ConnectError::Unreachable(_)), .. } => {

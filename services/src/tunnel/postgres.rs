@@ -61,7 +61,7 @@ pub(super) fn opening(bytes: &[u8]) -> Opening {
         return Opening::Session;
     };
     match code {
-        // The client waits for the answer. If it has sent more, the server is to decide what that means.
+        // The client waits for the answer. If it has sent more, leave the interpretation to the server.
         TLS | GSS if bytes.len() == HEAD_BYTES => Opening::AsksForEncryption,
         CANCEL if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&key_bytes) => {
             let key = bytes.get(HEAD_BYTES..HEAD_BYTES + key_bytes);

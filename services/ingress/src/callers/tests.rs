@@ -1,4 +1,4 @@
-//! Who gets which name, and who gets none.
+//! Tests of authentication by certificate, token and JWT.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use data_encoding::BASE64URL_NOPAD;

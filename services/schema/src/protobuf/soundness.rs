@@ -76,7 +76,7 @@ fn check_file(file: &FileDescriptorProto) -> Result<(), String> {
     file.message_type.iter().try_for_each(check_message)
 }
 
-/// prost bounds how deep messages nest.
+/// prost limits the nesting depth of messages.
 fn check_message(message: &DescriptorProto) -> Result<(), String> {
     check_name(message.name())?;
     message.field.iter().try_for_each(|field| check_name(field.name()))?;

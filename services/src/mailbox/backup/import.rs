@@ -62,7 +62,7 @@ impl<T: Transport> Backups<T> {
     /// Like [`import`](Self::import), but also restores messages that were deleted after an earlier import.
     ///
     /// # Errors
-    /// As [`import`](Self::import).
+    /// Same as [`import`](Self::import).
     pub async fn import_again(&mut self, input: impl AsyncRead + Unpin) -> Result<Imported, BackupError> {
         self.import_as(rand::random(), Reader::open(input).await?).await
     }

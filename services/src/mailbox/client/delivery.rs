@@ -89,7 +89,7 @@ impl Delivery {
     /// Releases the message for immediate redelivery. This attempt does not count.
     ///
     /// # Errors
-    /// As [`ack`](Self::ack).
+    /// Same as [`ack`](Self::ack).
     pub async fn release(self) -> Result<(), MailboxError> {
         self.end(Ending::Release).await
     }
@@ -98,7 +98,7 @@ impl Delivery {
     /// letter after its last attempt.
     ///
     /// # Errors
-    /// As [`ack`](Self::ack).
+    /// Same as [`ack`](Self::ack).
     pub async fn fail(self, why: &str) -> Result<(), MailboxError> {
         self.end(Ending::fail(why)).await
     }
@@ -106,7 +106,7 @@ impl Delivery {
     /// Rejects a message that can never be handled. It becomes a dead letter immediately.
     ///
     /// # Errors
-    /// As [`ack`](Self::ack).
+    /// Same as [`ack`](Self::ack).
     pub async fn reject(self, why: &str) -> Result<(), MailboxError> {
         self.end(Ending::reject(why)).await
     }

@@ -204,7 +204,7 @@ impl Sectors {
         replay
     }
 
-    /// As [`replay`](Self::replay), for a format before 4.
+    /// Like [`replay`](Self::replay), for a format before 4.
     pub(super) fn replay_earlier(&self, epoch: u64) -> io::Result<Replay> {
         Replay::of_earlier_format(&self.bytes, epoch)
     }

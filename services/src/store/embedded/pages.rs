@@ -12,7 +12,7 @@ use super::{
     numbers::low_half,
 };
 
-/// It takes no locks: the store has locked the whole file.
+/// The storage backend for redb. It takes no locks: the store has locked the whole file.
 #[derive(Debug)]
 pub(super) struct Pages {
     disk: Disk,

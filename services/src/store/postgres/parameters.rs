@@ -69,7 +69,7 @@ pub(super) type Pair = (String, Vec<u8>);
 
 /// The parameters that were given. An empty value counts as none.
 pub(super) struct Parameters {
-    /// In the order of the text, and then those of the variables.
+    /// In the order of the text, followed by the environment variables.
     pairs: Vec<Pair>,
     /// The home directory.
     pub(super) home: Option<PathBuf>,
