@@ -15,7 +15,7 @@ use crate::{
     parse::addresses::HttpAddress,
 };
 
-/// How help looks on a terminal.
+/// The terminal styles of the help text.
 const STYLES: Styles = Styles::styled()
     .header(Style::new().bold())
     .usage(Style::new().bold())
@@ -32,8 +32,7 @@ const STYLES: Styles = Styles::styled()
 #[command(name = "qmesh", version, styles = STYLES, after_help = exit::HELP, verbatim_doc_comment)]
 #[command(infer_subcommands = true, max_term_width = 100)]
 pub(crate) struct Args {
-    /// The output format: tables for people, or JSON for programs. Lists are one JSON array,
-    /// streams one value per line.
+    /// Output format. In JSON, a list is one array and a stream is one value per line.
     #[arg(
         short,
         long,
@@ -51,62 +50,61 @@ pub(crate) struct Args {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a node for development. It has the built-in services, and needs no configuration.
+    /// Run a development node with the built-in services and no configuration.
     Dev(commands::dev::Args),
     /// Run a node that serves built-in services: echo.Echo, clock.Clock.
     Serve(commands::serve::Args),
-    /// Run a node that calls built-in services at a steady rate, and count how the calls end.
+    /// Generate load on the built-in services at a steady rate, and report the outcomes.
     Load(commands::load::Args),
-    /// Run a node that serves the mesh to other programs: gRPC, HTTP with JSON, GraphQL and browsers.
+    /// Run a gateway for external clients: gRPC, HTTP with JSON, GraphQL and browsers.
     Gateway(commands::gateway::Args),
-    /// Put a TCP or Unix server behind a name of the mesh.
+    /// Expose a TCP or Unix socket server to the mesh under a name.
     Expose(commands::expose::Args),
-    /// Open a port of this host that leads to an exposed server.
+    /// Forward a local port to an exposed server.
     Forward(commands::forward::Args),
-    /// Make a service of a gRPC server, or a qtalk program, an endpoint of the mesh.
+    /// Publish a gRPC service or a qtalk program as a mesh service.
     Import(commands::import::Args),
-    /// Send messages that wait for their recipient, read them, or run a node that keeps them.
+    /// Send, receive and manage durable messages, or run a mailbox node.
     Mailbox(mailbox::Args),
-    /// Publish and subscribe, or run a node for topics.
+    /// Publish and subscribe to topics, or run a topic node.
     Topic(topic::Args),
-    /// Call a method of any service of the mesh, or a function of a qtalk peer.
+    /// Call a service method, or a function of a qtalk peer.
     Call(commands::call::Args),
     /// List the nodes of the mesh.
     Nodes(Target),
-    /// List the services of the mesh with their nodes, or the methods of one service.
+    /// List services and their nodes, or the methods of one service.
     Services(commands::services::Args),
-    /// Show contracts in other languages, write them to a lock file, and check whom a change breaks.
+    /// Show contracts, export them to a lock file, and check for breaking changes.
     Contract(commands::contract::Args),
-    /// Show what a node runs, as a tree with states, restarts and queues.
+    /// Show a node's supervision tree with states, restarts and queues.
     Tree(commands::tree::Args),
-    /// Watch the mesh live: its services and nodes, who calls whom, and which calls are deadlocked.
+    /// Show a live dashboard of services, nodes, traffic and deadlocks.
     Top(Target),
-    /// Print calls as they are made: who calls what, on which node, how it ends and how long it
-    /// takes.
+    /// Print calls live, with their caller, method, node, outcome and duration.
     Tap(commands::tap::Args),
-    /// Show what happened in the mesh: nodes that came and went, restarts, refusals.
+    /// Show mesh events, such as nodes joining and leaving, restarts and refusals.
     Events(commands::events::Args),
-    /// Find what is wrong with the mesh, and say what to do.
+    /// Diagnose problems in the mesh and suggest fixes.
     Doctor(commands::doctor::Args),
-    /// Check whether a node and its services are ready, for probes.
+    /// Run a readiness or liveness probe against a node.
     Health(commands::health::Args),
-    /// List slow and failed calls, or show one trace over all nodes.
+    /// List slow and failed calls, or show one trace across all nodes.
     Trace(commands::trace::Args),
-    /// Explain a call: where it could have gone, where it went, and where the time was spent.
+    /// Explain how a call was routed and where its time was spent.
     Why(commands::why::Args),
-    /// Make the authority of a mesh, and certificates for other hosts.
+    /// Manage the mesh's certificate authority (CA) and certificates.
     Ca(commands::ca::Args),
-    /// Show the settings that `qmesh serve` has here, and where they come from.
+    /// Show the effective settings of `qmesh serve` and their sources.
     Config(commands::config::Args),
-    /// Make this host a member of a mesh, with a token of `qmesh ca invite`.
+    /// Join this host to a mesh, using a token from `qmesh ca invite`.
     Join(commands::join::Args),
-    /// Start a small mesh, kill one node under load, make another one sick, and show that no call was lost.
+    /// Run a failover demo: kill one node under load, make another fail, and lose no calls.
     Demo(demo::Args),
-    /// Print the script that completes commands in a shell.
+    /// Generate a shell completion script.
     Completions(commands::completions::Args),
-    /// Write the manual pages of all commands.
+    /// Generate man pages for all commands.
     Man(commands::man::Args),
-    /// A node of the demo.
+    /// Run a worker node of the demo.
     #[command(hide = true)]
     DemoWorker(demo::WorkerArgs),
 }
@@ -114,7 +112,7 @@ pub(crate) enum Command {
 // === impl Command ===
 
 impl Command {
-    /// Whether the command runs until it is stopped, while a person reads its log.
+    /// Whether the command is long-running, so that the user follows its log.
     pub(crate) const fn runs_a_node(&self) -> bool {
         matches!(self, Self::Dev(_) | Self::Load(_)) || self.node_args().is_some()
     }
@@ -133,12 +131,12 @@ impl Command {
         }
     }
 
-    /// What to log, if a setting says so.
+    /// The configured log filter, if any.
     pub(crate) fn log_filter(&self) -> Option<&str> {
         self.node_args()?.log.as_deref()
     }
 
-    /// The form of the log's lines.
+    /// The log format.
     pub(crate) fn log_format(&self) -> LogFormat {
         self.node_args().map_or_else(LogFormat::default, |node| node.log_format)
     }
@@ -209,8 +207,7 @@ mod tests {
 
     use super::*;
 
-    /// The terminal wraps lines of text again, so that lines that were wrapped by hand would become
-    /// ragged.
+    /// The terminal wraps text itself, so manually wrapped lines would become ragged.
     #[test]
     fn help_is_wrapped_by_the_terminal_alone() {
         let mut args = Args::command();

@@ -1,9 +1,8 @@
-//! The lines that connect the rows of a tree.
+//! Draws the connectors between the rows of a tree.
 
-/// The lines in front of each row, such as `│  └─ `. `depths` says how many rows are above each one
-/// in the tree.
+/// Returns the prefix of each row, such as `│  └─ `. `depths` is each row's number of ancestors.
 pub(crate) fn branches(depths: impl DoubleEndedIterator<Item = usize>) -> Vec<String> {
-    // For each depth, whether a later row has the same parent. Known only from the end on.
+    // For each depth, whether a later sibling exists. This requires iterating in reverse.
     let mut has_next = Vec::new();
     let lines = depths.rev().map(|depth| {
         has_next.resize(depth + 1, false);

@@ -1,5 +1,4 @@
-//! Parses the command line into [`Args`], and is lenient with what shells, scripts and copied texts
-//! add to it.
+//! Parses the command line into [`Args`], tolerating artifacts of shells, scripts and copy and paste.
 
 use std::{env, ffi::OsString, io, iter, process::ExitCode};
 
@@ -21,7 +20,7 @@ use crate::{
     parse::{paths, stock},
 };
 
-/// A command line that is correct.
+/// A successfully parsed command line.
 pub(crate) struct Parsed {
     pub(crate) args: Args,
     /// The settings, for the commands that have any.
@@ -49,8 +48,8 @@ pub(crate) fn parse() -> Result<Parsed, ExitCode> {
     })
 }
 
-/// Removes white space and commas that were copied with a word, and makes the command lower case. A
-/// service after `--console` is not its address.
+/// Strips pasted whitespace and commas from each word, and lowercases the subcommand. Also keeps a service
+/// name after `--console` from being parsed as its address.
 fn normalize(words: Vec<OsString>) -> Vec<OsString> {
     let mut plain: Vec<_> = words.into_iter().map(paths::trimmed).collect();
     let is_command =
@@ -72,15 +71,15 @@ fn normalize(words: Vec<OsString>) -> Vec<OsString> {
     plain
 }
 
-/// Prints what is wrong with the command line, in the format asked for.
+/// Prints a usage error in the requested output format.
 fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCode {
     if !error.use_stderr() {
-        // This prints the help that was asked for. A reader that went away has read enough.
+        // This prints the requested help. A broken pipe is not an error.
         drop(error.print());
         return ExitCode::SUCCESS;
     }
     if let Some(ContextValue::StyledStrs(tips)) = error.remove(ContextKind::Suggested) {
-        // This tip is wrong: after `--`, an unknown flag would be taken for a value.
+        // Remove a misleading tip: after `--`, an unknown flag would be parsed as a value.
         let tips: Vec<_> = tips.into_iter().filter(|tip| !tip.to_string().contains(" as a value")).collect();
         if !tips.is_empty() {
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
@@ -108,7 +107,7 @@ fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCo
     ExitCode::from(exit::Exit::Usage as u8)
 }
 
-/// Whether the command line asks for JSON, even if something else in it is wrong.
+/// Whether the command line requests JSON output, even if it is otherwise invalid.
 fn wants_json(words: &[&str]) -> bool {
     let is_json = |value: &str| value.trim_start_matches('=').eq_ignore_ascii_case("json");
     let apart = words.windows(2).any(|pair| matches!(pair[0], "-o" | "--output") && is_json(pair[1]));
@@ -117,12 +116,12 @@ fn wants_json(words: &[&str]) -> bool {
     apart || words.iter().any(joined)
 }
 
-/// The usage of the command that the words name.
+/// Renders the usage of the subcommand named in `words`.
 fn usage(mut command: Command, words: &[&str]) -> StyledStr {
     command.build();
     let mut command = &mut command;
     for word in words {
-        // The first letters of a command are enough if no other command begins with them.
+        // A unique prefix is enough to name a subcommand.
         let names = command.get_subcommands().map(|below| below.get_name().to_owned());
         let begun: Vec<_> = names.filter(|name| !word.is_empty() && name.starts_with(word)).collect();
         let is_meant = |name: &&String| begun.len() == 1 || name.as_str() == *word;

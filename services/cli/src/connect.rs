@@ -25,10 +25,10 @@ use crate::{
     text,
 };
 
-/// Which node to ask.
+/// Flags that select the node to connect to.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// The node to ask, by name or HOST:PORT (default: any node on this host, or else in the local
+    /// The node to connect to, by name or HOST:PORT (default: any node on this host, or else in the local
     /// network)
     #[arg(long, env = "QMESH_NODE", hide_env_values = true, value_name = "NODE")]
     pub(crate) node: Option<String>,
@@ -36,17 +36,16 @@ pub(crate) struct Target {
     pub(crate) identity: IdentityArgs,
 }
 
-/// How long a node that was named may take to answer.
+/// Connection timeout for an explicitly named node.
 const NAMED_MAX: Duration = Duration::from_secs(5);
-/// How long a node of this host or of the local network may take to answer.
+/// Connection timeout for a node on this host or in the local network.
 const NEARBY_MAX: Duration = Duration::from_millis(1500);
-/// How long only nodes on this host are asked. If one answers in that time, the local network is not
-/// asked.
+/// Head start for nodes on this host. If one responds within it, the local network is not searched.
 const THIS_HOST_FIRST: Duration = Duration::from_millis(300);
-/// How long to listen to the local network: its first answer takes about a second.
+/// Timeout for searching the local network, where the first response takes about a second.
 const NETWORK_MAX: Duration = Duration::from_millis(2500);
 
-/// How many characters of a node's id have to be typed.
+/// Minimum length of a node id prefix.
 const ID_CHARS_MIN: usize = 4;
 
 // === impl Target ===
@@ -82,11 +81,11 @@ impl Target {
         }
     }
 
-    /// Connects to the node with this name, which the node that was asked does not know. Returns
-    /// `None` if the user chose that node: only that node's answer counts then.
+    /// Connects directly to a node that the connected node does not know. Returns `None` if the user chose
+    /// the connected node, whose view is then authoritative.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect): what is known of the node.
+    /// As [`connect`](Self::connect), including what is known about the node.
     pub(crate) async fn connect_to_unknown(&self, name: &str) -> Option<anyhow::Result<ControlClient>> {
         if self.node.is_some() {
             return None;
@@ -98,8 +97,8 @@ impl Target {
         Some(self.connect_to_name(&guest, name).await)
     }
 
-    /// Connects to another node after the connection to the first one was lost, and says so. Does
-    /// nothing if the user named a node: no other node may answer in its place.
+    /// Fails over to another node after the connection was lost, and prints a notice. There is no failover if
+    /// the user named a node.
     ///
     /// # Errors
     /// As [`connect`](Self::connect), or the loss of the node that the user named.
@@ -140,16 +139,16 @@ impl Target {
             Ok(_other) => None,
             Err(tried) => refusal(&tried, "runs here, at"),
         };
-        // Other nodes may know it at another address. If they do not, the refusal explains more
-        // than "unknown node".
+        // Other nodes may know another address for it. If not, the refusal is a more useful error than
+        // "unknown node".
         match (self.connect_through_directory(guest, name, ran_at).await, refusal) {
             (Err(_), Some(refusal)) => Err(refusal.into()),
             (found, _) => found,
         }
     }
 
-    /// Asks any node for the addresses of the node with this name, and connects to one of them.
-    /// `ran_at` is where the node said last that it runs, if that is on this host.
+    /// Looks up the named node's addresses through any node, and connects to one. `ran_at` is its last
+    /// recorded address, if it ran on this host.
     async fn connect_through_directory(
         &self,
         guest: &NamedIdentity,
@@ -188,7 +187,7 @@ pub(crate) async fn through(
     connect_to_known(guest, node, name).await
 }
 
-/// Connects to a node of the directory, which the user knows as `name`.
+/// Connects to a node from the node directory. `name` is the name that the user typed.
 async fn connect_to_known(
     guest: &NamedIdentity,
     node: &NodeInfo,
@@ -209,8 +208,7 @@ pub(crate) fn addresses_here(data_dir: &Path) -> Vec<Address> {
     address_files::read(data_dir, None).into_iter().map(|candidate| candidate.address).collect()
 }
 
-/// The problem that a node runs and refused this command, if one of the nodes that were tried did
-/// so.
+/// Returns the error for a running node that refused this command, if `tried` includes one.
 fn refusal(tried: &[Tried], runs_at: &str) -> Option<Problem> {
     let (Candidate { name, address }, reason) =
         tried.iter().find_map(|tried| Some((&tried.candidate, tried.refusal()?)))?;
@@ -222,22 +220,22 @@ fn refusal(tried: &[Tried], runs_at: &str) -> Option<Problem> {
     Some(Problem::new(Exit::NoNode, format!("{name} {runs_at} {address}, but {reason}")).hint(hint))
 }
 
-/// What to do about a node that was killed.
+/// Hint for a node that was killed.
 const RESTART: &str = "check whether its process still runs, and restart it if not";
 
-/// The problem that the node was alive a short while ago.
+/// The error for a node that was recently alive.
 fn silent_node(gone: &NodeInfo) -> Problem {
     let since = text::duration_ms(gone.gone_ms.unwrap_or_default());
     Problem::new(Exit::NoNode, format!("{} fell silent {since} ago", gone.name)).hint(RESTART)
 }
 
-/// The problem that the node has run on this host, and has ended without a shutdown.
+/// The error for a node that ran on this host and exited without shutting down.
 fn killed_node(name: &str, address: &Address) -> Problem {
     let what = format!("{name} ran here, at {address}, and does not answer any more");
     Problem::new(Exit::NoNode, what).hint(RESTART)
 }
 
-/// The problem that no node has this name.
+/// The error for an unknown node name.
 fn unknown_node(name: &str, asked: &str, nodes: &[NodeInfo]) -> Problem {
     let known = || nodes.iter().map(|node| node.name.as_str());
     let near = names::did_you_mean(names::find(name, known()));
@@ -252,8 +250,8 @@ fn with_tried(problem: Problem, tried: &[Tried]) -> Problem {
     tried.iter().fold(problem, |problem, tried| problem.more(tried.to_string()))
 }
 
-/// Finds a node by its name in any letter case, or by how its id begins. A similar name is not
-/// enough: it may belong to a node that is down, and no other node may answer in its place.
+/// Finds a node by case-insensitive name or by id prefix. There is no fuzzy matching: the name may belong to
+/// a node that is down, and another node must not respond in its place.
 pub(crate) fn find_node<'a>(nodes: &'a [NodeInfo], typed: &str) -> Option<&'a NodeInfo> {
     let typed = typed.trim().to_lowercase();
     let mut by_id = nodes.iter().filter(|node| typed.len() >= ID_CHARS_MIN && node.id.starts_with(&typed));

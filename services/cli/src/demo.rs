@@ -1,17 +1,15 @@
 //! `qmesh demo`: a small mesh counts the words of a text, loses a process on the way, and still
 //! gets the right result.
 //!
-//! This process starts three workers. Each is a process and a node of its own, with a service that
-//! counts words. This process calls the service by its name, once for each batch of lines. In the
-//! middle of the work, it kills one worker with SIGKILL and starts a new one. Then it makes another
-//! worker sick, until its node ejects that worker (`sickness`). At the end, it
-//! compares the sum of all answers with its own count, and the answers with what the workers
-//! recorded.
+//! This process starts three workers. Each is a separate process and node, with a service that counts words.
+//! This process calls the service by name, once per batch of lines. Midway, it kills one worker with SIGKILL
+//! and starts a new one. Then it makes another worker fail every call until that worker is ejected
+//! (`gray_failure`). Finally, it checks the sum of the responses against its own count, and the responses
+//! against the workers' records.
 //!
-//! In reading order: `input` is the text, `words` the service, `worker` a worker process and
-//! `record` its file. `processes` starts and kills workers, `run` is the main loop, and `ledger`
-//! keeps track of the calls. `progress` and `report` print. `encore` keeps the mesh busy after the
-//! run, for `--stay`.
+//! In reading order: `input` is the text, `words` the service, `worker` a worker process and `record` its
+//! file. `processes` starts and kills workers, `run` is the main loop, and `ledger` tracks the calls.
+//! `progress` and `report` print. `background_load` keeps the mesh busy after the run, for `--stay`.
 
 mod encore;
 mod input;
@@ -56,28 +54,27 @@ use crate::{
 /// The name of the service.
 const SERVICE: &str = "words.Counter";
 
-/// The first workers. The first of them is the seed: the only node whose address all others get.
+/// The initial workers. The first is the seed, the only node whose address the others are given.
 const WORKERS: [&str; 3] = ["words-1", "words-2", "words-3"];
 
 /// The worker that replaces the killed one.
 const REPLACEMENT: &str = "words-4";
 
-/// What to try while the mesh runs.
+/// Commands to suggest while the mesh is running.
 const NEXT: [NextStep; 2] = [
     NextStep { command: "top", shows: "calls per second, live" },
     NextStep { command: "trace", shows: "slow and failed calls" },
 ];
 
-/// How to run the demo.
+/// Arguments of `qmesh demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The text whose words are counted (default: a text of 20,000 lines that comes with qmesh).
+    /// The text file to count words in (default: a built-in text of 20,000 lines).
     file: Option<PathBuf>,
-    /// Lines in each call (default: as many as make about 1,000 calls).
+    /// Lines per call (default: chosen to give about 1,000 calls).
     #[arg(long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(1..))]
     batch: Option<u32>,
-    /// How long each call takes on average, so that you can watch; at most 4s. A number alone is
-    /// milliseconds.
+    /// Average duration of a call, at most 4s. A bare number is milliseconds.
     #[arg(long, value_name = "DURATION", default_value = "250ms", value_parser = parse_pace, allow_hyphen_values = true)]
     pace: u64,
     /// Keep the mesh running until Ctrl-C, so that you can explore it in the console and with other
@@ -92,14 +89,14 @@ pub(crate) struct Args {
 /// A finished run, and its mesh, which is still running.
 struct FinishedRun {
     setup: Setup,
-    /// For people who want to look at the mesh after the run.
+    /// The console, for exploring the mesh after the run.
     console: Option<OpenConsole>,
     /// Batches for the calls after the run.
     sample: Vec<Vec<String>>,
     outcome: Outcome,
 }
 
-/// The longest time for a call, in milliseconds.
+/// Maximum `--pace`, in milliseconds.
 const PACE_MAX: u64 = 4000;
 
 /// A run of the mesh, and the counts that it should have reached.
@@ -176,7 +173,7 @@ fn worker_names() -> Vec<String> {
     WORKERS.iter().chain([&REPLACEMENT]).map(|name| (*name).to_owned()).collect()
 }
 
-/// How to look at the running mesh.
+/// Returns instructions for exploring the running mesh.
 fn describe_mesh(console: &OpenConsole, data: &Path) -> String {
     let room = usize::from(output::error_width().unwrap_or(80));
     let data_dir = DataDir { path: data.to_owned() };
@@ -204,7 +201,7 @@ async fn start_nodes(data: &Path, args: &Args, input: Input, telemetry: Telemetr
     for name in others {
         processes.start(name)?;
     }
-    // In this data directory, the commands of `NEXT` find it.
+    // Use this data directory, so that the commands in `NEXT` find the node.
     let node = worker::node("caller", data)?.data_dir(data).telemetry(telemetry).seed(seed).start().await?;
     Ok(Setup {
         node,

@@ -1,5 +1,4 @@
-//! How the command ends: an exit code for scripts, a message for people, and a hint what to try
-//! next.
+//! Error reporting: an exit code, a message, and a hint on what to try next.
 
 use std::{collections::BTreeMap, error::Error, fmt, process::ExitCode};
 
@@ -15,12 +14,12 @@ use crate::{
 /// The end of `qmesh --help`.
 pub(crate) const HELP: &str = "\
 Exit codes:
-  0    done
-  1    failed
-  2    wrong usage, or an invalid call, which was not executed:
-       unknown method, wrong or too large arguments, missing --by-key
-  3    no node answers
-  4    the service answered with its own error
+  0    success
+  1    failure
+  2    usage error, or an invalid call that was not executed:
+       unknown method, invalid or oversized arguments, missing --by-key
+  3    no node is reachable
+  4    the service returned an application error
   5    the call was not sent: a retry is safe
   6    the call was not executed: a retry is safe
   7    the outcome of the call is unknown: it may have run
@@ -39,15 +38,15 @@ standard error; NO_COLOR=1 turns colours off.";
 pub(crate) enum Exit {
     /// Any failure without a code of its own.
     Failed = 1,
-    /// The command is not used correctly.
+    /// A usage error.
     Usage = 2,
-    /// No node of the mesh answers.
+    /// No node is reachable.
     NoNode = 3,
-    /// The service answered with its own error.
+    /// The service returned an application error.
     ServiceError = 4,
-    /// The call never left the node that was asked.
+    /// The call never left the connected node.
     NotSent = 5,
-    /// The call was refused before its handler began.
+    /// The call was rejected before its handler started.
     NotExecuted = 6,
     /// The handler may have run.
     Unknown = 7,
@@ -56,14 +55,14 @@ pub(crate) enum Exit {
 /// The exit code of a command that SIGTERM ended, as shells report it.
 pub(crate) const TERMINATED: u8 = 143;
 
-/// An error with an exit code and a hint what to do.
+/// An error with an exit code and a hint.
 #[derive(Debug)]
 pub(crate) struct Problem {
     exit: Exit,
     what: String,
     hint: Option<String>,
     facts: Value,
-    /// The service's own error, as the service wrote it.
+    /// The application error, exactly as the service returned it.
     service_error: Option<Json>,
 }
 
@@ -76,7 +75,7 @@ struct ErrorJson<'a> {
     service_error: Option<&'a Json>,
 }
 
-/// Writes the error to standard error in the format asked for, and returns its exit code.
+/// Writes the error to standard error in the requested format, and returns its exit code.
 pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
     let of_program = error.downcast_ref::<ProgramError>().map(Problem::from);
     let problem = of_program.as_ref().or_else(|| error.downcast_ref::<Problem>());
@@ -118,7 +117,7 @@ impl Problem {
         Self::new(Exit::Usage, what)
     }
 
-    /// Sets what to try next, one idea per line.
+    /// Sets the hint, with one suggestion per line.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
@@ -148,26 +147,26 @@ impl Problem {
         self.exit == Exit::Unknown
     }
 
-    /// Whether the same call would fail again, however long the command waits.
+    /// Whether the error is permanent, so that retrying cannot help.
     pub(crate) fn is_lasting(&self) -> bool {
         self.exit == Exit::Usage
             || self.facts["mailbox"]["refused"].is_string()
             || self.facts["failure"]["reason"] == "Refused"
     }
 
-    /// If no node runs, advises this command, because `qmesh dev` does not serve what is needed.
+    /// Makes the "no node" hint suggest `command`, for services that `qmesh dev` does not serve.
     pub(crate) fn started_by(mut self, command: &str) -> Self {
         self.hint = self.hint.map(|hint| hint.replace("qmesh dev", command));
         self
     }
 
-    /// Says the same in other words.
+    /// Replaces the message.
     pub(crate) fn reworded(mut self, what: String) -> Self {
         self.what = what;
         self
     }
 
-    /// Says what is wrong with the arguments, if the service has refused them for it.
+    /// Adds an explanation if the service rejected the arguments.
     pub(crate) fn explain_arguments(mut self, wrong: Option<String>) -> Self {
         let is_refused = self.facts["failure"]["reason"] == "BadArguments";
         if let Some(wrong) = wrong.filter(|_| is_refused) {
@@ -199,13 +198,13 @@ impl Error for Problem {}
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
         let facts = json!({ "failure": serde_json::to_value(&failure).unwrap_or_default() });
-        // No node got the call, so that its outcome and its method explain nothing.
+        // No node received the call, so the outcome and the method add nothing to the message.
         if (failure.outcome(), failure.reason()) == (Outcome::NotSent, Reason::NoEndpoint) {
             return Self::new(Exit::NotSent, failure.detail())
                 .hint("correct the name, or start a node that serves it")
                 .facts(facts);
         }
-        // An incompatible node does not count: another node may take the call.
+        // `Incompatible` is not a usage error, since another node may accept the call.
         let wrong =
             matches!(failure.reason(), Reason::BadArguments | Reason::UnknownMethod | Reason::TooLarge);
         let exit = match failure.outcome() {
@@ -250,7 +249,7 @@ mod tests {
     fn only_a_call_that_never_ran_and_never_will_is_wrong_usage() {
         for (outcome, reason, exit, hint) in [
             (Outcome::NotExecuted, Reason::BadArguments, Exit::Usage, "correct the call"),
-            // An item of a stream: the service may have worked on those before.
+            // A bad stream item: the service may have processed earlier items.
             (Outcome::Unknown, Reason::BadArguments, Exit::Unknown, "it may have run"),
             // During a rolling upgrade.
             (Outcome::NotSent, Reason::Incompatible, Exit::NotSent, "a retry is safe"),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 pub(crate) use qmesh::__cli::health::reasons_not_ready;
 use qmesh::About;
 
-/// How many nodes others refuse, as far as these nodes know.
+/// Counts the nodes that these nodes report as refused.
 pub(crate) fn count_refused<'a>(abouts: impl IntoIterator<Item = &'a About>) -> usize {
     let mut refused = BTreeSet::new();
     for about in abouts {

@@ -1,4 +1,4 @@
-//! Holds the log of a node back while the node starts, so that a person first reads where it runs.
+//! Buffers a node's log during startup, so that the startup summary appears first.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -15,7 +15,7 @@ const HELD_FOR_MAX: Duration = Duration::from_secs(5);
 /// Maximum size of the buffered log. Beyond it, the log is printed.
 const HELD_BYTES_MAX: usize = 64 * 1024;
 
-/// Writes the log to standard error, from its release on.
+/// A log writer that buffers until released, and then writes to standard error.
 #[derive(Clone, Debug)]
 pub(crate) struct HeldLog(Arc<Mutex<State>>);
 
@@ -29,24 +29,24 @@ enum State {
 // === impl HeldLog ===
 
 impl HeldLog {
-    /// The log of a command. Only the log of a node is held back, and only where a person reads
-    /// it beside the node's summary.
+    /// Creates the log writer for a command. It buffers only for a node whose log and summary share a
+    /// terminal.
     pub(crate) fn of(runs_a_node: bool) -> Self {
         let is_held = runs_a_node && io::stderr().is_terminal();
         let state = if is_held { State::Held(Vec::new()) } else { State::Released };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Writes what was held back. From now on, every line is written at once.
+    /// Flushes the buffer. Later lines are written immediately.
     pub(crate) fn release(&self) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let State::Held(lines) = mem::replace(&mut *state, State::Released) {
-            // Without standard error, nobody reads a log.
+            // If standard error is closed, there is nowhere to report that.
             io::stderr().write_all(&lines).ok();
         }
     }
 
-    /// Runs a command. The log is released at its end, or earlier if the command takes long.
+    /// Runs a command, and releases the log when it finishes or after a timeout.
     pub(crate) async fn release_in_time<T>(&self, command: impl Future<Output = T>) -> T {
         let mut command = pin!(command);
         let ended = tokio::select! {

@@ -1,4 +1,4 @@
-//! A node that a command runs by the settings of `NodeArgs`, from its start to its end.
+//! The lifecycle of a node that a command runs, configured by `NodeArgs`.
 
 use std::{future::pending, process::ExitCode};
 
@@ -19,17 +19,17 @@ use crate::{
     signals::{self, INTERRUPTED, Signals},
 };
 
-/// What a command offers with its node.
+/// The default name and the services of a command's node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offer<'a> {
-    /// The name of the node, unless a setting names it. It gets a number if another node here has it.
+    /// The default node name. A number is appended if another local node has the same name.
     pub(crate) name: &'a str,
     /// The names of its services.
     pub(crate) services: &'a [&'a str],
     pub(crate) gateway: &'a GatewayArgs,
 }
 
-/// A node that runs.
+/// A running node.
 #[derive(Debug)]
 pub(crate) struct HostedNode {
     pub(crate) node: Node,
@@ -45,7 +45,7 @@ pub(crate) struct HostedNode {
 }
 
 impl HostedNode {
-    /// Starts the node with what `serve` adds. It does not print yet that the node runs.
+    /// Starts the node with the services that `serve` adds, without announcing it yet.
     ///
     /// # Errors
     /// A setting is wrong, or the node does not start.
@@ -93,8 +93,8 @@ impl HostedNode {
         self.started.announce(self.output)
     }
 
-    /// Announces the node, runs it until a signal comes, and then shuts it down. A second signal
-    /// ends it at once.
+    /// Announces the node, runs it until a signal arrives, and then shuts it down. A second signal exits
+    /// immediately.
     ///
     /// # Errors
     /// Standard output cannot be written to.
@@ -104,7 +104,8 @@ impl HostedNode {
         Ok(signals::shut_down(&self.node, self.signals).await)
     }
 
-    /// Runs the node until a signal comes, or its session on standard input ends. Meanwhile, SIGHUP reads the settings again.
+    /// Runs the node until a signal arrives, or its session on standard input ends. SIGHUP reloads the
+    /// settings.
     ///
     /// # Errors
     /// As [`run`](Self::run).
@@ -118,7 +119,7 @@ impl HostedNode {
         Ok(())
     }
 
-    /// Shuts the node down after this work. A second signal ends both at once.
+    /// Awaits `work`, then shuts the node down. A second signal aborts both.
     pub(crate) async fn end_after(mut self, work: impl Future<Output = ()>) -> ExitCode {
         tokio::select! {
             () = work => signals::shut_down(&self.node, self.signals).await,

@@ -1,4 +1,4 @@
-//! What commands that run a node print when it has started.
+//! The startup summary of commands that run a node.
 
 use std::{future::pending, io};
 
@@ -14,7 +14,7 @@ use crate::{
     text,
 };
 
-/// What is printed when a node has started.
+/// The startup summary of a node.
 #[derive(Debug, Serialize)]
 pub(crate) struct Started {
     node: String,
@@ -34,14 +34,14 @@ pub(crate) struct Started {
     listeners: Vec<PortAddress>,
 }
 
-/// A port of another protocol than HTTP, as JSON has it.
+/// The JSON output for a non-HTTP listener.
 #[derive(Serialize)]
 struct Listening {
     protocol: &'static str,
     address: String,
 }
 
-/// Resolves when the node has to end because its peer on standard input has gone.
+/// Resolves when the peer on standard input disconnects, which stops the node.
 pub(crate) async fn input_ended(gateway: Option<&Ports>) {
     let Some(ports) = gateway else { return pending().await };
     ports.input_ended().await;
@@ -53,7 +53,7 @@ pub(crate) fn serve(services: &[Stock], node: NodeBuilder) -> NodeBuilder {
     services.iter().fold(node, |node, stock| stock.serve(node))
 }
 
-/// Says how to end the node, and begins to show its log.
+/// Prints how to stop the node, and releases its log.
 ///
 /// # Errors
 /// Standard output cannot be written to.

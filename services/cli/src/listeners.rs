@@ -1,4 +1,4 @@
-//! Ports for programs outside of the mesh: who gets in, and the port for clients of NATS.
+//! Listeners for external clients: authentication, and the NATS port.
 
 use std::{
     net::SocketAddr,
@@ -17,21 +17,22 @@ use crate::{
     parse::{encoding, paths},
 };
 
-/// The ports for programs outside of the mesh, and who gets in.
+/// Flags for external listeners and their authentication.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Clients of other protocols")]
 pub(crate) struct ListenerArgs {
-    /// Open a port for clients of NATS: PORT on 127.0.0.1, or IP:PORT.
+    /// Listen for NATS clients: PORT on 127.0.0.1, or IP:PORT.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     nats: Option<SocketAddr>,
     /// Allow only these service calls from NATS clients, written as for --gateway-allow. May be repeated (default:
     /// all calls that the rules of --authorize allow, or all calls if there are no rules).
     #[arg(long, value_name = "[CALLERS=]CALLS", requires = "nats", value_delimiter = ',')]
     nats_allow: Vec<String>,
-    /// The certificate of the NATS port, as PEM. Clients have to use TLS then. Only a port on loopback may do without.
+    /// TLS certificate (PEM) for the NATS port, which makes TLS mandatory. Required unless the port is on
+    /// loopback.
     #[arg(long, value_name = "FILE", requires_all = ["nats", "nats_key"], value_parser = paths::parser())]
     nats_cert: Option<PathBuf>,
-    /// The private key of that certificate, as PEM.
+    /// Private key (PEM) of the NATS certificate.
     #[arg(long, value_name = "FILE", requires = "nats_cert", value_parser = paths::parser())]
     nats_key: Option<PathBuf>,
     #[command(flatten)]
@@ -54,10 +55,10 @@ fn read(path: &Path) -> Result<String, Problem> {
 }
 
 impl ListenerArgs {
-    /// Who gets in. `has_port` says whether the command opens a port of its own.
+    /// Builds the authentication settings. `has_port` is whether the command opens its own port.
     ///
     /// # Errors
-    /// A file cannot be read, or a port would let nobody in.
+    /// A file cannot be read, or no client could authenticate at a port.
     pub(crate) fn callers(&self, has_port: bool) -> Result<Callers, Problem> {
         let callers = self.gateway.callers.read().map_err(|error| Problem::from(&error))?;
         let needs_certificates = self.gateway.callers.need_certificates();
@@ -71,7 +72,7 @@ impl ListenerArgs {
         Ok(callers)
     }
 
-    /// Opens the port for NATS, if it is asked for.
+    /// Opens the NATS port, if requested.
     ///
     /// # Errors
     /// A rule is invalid, the certificate cannot be read, or the port cannot be opened.
@@ -98,7 +99,8 @@ impl ListenerArgs {
     }
 }
 
-/// Announces a node with its ports, and runs it until a signal comes. Shuts it down if a port did not open.
+/// Announces a node with its ports, and runs it until a signal arrives. Shuts it down if a port failed to
+/// open.
 ///
 /// # Errors
 /// A port did not open, or standard output cannot be written to.
@@ -108,7 +110,7 @@ pub(crate) async fn run(
     output: OutputFormat,
 ) -> anyhow::Result<std::process::ExitCode> {
     if ports.is_err() {
-        // Otherwise its peers would report that it died.
+        // Shut down gracefully, or peers would report the node as dead.
         node.node.shutdown().await;
     }
     let ports = ports?;

@@ -11,15 +11,15 @@ use crate::{args::Command, held_log::HeldLog, process::Log};
 /// Writes to standard error above the progress bars that are drawn there.
 struct AboveBars(MultiProgress);
 
-/// Installs the log. `RUST_LOG` sets what is logged, and the settings of `qmesh serve` do. The
-/// default is warnings, and for commands that run a node also the events of the mesh.
+/// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
+/// warnings, plus mesh events for commands that run a node.
 pub(crate) fn install(command: &Command) -> Log {
     let held = HeldLog::of(command.runs_a_node());
     let bars = command.bars();
     let default = if command.runs_a_node() {
         OF_A_NODE
     } else if bars.is_some() {
-        // The lines beside the bars already say which nodes come and go.
+        // The progress output already reports nodes joining and leaving.
         "warn,qmesh::event=off,mdns_sd=off"
     } else {
         "warn,mdns_sd=off"

@@ -1,16 +1,16 @@
-//! `qmesh`, the command line of a mesh.
+//! The `qmesh` command-line tool.
 //!
-//! `dev`, `serve`, `load` and `demo` run nodes. Every other command is a client of one node
-//! (`connect`), which it asks over the control channel; it never joins the mesh.
+//! `dev`, `serve`, `load` and `demo` run nodes. Most other commands are control clients: they query one node
+//! over its control channel (`connect`), and never join the mesh.
 //!
 //! # Modules
 //! - The command line: `args` has the commands and flags, `command_line` parses them with `parse`,
 //!   and `commands` has a file for each command
-//! - Commands that ask a node: `connect`; for mailboxes and topics, `stock_calls` and `payload`
+//! - Commands that query a node: `connect`; for mailboxes and topics, `stock_calls` and `payload`
 //! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
-//! - What people see: `output`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
+//! - Output: `output`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
 //!   `held_log`, `exit`, and `top` for the screen of `qmesh top`
 //! - `demo`: `qmesh demo`
 
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     let log = logs::install(&args.command);
     let held = log.held.clone();
     let outcome = run(args, settings, log);
-    // An error stands below the log.
+    // Flush the log first, so that an error is printed last.
     held.release();
     outcome.unwrap_or_else(|error| exit::report(&error, output))
 }

@@ -1,4 +1,4 @@
-//! Commands for another terminal, ready to be copied.
+//! Suggested commands, ready to paste into another terminal.
 
 use crate::{
     connect::identity::{DataDir, data_dir_flag, export_data_dir},
@@ -12,9 +12,8 @@ pub(crate) struct NextStep {
     pub(crate) shows: &'static str,
 }
 
-/// Formats commands that use this data directory, one on each line of at most `room` columns if
-/// possible: a long `--data-dir` is set once, in the environment, and without room for them, the
-/// remarks are left out.
+/// Formats commands for this data directory, one per line, within `room` columns if possible. To make them
+/// fit, a long `--data-dir` becomes an environment variable, and the comments are dropped.
 pub(crate) fn format(data_dir: &DataDir, room: usize, steps: &[NextStep], colours: bool) -> String {
     let (flag, program) = (data_dir_flag(data_dir), text::program());
     let (mut lines, mut flag) = (Vec::new(), flag.as_str());

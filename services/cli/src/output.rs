@@ -26,17 +26,17 @@ pub(crate) use self::{
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }
 
-/// How a text looks if colours are used.
+/// A text style, applied if colours are enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shade {
     Plain,
-    /// The name of what a line is about.
+    /// The subject of a line.
     Name,
     /// Fine.
     Good,
@@ -51,12 +51,12 @@ pub(crate) enum Shade {
 /// Prints a line.
 ///
 /// # Errors
-/// Standard output cannot be written to. A reader that went away, such as `head`, is no error.
+/// Standard output cannot be written to. A broken pipe, as with `head`, is not an error.
 pub(crate) fn line(text: impl AsRef<str>) -> io::Result<()> {
     bytes(format!("{}\n", harmless(text.as_ref())).as_bytes())
 }
 
-/// Prints a line of words, broken at spaces where the terminal ends.
+/// Prints a line, word-wrapped to the terminal width.
 ///
 /// # Errors
 /// As [`line`].
@@ -64,18 +64,17 @@ pub(crate) fn prose(text: impl AsRef<str>) -> io::Result<()> {
     line(wrapped(text.as_ref()))
 }
 
-/// The same text, broken at spaces where the terminal ends. The rest of a line stands a little further
-/// right than its beginning.
+/// Word-wraps a string to the terminal width, with a hanging indent.
 pub(crate) fn wrapped(text: &str) -> String {
     wrap(text, indent(text) + 2, terminal_width())
 }
 
-/// Prints a line to standard error. If nobody reads there, as behind `head`, there is nobody to tell of that.
+/// Prints a line to standard error. Write errors are ignored, since there is nowhere to report them.
 pub(crate) fn error_line(text: impl std::fmt::Display) {
     drop(writeln!(io::stderr(), "{text}"));
 }
 
-/// Prints a remark to standard error, beside the result.
+/// Prints a notice to standard error.
 pub(crate) fn notice(text: &str, output: OutputFormat) {
     match output {
         OutputFormat::Table => error_line(wrap(&harmless(text), 2, error_width())),
@@ -83,15 +82,15 @@ pub(crate) fn notice(text: &str, output: OutputFormat) {
     }
 }
 
-/// Prints a remark for a person who sees no result yet. Scripts do not get it.
+/// Prints a notice only on a terminal, for a user who is waiting for a result.
 pub(crate) fn notice_on_terminal(text: &str, output: OutputFormat) {
     if output == OutputFormat::Table && io::stderr().is_terminal() {
         notice(text, output);
     }
 }
 
-/// Removes control characters, since texts may come from other nodes. Only colours, tabs and line
-/// breaks stay.
+/// Strips control characters, since strings may come from other nodes. Colours, tabs and line breaks are
+/// kept.
 pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
     const ESCAPE: char = '\u{1b}';
     let is_plain = |c: char| !c.is_control() || c == '\n' || c == '\t';
@@ -120,7 +119,7 @@ pub(crate) fn json(value: &impl Serialize) -> io::Result<()> {
     line(json_text(value)?)
 }
 
-/// A value as JSON. All control characters in its texts are escaped, so [`harmless`] removes none.
+/// Serializes a value as JSON with all control characters escaped, so that [`harmless`] leaves it unchanged.
 pub(crate) fn json_text(value: &impl Serialize) -> io::Result<String> {
     let mut text = serde_json::to_string(value)?;
     if text.contains(|c| ('\u{7f}'..='\u{9f}').contains(&c)) {
@@ -143,7 +142,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Prints a stream of lines. A slow reader holds up only the task that prints.
+/// Prints a stream of lines. A slow reader blocks only the printing task.
 #[derive(Debug)]
 pub(crate) struct Printer(tokio::io::Stdout);
 
@@ -186,7 +185,7 @@ impl Printer {
         Self(tokio::io::stdout())
     }
 
-    /// Prints a value as one line of JSON. Returns `false` if the reader went away.
+    /// Prints a value as one line of JSON. Returns `false` on a broken pipe.
     ///
     /// # Errors
     /// Standard output cannot be written to.
@@ -197,7 +196,7 @@ impl Printer {
         self.line(&json_text(value)?).await
     }
 
-    /// Prints a line. Returns `false` if the reader went away.
+    /// Prints a line. Returns `false` on a broken pipe.
     ///
     /// # Errors
     /// As [`json`](Self::json).
@@ -208,7 +207,7 @@ impl Printer {
         self.bytes(format!("{}\n", harmless(line)).as_bytes()).await
     }
 
-    /// Prints bytes as they are. Returns `false` if the reader went away.
+    /// Prints raw bytes. Returns `false` on a broken pipe.
     ///
     /// # Errors
     /// As [`json`](Self::json).

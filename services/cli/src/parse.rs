@@ -1,5 +1,5 @@
-//! Parsers for what people type, save and pipe, with a file for each kind of thing. All are pure,
-//! except those that read a file. Programs with a node share some of them (`run` in the library).
+//! Parsers for user input, one per file. All are pure, except those that read a file. Parsers shared with
+//! other node programs are in the library's `run` module.
 
 pub(crate) mod json;
 pub(crate) mod method;

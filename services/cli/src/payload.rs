@@ -1,4 +1,4 @@
-//! Payloads and headers of messages, as people type them and as commands show them.
+//! Parses and displays message payloads and headers.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::{exit::Problem, parse::paths};
 
-/// No message has more bytes. One more is read, so that the error can say so.
+/// Maximum payload size. One extra byte is read to detect an oversized payload.
 const PAYLOAD_BYTES_MAX: u64 = qmesh_services::mailbox::PAYLOAD_BYTES_MAX as u64;
 
 /// The payload and the headers of a message.
@@ -18,7 +18,7 @@ pub(crate) struct PayloadArgs {
     /// The payload (default: all bytes of standard input).
     #[arg(value_name = "TEXT")]
     text: Option<String>,
-    /// Take the payload from this file.
+    /// Read the payload from this file.
     #[arg(long, value_name = "FILE", conflicts_with = "text", value_parser = paths::parser())]
     file: Option<PathBuf>,
     /// A header, for example tenant=blue. May be repeated.
@@ -60,7 +60,7 @@ fn parse_header(typed: &str) -> Result<Header, String> {
     Ok(Header { name: name.trim().to_owned(), value: value.trim().to_owned() })
 }
 
-/// A payload on one line, for people.
+/// Formats a payload on one line.
 pub(crate) fn one_line(payload: &Content) -> String {
     match payload {
         Content::Text(text) if text.trim_end().contains(char::is_control) => format!("{text:?}"),

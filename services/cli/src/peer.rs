@@ -1,4 +1,4 @@
-//! How a command reaches a qtalk peer.
+//! Connects a command to a qtalk peer.
 
 use std::{fs, io, path::Path};
 
@@ -7,7 +7,7 @@ use qmesh_qtalk::{Address, Codec, Dialect, Dialer, Handlers, Peer, PeerConfig, S
 
 use crate::exit::{Exit, Problem};
 
-/// How the peer speaks. qtalk does not negotiate that.
+/// The peer's codec and dialect, which qtalk does not negotiate.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Speech {
     /// The codec of a qtalk peer: json or cbor [default: json].
@@ -31,10 +31,10 @@ impl Speech {
     }
 }
 
-/// A dialer that trusts the authorities of one file, and shows the token of another one.
+/// Builds a dialer from an optional CA file and an optional token file.
 ///
 /// # Errors
-/// A file cannot be read, or the address has no use for it.
+/// A file cannot be read, or does not apply to the address.
 pub(crate) fn dialer(
     address: &Address,
     authorities: Option<&Path>,
@@ -65,7 +65,7 @@ pub(crate) fn dialer(
     Ok(dialer)
 }
 
-/// The problem that no session begins. Its code is `exit`, unless another attempt would fail in the same way.
+/// The error for a failed connection. Its code is `exit`, unless a retry would fail in the same way.
 pub(crate) fn unreachable(peer: impl std::fmt::Display, error: &io::Error, exit: Exit) -> Problem {
     let what = format!("cannot reach {peer}: {error}");
     if error.kind() == io::ErrorKind::InvalidInput {

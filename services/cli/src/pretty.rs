@@ -1,4 +1,4 @@
-//! Formats JSON for people: indented, with all numbers exactly as they came.
+//! Pretty-prints JSON, preserving the exact digits of numbers.
 
 use qmesh::Json;
 

@@ -1,4 +1,4 @@
-//! Tries the rules of `--authorize`, which say who may call what, without a node.
+//! Evaluates the authorization rules of `--authorize` without starting a node.
 
 use std::process::ExitCode;
 

@@ -1,10 +1,10 @@
-//! The path of a session, and why it takes no better one.
+//! The path of a session, and why no better path is used.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// How `node` talks to `peer`.
+/// The path from `node` to `peer`.
 #[derive(Debug, Serialize)]
 pub(crate) struct SessionPath<'a> {
     pub(crate) node: &'a str,

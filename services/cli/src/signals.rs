@@ -1,4 +1,4 @@
-//! Cancels the command of a client when a person or a service manager sends a signal.
+//! Cancels a client command on a signal.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -7,10 +7,10 @@ use tokio::time::sleep;
 
 use crate::exit::TERMINATED;
 
-/// How long a cancelled command has to tell the node that it ends.
+/// Grace period for a cancelled command to notify the node.
 const GOODBYE: Duration = Duration::from_millis(50);
 
-/// Runs a client's command until it ends or a signal comes. A signal cancels its call.
+/// Runs a client command until it finishes or a signal arrives. A signal cancels its call.
 pub(crate) async fn run_until_interrupted(
     command: impl Future<Output = anyhow::Result<ExitCode>>,
 ) -> anyhow::Result<ExitCode> {
@@ -19,12 +19,12 @@ pub(crate) async fn run_until_interrupted(
         outcome = command => return outcome,
         signal = signals.next() => signal,
     };
-    // Dropping the command has told the node that it ends; let the message leave.
+    // Dropping the command queued a cancellation for the node. Allow time to send it.
     sleep(GOODBYE).await;
     Ok(exit_code(signal))
 }
 
-/// The exit code of a command that this signal has ended.
+/// Returns the exit code for termination by this signal.
 pub(crate) fn exit_code(signal: &str) -> ExitCode {
     ExitCode::from(if signal == TERMINATE { TERMINATED } else { INTERRUPTED })
 }

@@ -1,4 +1,4 @@
-//! Calls of the built-in services that have commands of their own.
+//! Helpers for calling the built-in services that have their own commands.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::exit::{Exit, Problem};
 
 /// How long to wait for a service that the node does not know yet.
 const UNKNOWN_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a service may take to answer a call with streams.
+/// Response timeout for streaming calls.
 pub(crate) const TIMES: StreamTimes = StreamTimes { answer: Duration::from_secs(15), idle: None };
 
-/// Makes the hint of an error name `start`, the command that runs a node with the service.
+/// Makes an error's hint suggest `start`, the command that runs a node with the service.
 pub(crate) fn advise(error: anyhow::Error, start: &str) -> anyhow::Error {
     error.downcast::<Problem>().map_or_else(|other| other, |problem| problem.started_by(start).into())
 }

@@ -1,4 +1,4 @@
-//! Short texts for people: counts, durations, and commands that can be copied.
+//! Formats counts, durations and suggested commands.
 
 use std::{env, path::Path, time::Duration};
 
@@ -22,8 +22,8 @@ pub(crate) fn duration_us(us: u64) -> String {
     HumanDuration(Duration::from_micros(us)).to_string()
 }
 
-/// The addresses that tell people where a node is. A Unix socket, and TCP on the port of another
-/// address, go without saying.
+/// Selects the addresses of a node that are worth showing. It omits Unix sockets, and TCP on the same port as
+/// another address.
 pub(crate) fn addresses(addresses: &[String]) -> Vec<&str> {
     let port = |address: &str| address.split_once("://").map(|(_, port)| port.to_owned());
     let further = |address: &&String| {
@@ -41,8 +41,8 @@ pub(crate) fn program() -> String {
     env::args().next().map_or_else(|| "qmesh".to_owned(), |typed| quoted(&typed))
 }
 
-/// A hint with its commands as this program was called, so that they can be copied. In the hint, they stand
-/// in backticks and begin with `qmesh`.
+/// Replaces `qmesh` in a hint's backquoted commands with the name that this program was invoked by, so that
+/// they can be pasted.
 pub(crate) fn as_typed(hint: &str) -> String {
     hint.replace("`qmesh ", &format!("`{} ", program()))
 }

@@ -1,5 +1,4 @@
-//! What `qmesh top` shows: its columns, the keys that change how the tables are shown, and the
-//! screen.
+//! The user interface of `qmesh top`: columns, key handling and rendering.
 
 mod columns;
 mod findings;

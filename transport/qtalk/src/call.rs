@@ -1,5 +1,5 @@
-//! qtalk's calls: one call is one channel, which carries a header and values in frames, first from the caller and
-//! then from the responder.
+//! qtalk's RPC layer. Each call uses one channel, which carries a header and framed values, first from the
+//! caller and then from the responder.
 
 mod callback;
 mod config;

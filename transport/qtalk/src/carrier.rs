@@ -1,7 +1,7 @@
-//! What carries a session: addresses, and how a session begins at each of them.
+//! Transports ("carriers") for sessions, and their addresses.
 //!
-//! - `address`: addresses as people type them
-//! - `dialer`, `listener`: the two sides
+//! - `address`: address parsing
+//! - `dialer`, `listener`: the client and server sides
 //! - `tcp`, `websocket`, `child`, `stdio`: byte streams and messages, which carry qtalk's qmux
 //! - `quic`: qtalk's binding to QUIC, whose streams are the channels
 
@@ -28,7 +28,7 @@ pub use self::{
 /// Timeout for connecting, including all handshakes. After it, the connection is closed.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Gives a handshake its time limit.
+/// Applies the handshake timeout.
 async fn in_time<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late = |_elapsed| {
         io::Error::new(

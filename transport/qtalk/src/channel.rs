@@ -12,27 +12,26 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{ChannelError, seam};
 
-/// A byte stream in both directions, within a [`Session`](crate::Session) of
-/// [qtalk's qmux](crate::qmux).
+/// A bidirectional byte stream within a [`Session`](crate::Session) of [qtalk's qmux](crate::qmux).
 ///
-/// A channel has the methods of its two halves, and it is [`AsyncRead`] and [`AsyncWrite`]. Dropping
-/// it sends the queued data, then EOF, then CLOSE. A channel keeps its session open.
+/// A channel has the methods of both halves, and implements [`AsyncRead`] and [`AsyncWrite`]. Dropping it
+/// sends the queued data, then EOF, then CLOSE. A channel keeps its session open.
 #[derive(Debug)]
 pub struct Channel {
     reader: ChannelReader,
     writer: ChannelWriter,
 }
 
-/// The half of a [`Channel`] that reads. After it is dropped, the peer's data is thrown away.
+/// The read half of a [`Channel`]. After it is dropped, incoming data is discarded.
 #[derive(Debug)]
 pub struct ChannelReader {
     half: seam::Reader,
 }
 
-/// The half of a [`Channel`] that writes. Dropping it sends the queued data, then EOF.
+/// The write half of a [`Channel`]. Dropping it sends the queued data, then EOF.
 ///
-/// As [`AsyncWrite`], it takes only the bytes for which the peer has given window. So a drop without
-/// `flush` loses nothing, however slowly the peer reads.
+/// Its [`AsyncWrite`] implementation accepts only as many bytes as the peer's window allows. Dropping it
+/// without `flush` therefore loses nothing, however slowly the peer reads.
 #[derive(Debug)]
 pub struct ChannelWriter {
     half: seam::Writer,
@@ -45,7 +44,7 @@ impl Channel {
         Self { reader: ChannelReader { half: reader }, writer: ChannelWriter { half: writer } }
     }
 
-    /// Separates the two directions. The channel closes when both halves are dropped.
+    /// Splits the channel into its read and write halves. The channel closes when both are dropped.
     pub fn split(self) -> (ChannelReader, ChannelWriter) {
         (self.reader, self.writer)
     }
@@ -112,8 +111,8 @@ impl AsyncWrite for Channel {
 // === impl ChannelReader ===
 
 impl ChannelReader {
-    /// Waits for data, and returns all that has arrived: a part of a write of the peer, or several
-    /// writes. Returns `None` after the peer's EOF or CLOSE.
+    /// Waits for data, and returns everything buffered, which may be part of a write or several writes.
+    /// Returns `None` after the peer's EOF or CLOSE.
     ///
     /// # Errors
     /// The session ended before the channel did. Data that had arrived is returned first.
@@ -124,7 +123,7 @@ impl ChannelReader {
         poll_fn(|cx| self.poll_read_chunk(cx)).await
     }
 
-    /// Does what [`read`](Self::read) does, for a future that is written by hand.
+    /// The poll-based version of [`read`](Self::read).
     pub fn poll_read_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ChannelError>> {
         self.half.poll_chunk(cx)
     }
@@ -143,28 +142,28 @@ impl AsyncRead for ChannelReader {
 // === impl ChannelWriter ===
 
 impl ChannelWriter {
-    /// Waits for window, and queues `data` for the byte stream. The data becomes one DATA message
-    /// if it fits the peer's packet size and first window.
+    /// Waits for flow control credit, and queues `data` for sending. The data is sent as one DATA message if
+    /// it fits the peer's packet size and initial window.
     ///
     /// # Errors
     /// The channel is closed for writing, or the session has ended.
     ///
     /// # Cancel safety
-    /// Writes never mix. The data of a dropped future is sent completely before the next write, or
-    /// not at all. If the writer is dropped too, the rest of that data is thrown away, so that the
-    /// peer hears of the end without delay. The protocol cannot abort a channel, so the peer may
-    /// then read a part of that data and a normal EOF.
+    /// Writes are never interleaved. If the future is dropped, its data is either sent in full before the
+    /// next write, or not at all. If the writer is dropped too, the remainder is discarded so that the peer
+    /// sees EOF promptly. The protocol cannot abort a channel, so the peer may then read truncated data
+    /// followed by a normal EOF.
     pub async fn write(&mut self, data: Bytes) -> Result<(), ChannelError> {
         self.half.write(data).await
     }
 
-    /// Sends EOF after the queued data. The other direction goes on.
+    /// Sends EOF after the queued data. The other direction stays open.
     pub fn close_write(&mut self) {
         self.half.close_write();
     }
 
-    /// Returns a future that waits for the peer's CLOSE, for the end of the session, or for the drop
-    /// of both halves. The peer's EOF does not end the wait. The future does not keep the channel open.
+    /// Returns a future that completes when the peer sends CLOSE, the session ends, or both halves are
+    /// dropped. The peer's EOF does not complete it. The future does not keep the channel open.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.half.closed()
     }

@@ -1,6 +1,6 @@
-//! JSON and CBOR, as qtalk's peers write them.
+//! JSON and CBOR codecs, compatible with the other qtalk implementations.
 //!
-//! One reader knows what those peers mean: JSON is turned into CBOR first, and then read like CBOR.
+//! One lenient deserializer handles both: JSON is first converted to CBOR.
 
 mod cbor;
 mod deserializer;
@@ -20,13 +20,14 @@ use serde::{
 
 use self::{cbor::Writer, deserializer::Deserializer, plain::Plain};
 
-/// How deep lists and maps may be nested in a value that is decoded. Deeper values are rejected.
+/// Maximum nesting depth of lists and maps in a decoded value. Deeper values are rejected.
 const DEPTH_MAX: usize = 64;
-/// How many bytes of serde's explanation an error keeps. The explanation can quote a whole value. Longer ones
-/// are shortened in the middle.
+/// Maximum length of serde's error message, which can quote a whole value. Longer messages are shortened in
+/// the middle.
 const EXPLANATION_BYTES_MAX: usize = 256;
 
-/// How values are written. qtalk does not negotiate the codec: both sides must be told the same one.
+/// The encoding of values. qtalk does not negotiate the codec, so both sides must be configured with the same
+/// one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Codec {
     /// JSON. Bytes are base64, as in Go.
@@ -36,12 +37,12 @@ pub enum Codec {
     Cbor,
 }
 
-/// Why a value cannot be written or read.
+/// An error encoding or decoding a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
-    /// The bytes are not one value of the codec.
-    #[error("the frame is no {}: {why}; both sides must use the same codec", codec.title())]
+    /// The bytes are not exactly one well-formed value.
+    #[error("the frame is not valid {}: {why}; both sides must use the same codec", codec.title())]
     Malformed {
         /// The codec that was expected.
         codec: Codec,
@@ -51,7 +52,7 @@ pub enum CodecError {
     /// Lists and maps are nested too deep.
     #[error("lists and maps are nested more than {DEPTH_MAX} deep")]
     TooDeep,
-    /// The value is a list, and has another length than the tuple that was asked for.
+    /// The length of a list differs from the length of the expected tuple.
     #[error("expected a list of {expected} values, got {found}")]
     Length {
         /// The length of the tuple.
@@ -59,31 +60,31 @@ pub enum CodecError {
         /// The length of the list.
         found: u64,
     },
-    /// The value does not fit the type, or the codec cannot express the value.
+    /// The value does not match the type, or the codec cannot represent it.
     #[error("{0}")]
     Value(String),
 }
 
-/// A text is not the name of a codec or of a dialect.
+/// An error parsing the name of a codec or dialect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{name}` is not known: say {choices}")]
+#[error("`{name}` is not known: use {choices}")]
 pub struct UnknownName {
     pub(crate) name: String,
     pub(crate) choices: &'static str,
 }
 
-/// Writes JSON whose bytes are base64.
+/// A JSON formatter that writes bytes as base64.
 struct GoJson;
 
-/// Rewrites the CBOR of any peer so that a strict reader understands it.
+/// Normalizes CBOR from any peer so that a strict decoder accepts it.
 ///
-/// The result has definite lengths, texts as keys, floats of 64 bits, and no tags but those of integers beyond
-/// 64 bits. `undefined` becomes null, a whole float becomes an integer, and a number as a key becomes a text.
+/// The result has definite lengths, string keys, 64-bit floats, and no tags except for integers wider than 64
+/// bits. `undefined` becomes null, a whole float becomes an integer, and a numeric key becomes a string.
 ///
 /// # Errors
 ///
-/// The bytes are not one value of CBOR, the value is too deep, an integer has more than 128 bits, or a key is
-/// no text, integer or boolean.
+/// The bytes are not exactly one CBOR value, the value is nested too deeply, an integer is wider than 128
+/// bits, or a key is not a string, integer or boolean.
 pub fn plain_cbor(frame: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut writer = Writer::with_capacity(frame.len());
     let mut deserializer = Deserializer::new(frame, Codec::Cbor);
@@ -95,23 +96,24 @@ pub fn plain_cbor(frame: &[u8]) -> Result<Vec<u8>, CodecError> {
 // === impl Codec ===
 
 impl Codec {
-    /// Writes a value. `()` and `None` are null.
+    /// Encodes a value. `()` and `None` become null.
     ///
     /// # Errors
     ///
-    /// The value refuses to be written, or has keys that JSON cannot express.
+    /// The value fails to serialize, or has keys that JSON cannot represent.
     pub fn encode<T: Serialize + ?Sized>(self, value: &T) -> Result<Bytes, CodecError> {
         self.append(Vec::with_capacity(64), value).map(Bytes::from)
     }
 
-    /// Reads a value, and accepts what Go and JavaScript mean by it.
+    /// Decodes a value, accepting the conventions of Go and JavaScript.
     ///
-    /// A whole float is an integer, and `undefined` is null. Null is also an empty list, map or string of bytes.
-    /// Tags are skipped, except for those of big integers. In JSON, an integer has 64 bits at most.
+    /// A whole float is accepted as an integer, and `undefined` as null. Null is also accepted as an empty
+    /// list, map or byte string. Tags are skipped, except for big integers. JSON integers are limited to 64
+    /// bits.
     ///
     /// # Errors
     ///
-    /// The bytes are not one value of this codec, the value is too deep, or the value does not fit `T`.
+    /// The bytes are not exactly one value, the value is nested too deeply, or it does not match `T`.
     pub fn decode<T: DeserializeOwned>(self, frame: &[u8]) -> Result<T, CodecError> {
         let converted;
         let cbor = match self {
@@ -127,11 +129,11 @@ impl Codec {
         Ok(value)
     }
 
-    /// Checks that a frame is one value, whatever its type and however large its numbers are.
+    /// Checks that a frame is exactly one well-formed value, of any type and with numbers of any size.
     ///
     /// # Errors
     ///
-    /// The bytes are not one value of this codec, or a value of CBOR is too deep.
+    /// The bytes are not exactly one value, or a CBOR value is nested too deeply.
     pub fn check(self, frame: &[u8]) -> Result<(), CodecError> {
         match self {
             Self::Json => serde_json::from_slice(frame).map_err(|why| self.malformed(why)),
@@ -140,7 +142,7 @@ impl Codec {
         .map(|IgnoredAny| ())
     }
 
-    /// The frame of the value null.
+    /// Returns the encoding of null.
     pub fn null(self) -> Bytes {
         Bytes::from_static(match self {
             Self::Json => b"null",
@@ -148,7 +150,7 @@ impl Codec {
         })
     }
 
-    /// Writes a value behind the bytes of `out`.
+    /// Appends an encoded value to `out`.
     pub(crate) fn append<T: Serialize + ?Sized>(
         self,
         mut out: Vec<u8>,
@@ -220,7 +222,7 @@ impl CodecError {
         if why.len() <= EXPLANATION_BYTES_MAX {
             return Self::Value(why);
         }
-        // serde says at the end what it expected.
+        // Keep the end, where serde states what it expected.
         let start = why.floor_char_boundary(EXPLANATION_BYTES_MAX / 2);
         let end = why.ceil_char_boundary(why.len() - EXPLANATION_BYTES_MAX / 2);
         Self::Value(format!("{}…{}", &why[..start], &why[end..]))

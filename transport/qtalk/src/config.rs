@@ -1,10 +1,10 @@
-//! The bounds of a session.
+//! Session limits.
 
 use std::time::Duration;
 
-/// The bounds of a session of qtalk's qmux. [`qmux`](crate::qmux#memory) says how they add up.
+/// Limits and timeouts of a qmux session. See [`qmux`](crate::qmux#memory) for the resulting memory use.
 ///
-/// A size that the protocol does not allow is replaced by the nearest size that it allows.
+/// Sizes are clamped to the range that the protocol allows.
 ///
 /// ```
 /// let mut config = qmesh_qtalk::Config::default();
@@ -13,27 +13,26 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
-    /// The largest window of one channel: the bytes that the peer may send before the program reads
+    /// Maximum receive window of one channel: the bytes that the peer may send before the application reads
     /// them. Default: 4 MiB. At least 18.
     pub window_bytes_max: u32,
-    /// The bytes that the windows of all channels share, beyond the 8 KiB that each channel always
-    /// has. Default: 32 MiB.
+    /// Receive window shared by all channels, in addition to the 8 KiB that each channel always has. Default:
+    /// 32 MiB.
     pub shared_window_bytes: u32,
-    /// The longest DATA message that the peer may send. A channel advertises at most half of its
-    /// first window. A longer write of the peer arrives in several messages. Default: 1 MiB. From 9
-    /// to 16 MiB.
+    /// Maximum size of an incoming DATA message. A channel advertises at most half of its initial window.
+    /// Longer writes arrive in several messages. Default: 1 MiB. From 9 bytes to 16 MiB.
     pub packet_bytes_max: u32,
-    /// The channels that each side may have opened at a time. A channel counts until the program
+    /// Maximum number of concurrent channels opened by each side. A channel counts until the application
     /// drops it. Default: 4096.
     pub channels_max: usize,
-    /// The channels of the peer that may wait for `accept`. With 0, the session refuses every
-    /// channel. Default: 4096.
+    /// Maximum number of incoming channels queued for `accept`. With 0, the session rejects every channel.
+    /// Default: 4096.
     pub accept_queue_max: usize,
-    /// How long the session waits for a program that does not accept, for a peer that provokes
-    /// replies and does not read them, and for window for a write that
-    /// [`Machine::close`](crate::qmux::Machine::close) found unfinished. Default: 30 s.
+    /// Timeout for three kinds of stall: the application does not accept queued channels, the peer triggers
+    /// replies but does not read them, or a write left unfinished by
+    /// [`Machine::close`](crate::qmux::Machine::close) gets no window. Default: 30 s.
     pub stall_timeout: Duration,
-    /// How long a closed session tries to send its queued data. Default: 5 s.
+    /// Timeout for sending queued data after the session is closed. Default: 5 s.
     pub close_timeout: Duration,
 }
 

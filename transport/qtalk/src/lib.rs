@@ -1,4 +1,4 @@
-//! qtalk's qmux and qtalk's calls, byte for byte.
+//! A wire-compatible implementation of qtalk's qmux multiplexer and RPC protocol.
 //!
 //! A [`Session`] carries many [`Channel`]s on one byte stream. A [`Peer`] calls and serves functions on a session.
 //! `docs/interop/qtalk-library.md` shows both.

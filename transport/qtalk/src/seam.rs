@@ -1,4 +1,4 @@
-//! The seam between sessions and what gives them channels: qtalk's qmux, or QUIC with its own streams.
+//! Dispatches session and channel operations to the underlying multiplexer: qtalk's qmux, or QUIC streams.
 
 use std::task::{Context, Poll};
 
@@ -30,7 +30,7 @@ pub(crate) enum Writer {
     Quic(quic::Writer),
 }
 
-/// Does the same for each variant.
+/// Applies the same expression to each variant.
 macro_rules! each {
     ($value:expr, $inner:ident => $action:expr) => {
         match $value {
@@ -47,7 +47,7 @@ impl Handle {
     pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
         match self {
             Self::Qmux(handle) => handle.open().await.map(of_qmux),
-            // The box keeps the future of each call over qtalk's qmux small.
+            // Boxing keeps the future small for calls over qtalk's qmux.
             #[cfg(feature = "carriers")]
             Self::Quic(handle) => Box::pin(handle.open()).await.map(of_quic),
         }

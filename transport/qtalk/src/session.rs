@@ -14,7 +14,7 @@ use crate::{
 
 /// A session of [qtalk's qmux](crate::qmux): one connection on which both sides open [`Channel`]s.
 ///
-/// A session over QUIC has the same methods, and its channels are the streams of QUIC.
+/// A session over QUIC has the same methods, and its channels are QUIC streams.
 ///
 /// Clones share the session. It closes when the last clone and the last channel are dropped.
 ///
@@ -56,20 +56,20 @@ pub struct Session {
 // === impl Session ===
 
 impl Session {
-    /// Begins a session on a byte stream, and spawns its one task. The session gathers small
-    /// messages by itself, so a TCP stream should have `TCP_NODELAY`.
+    /// Starts a session on a byte stream, and spawns its background task. The session batches small messages
+    /// itself, so set `TCP_NODELAY` on a TCP stream.
     ///
     /// # Panics
-    /// Outside of a tokio runtime with a timer.
+    /// If called outside a tokio runtime with timers enabled.
     pub fn new(io: impl AsyncRead + AsyncWrite + Send + 'static, config: Config) -> Self {
         Self::of(Handle::Qmux(qmux::Handle::spawn(ByteStream::new(io), config)))
     }
 
-    /// Begins a session on a carrier of items, such as the binary messages of a WebSocket. Each
-    /// item that the session sends is exactly one message. The peer may cut its items anywhere.
+    /// Starts a session on a message-based transport, such as the binary messages of a WebSocket. Each
+    /// outgoing item is exactly one qmux message. Incoming items need not align with message boundaries.
     ///
     /// # Panics
-    /// Outside of a tokio runtime with a timer.
+    /// If called outside a tokio runtime with timers enabled.
     pub fn over_messages(
         io: impl Stream<Item = io::Result<Bytes>> + Sink<Bytes, Error = io::Error> + Send + 'static,
         config: Config,
@@ -81,15 +81,14 @@ impl Session {
         Self { handle }
     }
 
-    /// Opens a channel, and waits for the peer's confirmation. This wait has no time limit.
+    /// Opens a channel, and waits for the peer's confirmation, without a timeout.
     ///
     /// # Errors
     /// [`SessionError::Refused`] and [`SessionError::TooManyChannels`] leave the session open. Any
     /// other error is the reason why the session ended.
     ///
     /// # Cancel safety
-    /// A dropped future leaves nothing behind. If the peer confirms later, the session closes that
-    /// channel.
+    /// Cancel safe. If the peer confirms after the future is dropped, the session closes that channel.
     pub async fn open(&self) -> Result<Channel, SessionError> {
         let (reader, writer) = self.handle.open().await?;
         Ok(Channel::new(reader, writer))
@@ -97,12 +96,12 @@ impl Session {
 
     /// Waits for a channel that the peer opened. Several tasks may wait at once.
     ///
-    /// The session confirms a channel when it arrives, and queues it. If the program accepts nothing
-    /// for [`Config::stall_timeout`], the session closes the queued channels, and refuses new ones
-    /// until the next `accept`.
+    /// The session confirms and queues each channel as it arrives. If the application accepts none for
+    /// [`Config::stall_timeout`], the session closes the queued channels, and rejects new ones until the next
+    /// `accept`.
     ///
     /// # Errors
-    /// The session has ended. Channels that arrived before the peer left are returned first.
+    /// The session has ended. Channels that arrived before the peer disconnected are returned first.
     ///
     /// # Cancel safety
     /// A dropped future loses no channel.
@@ -114,18 +113,17 @@ impl Session {
     /// Closes the session for all clones and channels. The session still sends its queued data, for
     /// at most [`Config::close_timeout`]; [`closed`](Self::closed) waits for that.
     ///
-    /// A channel that is still open gets no end-of-file, so the peer sees that it was cut off. Close
-    /// complete channels first.
+    /// Channels that are still open get no EOF, so the peer sees them as aborted. Close finished channels
+    /// first.
     pub fn close(&self) {
         self.handle.close();
     }
 
-    /// Waits until the session has ended and has dropped its byte stream, and returns the reason.
-    /// After [`close`](Self::close), [`SessionError::Closed`] says that all queued data was written.
+    /// Waits until the session has ended and has dropped its byte stream, and returns the reason. After
+    /// [`close`](Self::close), [`SessionError::Closed`] means that all queued data was written.
     ///
-    /// A program should wait for this before it exits. If the peer has not answered the closing of
-    /// every channel, the wait goes on until the peer has been silent for a second, but for at most
-    /// another [`Config::close_timeout`].
+    /// Await this before the program exits. If the peer has not acknowledged the close of every channel, this
+    /// waits until the peer has been idle for a second, up to another [`Config::close_timeout`].
     pub async fn closed(&self) -> SessionError {
         self.handle.closed().await
     }

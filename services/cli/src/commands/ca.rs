@@ -1,5 +1,4 @@
-//! `qmesh ca`: makes the authority of a mesh, and certificates for its members and clients, and takes
-//! certificates back.
+//! `qmesh ca`: creates the certificate authority of a mesh, and issues and revokes certificates.
 
 mod revoke;
 
@@ -26,7 +25,7 @@ use crate::{
     text,
 };
 
-/// What to make.
+/// Arguments of `qmesh ca`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -35,7 +34,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Make the authority of a new mesh. (`qmesh dev` makes the authority of mesh `dev` by itself.)
+    /// Create the CA of a new mesh. (`qmesh dev` creates the CA of mesh `dev` automatically.)
     Init {
         /// The mesh's name.
         #[arg(long, default_value = "dev", value_parser = Name::parse)]
@@ -43,51 +42,48 @@ enum Action {
         #[command(flatten)]
         authority: AuthorityArgs,
     },
-    /// Print a token with which a new host joins the mesh within ten minutes: qmesh join TOKEN. Its
-    /// key never leaves that host.
+    /// Create a token for `qmesh join`, valid for ten minutes. The new host's key never leaves that host.
     Invite(invite::Args),
-    /// Give a host an authority of its own, so that the key of this one may stay offline.
+    /// Create an intermediate CA for a host, so that the root key can stay offline.
     Delegate(delegate::Args),
     /// Issue a certificate with a new key, for a node on another host or for a client.
     Issue {
         /// The name of the node or client: 1 to 63 of a-z, 0-9, `-`, `_` and `.`.
         #[arg(value_parser = names::parse_exact)]
         name: Name,
-        /// Issue it for a client, such as this command line, instead of a node.
+        /// Issue a client certificate, such as for this CLI, instead of a node certificate.
         #[arg(long)]
         client: bool,
-        /// Renew the certificate in the directory. The key stays, and so do the id and the role.
+        /// Renew the certificate in the directory, keeping its key, id and role.
         #[arg(long, conflicts_with = "client")]
         renew: bool,
-        /// The directory for the files (default: a new directory with the name).
+        /// Output directory (default: a new directory named NAME).
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
         #[command(flatten)]
         authority: AuthorityArgs,
     },
-    /// Revoke all certificates that were issued to a node or client so far. The nodes of the mesh
-    /// refuse them within seconds, and end the sessions of their owner. `qmesh ca issue` then makes
-    /// a valid one.
+    /// Revoke all certificates issued so far to a node or client. Within seconds, nodes reject them and close
+    /// their sessions. Use `qmesh ca issue` to issue a replacement.
     Revoke(revoke::Args),
-    /// List whose certificates were revoked.
+    /// List the nodes and clients with revoked certificates.
     List {
         #[command(flatten)]
         authority: AuthorityArgs,
     },
 }
 
-/// Which authority.
+/// Flags that select the CA.
 #[derive(Debug, clap::Args)]
 struct AuthorityArgs {
-    /// The authority's directory (default: `authority` in the data directory, which `dev` and
-    /// `serve` use).
+    /// The CA directory (default: `authority` in the data directory, which `dev` and `serve` use).
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
     data_dir: DataDir,
 }
 
-/// Makes an authority or a certificate.
+/// Runs a `ca` subcommand.
 ///
 /// # Errors
 /// The files cannot be read or written, or would overwrite a key.
@@ -129,7 +125,7 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
     output::line("Keep its key secret: anybody who has it can add members to the mesh.\n")?;
     let (qmesh, flags) = (text::program(), authority.flags());
     if authority.dir.is_some() {
-        // No node issues certificates with an authority outside of its data directory.
+        // Nodes issue certificates only from a CA inside their data directory.
         output::line(format!("Next:\n\n  {}", bold(&format!("{qmesh} ca issue NAME{flags}"))))?;
         return Ok(());
     }
@@ -143,7 +139,7 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
     Ok(())
 }
 
-/// What to issue to renew the certificate in `out`: the same role, with the same key.
+/// Returns the options for renewing the certificate in `out`: the same role and the same key.
 fn read_renewal(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Result<IssueOptions> {
     let revoked = authority.open()?.revocations()?;
     let files = [format!("{name}.pem"), format!("{name}.key.pem"), "authority.pem".to_owned()];
@@ -207,7 +203,7 @@ fn issue(
     Ok(certificate)
 }
 
-/// Prints what to do with the files.
+/// Prints instructions for using the files.
 fn print_next_step(order: &IssueOptions, renewed: bool, certificate: &Path) -> anyhow::Result<()> {
     if renewed {
         output::line("\nCopy the files over the old ones.")?;
@@ -239,13 +235,13 @@ impl AuthorityArgs {
         self.dir.clone().unwrap_or_else(|| self.data_dir.authority())
     }
 
-    /// The authority in the directory.
+    /// Opens the CA in the directory.
     fn open(&self) -> Result<Authority, IdentityError> {
         let dir = self.dir();
         Authority::open(&dir).map_err(|error| identity::name_authority_file(error, &dir))
     }
 
-    /// The flags for the next command that the user copies, so that it uses the same authority.
+    /// Returns the flags that make a suggested command use the same CA.
     fn flags(&self) -> String {
         let dir = self.dir.as_ref().map(|dir| format!(" --dir {}", text::path(dir)));
         dir.unwrap_or_else(|| identity::data_dir_flag(&self.data_dir))

@@ -28,7 +28,7 @@ use crate::{
     pretty,
 };
 
-/// What to call, and how.
+/// Arguments of `qmesh call`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh call echo.Echo/Say '{\"text\":\"hello\"}'
@@ -38,45 +38,42 @@ use crate::{
   echo '\"one\" \"two\"' | qmesh call echo.Echo/repeat
   qmesh call tcp://127.0.0.1:7000/svc/Upper '[\"hi\"]'
 
-The answer goes to standard output as JSON. If the method takes a stream, the JSON values of standard input are sent as its \
-items, and the end of the input ends the stream. If the method returns a stream, each item is printed when it comes, one JSON \
-value per line. The stream is complete if the exit code is 0, unless the reader of the output went away first.
+The response is printed as JSON. If the method takes a stream, the JSON values on standard input are sent as its \
+items, and the end of the input ends the stream. If the method returns a stream, each item is printed as it arrives, one JSON \
+value per line. The stream is complete if the exit code is 0, unless the output pipe was closed first.
 
-With the address of a qtalk peer, the call goes there without a node. The arguments are an array, and each value of the \
-answer is printed. After Continue, standard input goes to the peer, unless it is a terminal.
+A qtalk peer is called directly, without a node. The arguments are an array, and each value of the \
+response is printed. After Continue, standard input goes to the peer, unless it is a terminal.
 
 `qmesh services SERVICE` shows which methods have streams. `qmesh help` lists the exit codes.")]
 pub(crate) struct Args {
-    /// What to call, for example echo.Echo/Say or echo.Echo/say. Or a function of a qtalk peer:
-    /// tcp://HOST:PORT/SELECTOR, also with tls, ws, wss or quic, or `unix:///PATH#SELECTOR`.
+    /// The method to call, for example echo.Echo/Say or echo.Echo/say. For a qtalk peer:
+    /// tcp://HOST:PORT/SELECTOR (also tls, ws, wss or quic), or `unix:///PATH#SELECTOR`.
     #[arg(value_name = "SERVICE/METHOD")]
     called: Called,
-    /// The arguments: a JSON object with a field for each parameter that is not a stream. @FILE
-    /// reads it from a file, `-` from standard input. If it is missing and the method needs
-    /// arguments, they are read from standard input.
+    /// A JSON object with a field for each non-stream parameter. Use @FILE to read a file, or `-` for
+    /// standard input (default: standard input, if the method needs arguments).
     #[arg(value_name = "JSON")]
     arguments: Option<String>,
-    /// How long the answer may take, for example 500ms or 1m30s; a number alone is seconds. Streams
-    /// have no such limit.
+    /// Response timeout, for example 500ms or 1m30s; a bare number is seconds. Does not limit streams.
     #[arg(long, default_value = "10s", value_parser = durations::parse_nonzero_seconds, value_name = "DURATION")]
     #[arg(allow_hyphen_values = true)]
     timeout: Duration,
-    /// How long a stream may go without an item, for example 500ms (default: no limit). The exit
-    /// code is then 7: the outcome is unknown.
+    /// Idle timeout for streams, for example 500ms (default: none). Exits with code 7 (outcome unknown) when
+    /// it expires.
     #[arg(long, value_parser = durations::parse_nonzero_seconds, value_name = "DURATION", allow_hyphen_values = true)]
     idle: Option<Duration>,
-    /// The key that the call is for, for example ada: a service with entities has one for each key.
+    /// The key of the entity to call, for example ada.
     #[arg(long, value_name = "KEY")]
     by_key: Option<String>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
     speech: Speech,
-    /// After Continue, a qtalk peer sends and takes raw bytes instead of frames.
+    /// Exchange raw bytes instead of frames with a qtalk peer after Continue.
     #[arg(long)]
     raw: bool,
-    /// The certificate of the authority that vouches for a qtalk peer, as PEM [default: the public
-    /// authorities].
+    /// CA certificate (PEM) for verifying a qtalk peer [default: the public CAs].
     #[arg(long, value_name = "FILE")]
     server_ca: Option<PathBuf>,
     /// A file with a bearer token for a qtalk peer at ws:// or wss://.
@@ -84,17 +81,17 @@ pub(crate) struct Args {
     server_token: Option<PathBuf>,
 }
 
-/// What a command line calls.
+/// The target of a call.
 #[derive(Clone, Debug)]
 enum Called {
     Method(Method),
     Function(qmesh_qtalk::Target),
 }
 
-/// Calls and prints the answer.
+/// Makes the call, and prints the response.
 ///
 /// # Errors
-/// A [`Problem`] with the exit code of what became of the call.
+/// A [`Problem`] whose exit code reflects the outcome of the call.
 pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match &args.called {
         Called::Method(method) => Box::pin(call_service(method.clone(), &args, telemetry, output)).await,
@@ -122,11 +119,11 @@ async fn call_service(
     let asked = Instant::now();
     let known = client.methods(&wanted.service, args.timeout).await?;
     let known = known.map_err(|failure| match failure.reason() {
-        // A name that no service can have is refused at once.
+        // An invalid service name is rejected immediately, without waiting.
         Reason::NoEndpoint if asked.elapsed() > args.timeout / 2 => unserved(failure, args.timeout),
         _ => failure.into(),
     })?;
-    // The service itself refuses a method that it does not have.
+    // An unknown method is left for the service to reject.
     let method = find_method(&mut wanted, known);
     let patience = args.timeout.saturating_sub(asked.elapsed());
     let arguments = typed.complete(method.as_ref(), args.timeout).await?;
@@ -149,7 +146,7 @@ async fn call_service(
     called.map(|()| ExitCode::SUCCESS).map_err(|error| explain(error, wrong, trace))
 }
 
-/// Adds to the error of a call what is wrong with its arguments, and its trace.
+/// Adds an explanation of invalid arguments, and the trace id, to a call's error.
 fn explain(error: anyhow::Error, wrong: Option<String>, trace: Option<String>) -> anyhow::Error {
     let problem = match error.downcast::<Problem>() {
         Ok(problem) => problem.explain_arguments(wrong),
@@ -161,7 +158,7 @@ fn explain(error: anyhow::Error, wrong: Option<String>, trace: Option<String>) -
     }
 }
 
-/// Refuses `--by-key` for a method with streams.
+/// Rejects `--by-key` for a streaming method.
 fn check_key(key: Option<&String>, method: &MethodInfo) -> anyhow::Result<()> {
     if key.is_none() {
         return Ok(());
@@ -170,7 +167,7 @@ fn check_key(key: Option<&String>, method: &MethodInfo) -> anyhow::Result<()> {
     Err(Problem::usage(what).hint("call it from a program, by `client.by_key(…)`").into())
 }
 
-/// Refuses `--idle` for a method without streams.
+/// Rejects `--idle` for a non-streaming method.
 fn check_idle(idle: Option<Duration>, method: Option<&MethodInfo>) -> anyhow::Result<()> {
     match (idle, method) {
         (Some(_), Some(method)) => {
@@ -205,11 +202,11 @@ fn print_answer(answer: &Json, output: OutputFormat) -> anyhow::Result<()> {
 /// mistyped.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Finds the full name of the service. If there is none, it says so, since the call then waits for
-/// one until its timeout.
+/// Resolves the full name of the service. If it is unknown, prints a notice, because the call will wait for
+/// it until the timeout.
 ///
 /// # Errors
-/// There is no such service, but one with a similar name.
+/// The service does not exist, but a similarly named one does.
 async fn find_service(
     client: &mut ControlClient,
     typed: &str,
@@ -226,7 +223,7 @@ async fn find_service(
             .await?
             .map_err(|missing| missing.mistyped(typed, Exit::Usage))?);
     }
-    // Programs learn it from the end of the call.
+    // With JSON output, only the final error reports this.
     if output == OutputFormat::Table {
         let patience = HumanDuration(args.timeout);
         let is_alone = client.nodes().await?.len() == 1;
@@ -240,13 +237,13 @@ async fn find_service(
     Ok(typed.to_owned())
 }
 
-/// The problem that no node has served the service. What [`find_service`] has said is not repeated.
+/// The error for a service that no node served. It omits what [`find_service`] already printed.
 fn unserved(failure: Failure, waited: Duration) -> Problem {
     let what = format!("no node serves {}; waited {} for one", failure.service(), HumanDuration(waited));
     Problem::from(failure).reworded(what)
 }
 
-/// Finds the method among those that the service has, and corrects the letter case of its name.
+/// Looks up the method in `known`, and corrects the case of its name.
 fn find_method(method: &mut Method, known: Vec<MethodInfo>) -> Option<MethodInfo> {
     if let Match::Same(name) = names::find(&method.name, known.iter().map(|known| known.name.as_str())) {
         method.name = name.to_owned();

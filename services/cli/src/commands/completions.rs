@@ -1,4 +1,4 @@
-//! `qmesh completions`: prints the script that completes commands in a shell.
+//! `qmesh completions`: generates a shell completion script.
 
 use std::process::ExitCode;
 
@@ -6,14 +6,14 @@ use clap_complete::Shell;
 
 use crate::output;
 
-/// Which shell.
+/// Arguments of `qmesh completions`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh completions bash > ~/.local/share/bash-completion/completions/qmesh
   qmesh completions zsh > ~/.zfunc/_qmesh
   qmesh completions fish > ~/.config/fish/completions/qmesh.fish")]
 pub(crate) struct Args {
-    /// The shell.
+    /// The shell to generate the script for.
     #[arg(ignore_case = true)]
     shell: Shell,
 }

@@ -7,7 +7,7 @@ use qmesh::__cli::{args::NodeArgs, settings::Settings, show};
 
 use crate::output::OutputFormat;
 
-/// What to do with the settings.
+/// Arguments of `qmesh config`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -16,8 +16,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show each setting of `qmesh serve`, its value, and where the value comes from: a flag, the
-    /// environment or the settings file. Secrets are hidden.
+    /// Show each setting of `qmesh serve` with its value and source (flag, environment or settings file).
+    /// Secrets are redacted.
     Show(Box<NodeArgs>),
 }
 

@@ -1,5 +1,4 @@
-//! `qmesh contract`: shows contracts in other languages, writes them to a lock file, and checks
-//! whom a change breaks.
+//! `qmesh contract`: shows contracts, exports them to a lock file, and checks for breaking changes.
 
 mod check;
 mod export;
@@ -14,7 +13,7 @@ use clap::Subcommand;
 
 use crate::output::OutputFormat;
 
-/// What to do.
+/// Arguments of `qmesh contract`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh contract show echo.Echo
@@ -28,11 +27,11 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Print contracts: for people, or as Protobuf, OpenAPI, GraphQL, TypeScript or JSON Schema.
+    /// Print contracts as text, Protobuf, OpenAPI, GraphQL, TypeScript or JSON Schema.
     Show(show::Args),
-    /// Write the contracts of running services to contracts.lock, which keeps Protobuf's numbers.
+    /// Write the contracts of running services to contracts.lock, which pins Protobuf field numbers.
     Export(export::Args),
-    /// Compare a lock file with the running mesh or with another file, and say what breaks whom.
+    /// Check for breaking changes between a lock file and the running mesh or another lock file.
     Check(check::Args),
 }
 

@@ -17,7 +17,7 @@ use crate::{
     signals::{self, Signals},
 };
 
-/// What to try when the node runs.
+/// Commands to suggest once the node is running.
 const NEXT: [NextStep; 4] = [
     NextStep { command: r#"call echo.Echo/Say '{"text":"hello"}'"#, shows: "a first call" },
     NextStep { command: r#"call clock.Clock/Ticks '{"every_ms":1000}'"#, shows: "a stream" },
@@ -25,18 +25,18 @@ const NEXT: [NextStep; 4] = [
     NextStep { command: "serve echo.Echo --name b", shows: "a second node" },
 ];
 
-/// Which node to run.
+/// Arguments of `qmesh dev`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "With --gateway, --qtalk or --gopherpipe, every program of this host may call every service, as client/anonymous. Other names need --gateway-allow."
+    after_help = "With --gateway, --qtalk or --gopherpipe, any local program can call any service as client/anonymous. Other callers need --gateway-allow."
 )]
 pub(crate) struct Args {
-    /// The node's name, for example `$(hostname)`. Characters that a name cannot have are replaced.
+    /// The node's name, for example `$(hostname)`. Invalid characters are replaced.
     #[arg(long, default_value = "dev", value_parser = Name::parse)]
     name: Name,
     #[command(flatten)]
     data_dir: DataDir,
-    /// Do not announce the node in the local network, and do not look for other nodes there.
+    /// Disable multicast DNS: do not announce this node or discover others in the local network.
     #[arg(long)]
     no_mdns: bool,
     /// Do not serve the console.
@@ -57,7 +57,7 @@ struct DevNode {
     gateway: Option<Ports>,
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
 /// The node does not start.

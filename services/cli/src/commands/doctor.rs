@@ -1,4 +1,4 @@
-//! `qmesh doctor`: finds what is wrong with the mesh, and says what to do.
+//! `qmesh doctor`: diagnoses problems in the mesh, and suggests fixes.
 
 use std::{collections::BTreeMap, process::ExitCode};
 
@@ -13,24 +13,24 @@ use crate::{
     text,
 };
 
-/// Which mesh.
+/// Arguments of `qmesh doctor`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The exit code is 0 if nothing is wrong, and 1 if there is a finding.")]
 pub(crate) struct Args {
-    /// Also list the path of each session, and why it takes no better one.
+    /// Also list the path of each session, and why no better path is used.
     #[arg(long)]
     paths: bool,
-    /// Make the mesh forget a node that died and will not return, instead of checking.
+    /// Remove a permanently dead node from the mesh, instead of running the checks.
     #[arg(long, value_name = "NODE", conflicts_with = "paths")]
     forget: Option<String>,
     #[command(flatten)]
     target: Target,
 }
 
-/// How far the text of a finding is indented, behind `warning`.
+/// Indentation of a finding's text, which follows the label `warning`.
 const INDENT: usize = 9;
 
-/// Asks all nodes, and prints the findings.
+/// Queries all nodes, and prints the findings.
 ///
 /// # Errors
 /// No node answers.

@@ -1,4 +1,4 @@
-//! `qmesh events`: prints what happened in the mesh, and with `--follow` what happens.
+//! `qmesh events`: prints past mesh events and, with `--follow`, new ones.
 
 mod merge;
 
@@ -15,22 +15,22 @@ use crate::{
     parse::{moments, names, one_of::OneOf},
 };
 
-/// Which events.
+/// Arguments of `qmesh events`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Keep printing new events until interrupted.
     #[arg(short, long)]
     follow: bool,
-    /// Only the latest COUNT events (default: all that the nodes remember).
+    /// Show only the latest COUNT events (default: all retained events).
     #[arg(short = 'n', long, alias = "last", value_name = "COUNT")]
     count: Option<usize>,
-    /// Only events since then: 10m ago, a time such as 14:30, or a date and time.
+    /// Only events after this time: a duration such as 10m, a time such as 14:30, or a date and time.
     #[arg(long, value_parser = moments::parse_moment, value_name = "WHEN")]
     since: Option<Timestamp>,
     /// Only events of these kinds, for example session_down,died.
     #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = OneOf(MeshEvent::KINDS), hide_possible_values = true)]
     kind: Vec<String>,
-    /// Only events that this node saw, or that are about it.
+    /// Only events reported by this node or about it.
     #[arg(long, value_name = "NAME")]
     of: Option<String>,
     /// Only events of this service.
@@ -43,14 +43,14 @@ pub(crate) struct Args {
     target: Target,
 }
 
-/// The time between two questions for new events.
+/// Interval between polls for new events.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How many questions are asked in a row while events keep coming.
+/// Maximum number of consecutive queries while events keep arriving.
 const ROUNDS_MAX: usize = 64;
-/// How many silent nodes are named; more are counted.
+/// Maximum number of unresponsive nodes to name. The rest are only counted.
 const NAMED_MAX: usize = 8;
 
-/// Prints the events of all nodes in the order of time.
+/// Prints the events of all nodes in chronological order.
 ///
 /// # Errors
 /// No node answers.
@@ -85,10 +85,10 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks all nodes for the events that were not read yet, and sorts them by time.
+/// Fetches unread events from all nodes, and sorts them by time.
 ///
 /// # Errors
-/// The node that is asked does not answer the first question.
+/// The first query fails.
 async fn read_new(
     client: &mut ControlClient,
     merge: &mut Merge,
@@ -100,7 +100,7 @@ async fn read_new(
         let more = match client.events_everywhere(merge.read(), merge.share()).await {
             Ok(answers) => merge.take(answers),
             Err(lost) if news.is_empty() => return Err(lost),
-            // Print what was read; the next call meets the error again.
+            // Print what was read. The next call will hit the same error.
             Err(_) => break,
         };
         if more.is_empty() {
@@ -138,7 +138,7 @@ fn print(events: &[Happened], output: OutputFormat, columns: &mut Columns) -> an
     Ok(())
 }
 
-/// Formats an event for people: when, where, what.
+/// Formats an event as one line: time, node and description.
 fn line(happened: &Happened, columns: &Columns, colours: bool) -> String {
     let at = local_time::date_and_time(happened.unix_ms);
     let shade = match happened.event.severity() {
@@ -175,8 +175,8 @@ const fn is_good(event: &MeshEvent) -> bool {
 // === impl Args ===
 
 impl Args {
-    /// Finds the full names of the node and the service to filter by. With `--follow`, an unknown
-    /// one may still come.
+    /// Resolves the full names in the node and service filters. With `--follow`, unknown names are allowed,
+    /// since they may appear later.
     ///
     /// # Errors
     /// There is no node or service of that name.
@@ -207,7 +207,7 @@ impl Args {
             match names::resolve(kind, name, &known) {
                 Ok(meant) => *name = meant,
                 Err(unknown) if self.follow => notice(&format!("{unknown} so far"), output),
-                // Programs get no event instead of an error.
+                // With JSON output, an unknown name gives an empty result instead of an error.
                 Err(unknown) if output == OutputFormat::Json => notice(&unknown.to_string(), output),
                 Err(unknown) => return Err(unknown.into()),
             }

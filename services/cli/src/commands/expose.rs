@@ -1,4 +1,4 @@
-//! `qmesh expose`: puts a TCP or Unix server behind a name of the mesh.
+//! `qmesh expose`: exposes a TCP or Unix socket server to the mesh under a name.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -14,23 +14,22 @@ use crate::{
     process::Process,
 };
 
-/// Which server to expose.
+/// Arguments of `qmesh expose`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "On another host, `qmesh forward NAME --port PORT` opens a port that leads to the server."
+    after_help = "On another host, `qmesh forward NAME --port PORT` forwards a local port to the server."
 )]
 pub(crate) struct Args {
-    /// The server: a port of this host, tcp://HOST:PORT or unix:///PATH.
+    /// The server's address: a local port, tcp://HOST:PORT or unix:///PATH.
     #[arg(value_name = "ADDRESS", value_parser = plain::parse)]
     server: Address,
-    /// The server's name in the mesh, for example db. Several nodes may expose servers of one name.
+    /// The server's name in the mesh, for example db. Several nodes may expose servers under the same name.
     #[arg(long = "as", value_name = "NAME")]
     tunnel: String,
-    /// Begin each connection with a header of the PROXY protocol, which tells who calls. The server has to
-    /// expect it.
+    /// Send a PROXY protocol header that identifies the caller on each connection. The server must expect it.
     #[arg(long, value_name = "VERSION", value_enum, ignore_case = true)]
     proxy_protocol: Option<ProxyProtocol>,
-    /// How often to check whether the server accepts connections, while nobody connects.
+    /// Interval between health checks of the server while there are no new connections.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = durations::parse_nonzero_seconds)]
     check_every: Duration,
     #[command(flatten)]
@@ -39,14 +38,14 @@ pub(crate) struct Args {
     gateway: GatewayArgs,
 }
 
-/// The versions of the PROXY protocol that can be written.
+/// The supported PROXY protocol versions.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ProxyProtocol {
     /// Version 2.
     V2,
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
 /// The node does not start.

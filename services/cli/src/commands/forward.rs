@@ -1,4 +1,4 @@
-//! `qmesh forward`: opens ports of this host that lead to tunnels.
+//! `qmesh forward`: forwards local ports to tunnels.
 
 use std::process::ExitCode;
 
@@ -17,21 +17,21 @@ use crate::{
     process::Process,
 };
 
-/// Which port to open.
+/// Arguments of `qmesh forward`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Whoever reaches the port uses the server in the name of this node.")]
+#[command(after_help = "Anyone who can reach the port uses the server with this node's identity.")]
 pub(crate) struct Args {
     /// The name that `qmesh expose` gave to the server.
     #[arg(value_name = "NAME", required_unless_present = "socks")]
     tunnel: Option<String>,
-    /// The port to open: a port of this host (0 is any free one), tcp://IP:PORT or unix:///PATH.
+    /// Where to listen: a local port (0 picks a free one), tcp://IP:PORT or unix:///PATH.
     #[arg(long, value_name = "PORT", default_value = "0", value_parser = plain::parse)]
     port: Address,
-    /// What the clients speak. With postgres, Ctrl-C reaches the server that runs the query, also if several
-    /// servers have the name.
+    /// The clients' protocol. With postgres, a cancel request (Ctrl-C) reaches the server that runs the
+    /// query, even if several servers share the name.
     #[arg(long, value_enum, ignore_case = true, requires = "tunnel")]
     protocol: Option<Spoken>,
-    /// Open a port for SOCKS 5, which leads to the server `db` as the host `db.mesh`.
+    /// Open a SOCKS 5 proxy, through which the server `db` is reachable as `db.mesh`.
     #[arg(long, value_name = "PORT", value_parser = plain::parse)]
     socks: Option<Address>,
     #[command(flatten)]
@@ -40,22 +40,22 @@ pub(crate) struct Args {
     gateway: GatewayArgs,
 }
 
-/// Protocols that need help.
+/// Protocols that need special handling.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Spoken {
     /// PostgreSQL.
     Postgres,
 }
 
-/// What is printed of an open port.
+/// The output for an open port.
 #[derive(Debug, Serialize)]
 struct Opened<'a> {
-    /// None if clients name it by SOCKS.
+    /// `None` for a SOCKS port, where clients choose the tunnel.
     tunnel: Option<&'a str>,
     address: String,
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
 /// The node does not start, or a port cannot be opened.
@@ -75,7 +75,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     for (tunnel, forwarding, port) in wanted {
         let opened = open(&node.node, forwarding, &port).await;
         if opened.is_err() {
-            // Otherwise its peers would report that it died.
+            // Shut down gracefully, or peers would report the node as dead.
             node.node.shutdown().await;
         }
         ports.push((tunnel, opened?));

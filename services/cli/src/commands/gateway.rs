@@ -1,4 +1,4 @@
-//! `qmesh gateway`: runs a node whose one job is its gateway.
+//! `qmesh gateway`: runs a dedicated gateway node.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -18,12 +18,12 @@ use crate::{
 const PORT: u16 = 8080;
 
 const HELP: &str = "\
-For example, for the holders of tokens, and then a call:
+For example, start a gateway with token authentication, and call it:
 
   qmesh gateway 8080 --tokens tokens --gateway-allow 'echo.Echo/*'
   curl localhost:8080/echo.Echo/Say --json '{\"text\":\"hi\"}' --oauth2-bearer TOKEN";
 
-/// Where the gateway listens, and who may call what.
+/// Arguments of `qmesh gateway`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     pub(crate) node: NodeArgs,
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
 /// The node does not start, or its gateway does not open.

@@ -11,18 +11,18 @@ use crate::{
     output::{self, OutputFormat},
 };
 
-/// Which node, and which probe.
+/// Arguments of `qmesh health`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Check liveness instead: fail only if the node does not answer, or a service was given up, so that only a
-    /// restart helps.
+    /// Check liveness instead of readiness: fail only if a restart is needed, because the node does not
+    /// respond or a service has failed permanently.
     #[arg(long)]
     live: bool,
     #[command(flatten)]
     target: Target,
 }
 
-/// Asks a node whether it and its services are ready, and whether other nodes talk to it.
+/// Checks that a node and its services are ready, and that other nodes accept it.
 ///
 /// # Errors
 /// The node is not ready, or does not answer.

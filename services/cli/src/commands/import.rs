@@ -1,4 +1,4 @@
-//! `qmesh import`: makes a service of a gRPC server, or a qtalk program, an endpoint of the mesh.
+//! `qmesh import`: publishes a gRPC service or a qtalk program as a mesh service.
 
 mod qtalk;
 
@@ -23,7 +23,7 @@ use crate::{
     process::Process,
 };
 
-/// Which service to import.
+/// Arguments of `qmesh import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh import grpc://localhost:50051/orders.v1.Orders
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     /// the address of a qtalk program: tcp://, unix://, ws://, tls://, wss:// or quic://.
     #[arg(value_name = "URL", required_unless_present = "command", conflicts_with = "command")]
     source: Option<Source>,
-    /// A qtalk program that speaks on its standard input and output, with its arguments.
+    /// A qtalk program to run over standard input and output, with its arguments.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
     /// A function of the qtalk program, such as svc.Upper or 'add=svc.Sum(a,b):idempotent'. Repeat
@@ -49,14 +49,13 @@ pub(crate) struct Args {
     /// The service's name in the mesh [default: its name at the gRPC server].
     #[arg(long = "as", value_name = "NAME")]
     service: Option<String>,
-    /// The certificate of the authority that vouches for the server, as PEM [default: the public
-    /// authorities].
+    /// CA certificate (PEM) for verifying the server [default: the public CAs].
     #[arg(long, value_name = "FILE")]
     server_ca: Option<PathBuf>,
-    /// A file with a bearer token for the server. For gRPC it is read again at each check.
+    /// A file with a bearer token for the server. For gRPC, it is reloaded at each health check.
     #[arg(long, value_name = "FILE")]
     server_token: Option<PathBuf>,
-    /// How often to check whether a gRPC server answers [default: 10s].
+    /// Interval between health checks of a gRPC server [default: 10s].
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     check_every: Option<Duration>,
     #[command(flatten)]
@@ -65,14 +64,14 @@ pub(crate) struct Args {
     gateway: GatewayArgs,
 }
 
-/// What a URL names.
+/// The server that a URL refers to.
 #[derive(Clone, Debug)]
 enum Source {
     Grpc(Target),
     Qtalk(Address),
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
 /// The server does not describe the service, or the node does not start.

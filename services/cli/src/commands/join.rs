@@ -1,4 +1,4 @@
-//! `qmesh join`: makes this host a member of a mesh, with a token of `qmesh ca invite`.
+//! `qmesh join`: joins this host to a mesh, using a token from `qmesh ca invite`.
 
 use std::{io::Read as _, process::ExitCode};
 
@@ -15,20 +15,20 @@ use crate::{
 /// A token has less than 3000 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
-/// Which mesh to join.
+/// Arguments of `qmesh join`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The token that `qmesh ca invite NAME` has printed, or `-` to read it from standard input.
+    /// The token from `qmesh ca invite NAME`, or `-` to read it from standard input.
     #[arg(value_name = "TOKEN")]
     token: String,
     #[command(flatten)]
     data_dir: DataDir,
 }
 
-/// Makes a key, gets the certificate, and stores both in the data directory.
+/// Generates a key, requests a certificate, and stores both in the data directory.
 ///
 /// # Errors
-/// The mesh refuses the token, or does not answer.
+/// The mesh rejects the token, or does not respond.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let token = if args.token == "-" { read_input()? } else { args.token };
     let dir = &args.data_dir.path;

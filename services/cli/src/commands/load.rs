@@ -25,7 +25,7 @@ use crate::{
     signals::{self, INTERRUPTED, Signals},
 };
 
-/// Which calls to make.
+/// Arguments of `qmesh load`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Ctrl-C or SIGTERM stops it. It then prints how many calls were answered and how many failed. The exit code is 0 if none failed."
@@ -34,11 +34,11 @@ pub(crate) struct Args {
     /// The services to call in turn: clock.Clock, echo.Echo.
     #[arg(required = true, value_name = "SERVICE", value_parser = stock::parse, value_delimiter = ',')]
     services: Vec<Stock>,
-    /// Calls per second, over all services; 0.5 is one call in two seconds.
+    /// Total calls per second; 0.5 is one call every two seconds.
     #[arg(long, default_value = "10", value_name = "CALLS", value_parser = parse_rate)]
     rate: Duration,
-    /// The node's name (default: the name in its certificate, or else `load`). Characters that a
-    /// name cannot have are replaced.
+    /// The node's name (default: the name in its certificate, or else `load`). Invalid characters are
+    /// replaced.
     #[arg(long, value_parser = Name::parse)]
     name: Option<Name>,
     #[command(flatten)]
@@ -47,26 +47,26 @@ pub(crate) struct Args {
     pub(crate) hosting: Hosting,
 }
 
-/// How many calls are under way at most. If the mesh does not keep up, the next call waits.
+/// Maximum number of calls in flight. If the mesh cannot keep up, the next call waits.
 const CALLS_MAX: usize = 1024;
 
 /// Failures of one kind are logged at most this often.
 const LOG_EVERY: Duration = Duration::from_mins(1);
 
-/// How often to check, at the end, whether a node still serves the services.
+/// Interval between checks, during shutdown, that the services are still available.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// The calls of a node, and how they ended.
+/// The load generator and its results.
 struct Load<'a> {
     node: &'a Node,
     services: Vec<Stock>,
     calls: JoinSet<Option<Result<(), Failure>>>,
-    /// Becomes true when no more calls begin.
+    /// Set to true once no more calls will start.
     ending: watch::Sender<bool>,
     outcomes: Outcomes,
 }
 
-/// How calls ended.
+/// Counts of call outcomes.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Outcomes {
     answered: u64,
@@ -93,7 +93,7 @@ fn describe_rate(interval: Duration) -> String {
     format!("{rate} {calls} per second")
 }
 
-/// The name of a kind of failure for people: `not sent: no endpoint` for `NotSent: NoEndpoint`.
+/// Returns the human-readable name of a failure kind: `not sent: no endpoint` for `NotSent: NoEndpoint`.
 fn describe_failure(kind: &str) -> String {
     match kind.split_once(": ") {
         Some((outcome, reason)) if !reason.contains(' ') => {
@@ -104,7 +104,7 @@ fn describe_failure(kind: &str) -> String {
     }
 }
 
-/// Calls until a signal comes.
+/// Generates load until a signal arrives.
 ///
 /// # Errors
 /// The node does not start.
@@ -135,7 +135,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     signals::work_until_signal(&node, &mut signals, || {}, load.keep_calling(args.rate)).await;
     let outcomes = tokio::select! {
         outcomes = load.finish() => outcomes,
-        // A second signal ends the process without a shutdown of the node.
+        // A second signal exits without shutting the node down.
         _ = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
     };
     let code = signals::shut_down(&node, signals).await;
@@ -147,7 +147,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 
 impl Load<'_> {
     async fn keep_calling(&mut self, interval: Duration) -> Infallible {
-        // Late ticks follow at once, so that the rate is right on average.
+        // Missed ticks fire immediately, which preserves the average rate.
         let mut ticks = time::interval(interval);
         loop {
             for service in self.services.clone() {
@@ -169,7 +169,7 @@ impl Load<'_> {
         }
     }
 
-    /// Waits for the calls under way.
+    /// Waits for the calls in flight.
     async fn finish(&mut self) -> Outcomes {
         self.ending.send_replace(true);
         while !self.calls.is_empty() {
@@ -185,8 +185,8 @@ impl Load<'_> {
     }
 }
 
-/// Resolves when the load ends and no node serves the service: its calls would wait until their
-/// timeout.
+/// Resolves once the load is stopping and no node serves the service. Its calls would otherwise wait until
+/// they time out.
 async fn no_node_serves(node: &Node, service: Stock, mut ending: watch::Receiver<bool>) {
     // This fails only when the load, and with it this call, is dropped.
     drop(ending.wait_for(|is_ending| *is_ending).await);
@@ -218,7 +218,7 @@ impl Outcomes {
         *self.failures.entry(failure).or_default() += 1;
     }
 
-    /// Logs a failure, unless one of its kind was logged lately.
+    /// Logs a failure, unless the same kind was logged recently.
     fn log(&mut self, kind: &str, failure: &Failure) {
         let now = Instant::now();
         if self.logged.get(kind).is_none_or(|last| now.duration_since(*last) >= LOG_EVERY) {

@@ -1,4 +1,4 @@
-//! `qmesh mailbox`: sends to mailboxes, reads them, and runs a node that keeps them.
+//! `qmesh mailbox`: sends, receives and manages messages, and runs a mailbox node.
 
 mod backup;
 mod counter;
@@ -25,7 +25,7 @@ use crate::{
     text,
 };
 
-/// What to do.
+/// Arguments of `qmesh mailbox`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh mailbox serve
@@ -40,37 +40,38 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Run a node that keeps mailboxes. It also serves topics.
+    /// Run a node that stores mailboxes. It also serves topics.
     Serve(Box<serve::Args>),
     /// Send a message.
     Send(send::Args),
-    /// Print messages as they come and acknowledge them, or run a command for each.
+    /// Print and acknowledge messages as they arrive, or run a command for each.
     Receive(read::ReceiveArgs),
     /// Print the messages that are ready, and acknowledge them.
     Fetch(read::FetchArgs),
-    /// Print the first messages, and change nothing.
+    /// Print the first messages without consuming them.
     Peek(read::PeekArgs),
-    /// Print the dead letters of a mailbox with their reasons, and change nothing.
+    /// List a mailbox's dead letters with their reasons.
     Dead(read::PeekArgs),
-    /// Send the dead letters of a mailbox again.
+    /// Requeue a mailbox's dead letters.
     Retry(Retry),
-    /// Delete all messages of a mailbox. NAME.dead names its dead letters.
+    /// Delete all messages in a mailbox. Use NAME.dead for its dead letters.
     Purge(Named),
-    /// Show or replace who may receive and send, and the topics whose messages the mailbox stores.
+    /// Show or set a mailbox's allowed receivers and senders, and its topic subscriptions.
     Set(Set),
     /// List the mailboxes of all nodes.
     List(MailboxTarget),
-    /// Give up on a node that is away or has lost its store. Its mailboxes begin empty, and without their settings.
+    /// Abandon a node that is down or has lost its store. Its mailboxes restart empty, without their
+    /// settings.
     Forget(Forget),
-    /// Write a backup of all mailboxes while the nodes run.
+    /// Back up all mailboxes while the nodes are running.
     Export(export::Args),
-    /// Add the messages, dead letters and settings of a backup to the mailboxes.
+    /// Restore messages, dead letters and settings from a backup, adding to the existing mailboxes.
     Import(import::Args),
-    /// Check the file of a node that is stopped, and salvage what is sound.
+    /// Check a stopped node's mailbox file, and salvage the intact data.
     Verify(verify::Args),
 }
 
-/// A mailbox, and the node to ask.
+/// A mailbox, and the node to connect to.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Named {
     /// The name of the mailbox.
@@ -93,13 +94,13 @@ pub(crate) struct Retry {
     after_help = "A flag replaces its own list, and may be repeated. An empty value, '', empties the list."
 )]
 pub(crate) struct Set {
-    /// Who may receive beside the owner, for example 'node/worker-*'.
+    /// Callers that may receive, besides the owner, for example 'node/worker-*'.
     #[arg(long, value_name = "CALLERS")]
     receiver: Vec<String>,
-    /// Who may send beside the owner (default: everybody).
+    /// Callers that may send, besides the owner (default: everyone).
     #[arg(long, value_name = "CALLERS")]
     sender: Vec<String>,
-    /// A filter of topics, for example 'orders.>'.
+    /// A topic filter to subscribe to, for example 'orders.>'.
     #[arg(long, value_name = "FILTER")]
     topic: Vec<String>,
     #[command(flatten)]
@@ -108,7 +109,7 @@ pub(crate) struct Set {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Forget {
-    /// The name of the node that is away.
+    /// The name of the node to abandon.
     #[arg(value_name = "NODE")]
     away: String,
     #[command(flatten)]
@@ -118,7 +119,7 @@ pub(crate) struct Forget {
 /// Runs the command.
 ///
 /// # Errors
-/// A [`Problem`](crate::exit::Problem) with the exit code of what became of the call.
+/// A [`Problem`](crate::exit::Problem) whose exit code reflects the outcome of the call.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match args.action {
         Action::Serve(args) => Box::pin(serve::run(*args, process, output)).await,

@@ -6,17 +6,17 @@ use anyhow::Context as _;
 
 use crate::parse::paths;
 
-/// Where the pages go.
+/// Arguments of `qmesh man`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   qmesh man ~/.local/share/man/man1 && man qmesh-call")]
 pub(crate) struct Args {
-    /// The directory for the pages. It is made if it does not exist.
+    /// Output directory, created if missing.
     #[arg(value_name = "DIR", value_parser = paths::parser())]
     dir: PathBuf,
 }
 
-/// Writes a page for `command`, and one for each command below it.
+/// Writes a page for `command` and for each of its subcommands.
 ///
 /// # Errors
 /// A page cannot be written.

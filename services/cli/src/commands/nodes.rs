@@ -1,4 +1,4 @@
-//! `qmesh nodes`: lists the nodes that are alive, and those that fell silent.
+//! `qmesh nodes`: lists live and unresponsive nodes.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     text,
 };
 
-/// How long to wait for what other nodes say of nodes that they refuse.
+/// Timeout for collecting other nodes' reports of the nodes that they refuse.
 const OTHERS_MAX: Duration = Duration::from_millis(500);
 
 /// Lists the nodes.
@@ -25,11 +25,11 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     let mut nodes = client.nodes().await?;
     if output == OutputFormat::Json {
         client.close().await;
-        // Programs get the nodes that are alive. `qmesh doctor -o json` reports the others.
+        // JSON output lists only live nodes. `qmesh doctor -o json` reports the rest.
         output::json(&nodes)?;
         return Ok(ExitCode::SUCCESS);
     }
-    // An error here is no reason to fail: the node has answered the main question.
+    // Errors here are not fatal, since the main query succeeded.
     let about = client.about().await.ok();
     let others = timeout(OTHERS_MAX, client.abouts()).await.ok().and_then(Result::ok).unwrap_or_default();
     let asked = client.node().to_owned();
@@ -57,7 +57,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// Why the session with a node takes a worse path than the two nodes offer, if it does.
+/// Explains why a session uses a worse path than both nodes support, if it does.
 fn explain_path(node: &NodeInfo, asked: &str) -> Option<String> {
     if node.blocked.is_empty() {
         return None;

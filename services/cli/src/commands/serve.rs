@@ -16,15 +16,14 @@ use crate::{
     rules,
 };
 
-/// Which node to run.
+/// Arguments of `qmesh serve`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = rules::HELP)]
 pub(crate) struct Args {
     /// The services to serve: clock.Clock, echo.Echo.
     #[arg(required = true, value_name = "SERVICE", value_parser = stock::parse, value_delimiter = ',')]
     services: Vec<Stock>,
-    /// Start no node, but print whether the rules let a caller make a call, for example client/ops
-    /// echo.Echo/say.
+    /// Check whether the rules allow a call, without starting a node, for example client/ops echo.Echo/say.
     #[arg(long, num_args = 2, value_names = ["CALLER", "SERVICE/METHOD"])]
     check: Vec<String>,
     #[command(flatten)]
@@ -33,7 +32,7 @@ pub(crate) struct Args {
     gateway: GatewayArgs,
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
 /// The node does not start.
@@ -53,8 +52,8 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     Box::pin(HostedNode::start(args.node, process, offer, output, serve)).await?.run().await
 }
 
-/// The name of a node after its first service: `echo`, or `echo-2` if `echo` runs already. A node
-/// that is restarted gets the same name, and so keeps its id.
+/// Derives a node name from the first service: `echo`, or `echo-2` if `echo` is already running. A restarted
+/// node gets the same name, and so keeps its id.
 fn name_of(services: &[Stock]) -> String {
     let service = services.first().map_or("node", |stock| stock.name());
     service.rsplit('.').next().unwrap_or(service).to_lowercase()

@@ -12,7 +12,7 @@ use crate::{
     parse::names::{self, Match},
 };
 
-/// What to list.
+/// Arguments of `qmesh services`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// List the methods of this service, for example echo.Echo.
@@ -63,19 +63,20 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
     Ok(output::line(faint(&format!("\nas seen by node {asked}")))?)
 }
 
-/// That no node serves a service of the typed name.
+/// The error for a service name that no node serves.
 #[derive(Debug)]
 pub(crate) struct Missing {
-    /// The names of the services that the mesh has.
+    /// The names of the known services.
     pub(crate) known: String,
-    /// A similar name among them.
+    /// The most similar known name.
     pub(crate) near: Option<String>,
 }
 
 /// Finds the full name of a service from the typed one.
 ///
 /// # Errors
-/// The outer error: the node does not answer. The inner error: no node serves such a service.
+/// The outer error means that the node does not respond. The inner error means that no node serves the
+/// service.
 pub(crate) async fn find(
     client: &mut ControlClient,
     typed: &str,
@@ -116,13 +117,13 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
 // === impl Missing ===
 
 impl Missing {
-    /// The problem of a name that is similar to a known one.
+    /// The error for a likely typo of a known name.
     pub(crate) fn mistyped(&self, typed: &str, exit: Exit) -> Problem {
         Problem::new(exit, format!("no node serves {typed}{}", self.did_you_mean()))
             .hint(format!("known services: {}", self.known))
     }
 
-    /// One line for people.
+    /// Returns a one-line description.
     pub(crate) fn describe(&self, typed: &str) -> String {
         format!("no node serves {typed} now; known services: {}{}", self.known, self.did_you_mean())
     }
@@ -142,7 +143,7 @@ const fn streams(method: &MethodInfo) -> &'static str {
     }
 }
 
-/// The nodes that serve it, and those where it is still warming up.
+/// Lists the nodes that serve the service, including those still warming up.
 fn nodes(service: &ServiceInfo) -> String {
     let warming = service.warming.iter().map(|node| format!("{node} (warming up)"));
     service.nodes.iter().cloned().chain(warming).collect::<Vec<_>>().join(", ")

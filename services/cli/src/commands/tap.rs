@@ -19,13 +19,13 @@ use crate::{
     text,
 };
 
-/// Which calls.
+/// Arguments of `qmesh tap`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Only calls of this service (default: all services).
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
-    /// The same as SERVICE, as other commands have it.
+    /// Same as SERVICE, for consistency with other commands.
     #[arg(long = "service", value_name = "SERVICE", conflicts_with = "service")]
     only: Option<String>,
     /// Show the arguments as well, if the nodes allow it (`--show-payloads`).
@@ -38,21 +38,21 @@ pub(crate) struct Args {
     target: Target,
 }
 
-/// How long a question waits for calls.
+/// Long-poll timeout of one query.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// The time between two questions. Calls that come within it are printed in the order of time.
+/// Interval between queries. Calls within one interval are printed in chronological order.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How far each node was read.
+/// The read position on each node.
 #[derive(Debug, Default)]
 struct Position {
-    /// The number after which each node goes on.
+    /// The sequence number to resume after, by node.
     after_of: BTreeMap<String, u64>,
     /// Nodes that showed no calls, with the reason that was printed.
     silent: BTreeMap<String, String>,
 }
 
-/// Prints the calls of all nodes until it is interrupted, or has printed enough.
+/// Prints the calls of all nodes until interrupted, or until the count is reached.
 ///
 /// # Errors
 /// No node answers, or all refuse to show their calls.
@@ -100,7 +100,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 return Ok(ExitCode::SUCCESS);
             }
         }
-        // Where a column becomes wider, the headings come again, so that each row stands below its own.
+        // Repeat the headings when a column widens, so that rows stay aligned with them.
         let is_wider = news.calls.iter().fold(false, |wider, call| widen(&mut columns, call) | wider);
         has_headings &= !is_wider || !io::stdout().is_terminal();
         if !has_headings && !news.calls.is_empty() && output == OutputFormat::Table {
@@ -124,12 +124,12 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     }
 }
 
-/// The answers of all nodes, by name.
+/// The responses of all nodes, by name.
 type Taps = BTreeMap<String, Result<Tap, Failure>>;
 
-/// A question for the next calls.
+/// A query for the next calls.
 struct Question<'a> {
-    /// The name of the service, or an empty text for all.
+    /// The service name, or an empty string for all services.
     service: &'a str,
     after_of: BTreeMap<String, u64>,
     payload: bool,
@@ -140,7 +140,7 @@ async fn ask(client: &mut ControlClient, question: Question<'_>) -> Result<Taps,
     client.tap_everywhere(service, after_of, payload, PATIENCE).await
 }
 
-/// Prints a line or a value. Returns `false` if the reader went away.
+/// Prints a line or a value. Returns `false` if standard output was closed.
 async fn print(
     printer: &mut Printer,
     output: OutputFormat,
@@ -153,19 +153,19 @@ async fn print(
     })
 }
 
-/// What is new since the last question.
+/// The changes since the last query.
 #[derive(Debug, Default)]
 struct News {
-    /// In the order of time.
+    /// In chronological order.
     calls: Vec<Tapped>,
-    /// How many calls each node left out.
+    /// The number of calls that each node dropped.
     missed: Vec<(String, u64)>,
-    /// Nodes that show no calls from now on, and why.
+    /// Nodes that have stopped reporting calls, with the reason.
     silent: Vec<(String, String)>,
 }
 
 impl Position {
-    /// Takes the answers of all nodes, and returns what is new.
+    /// Processes the responses of all nodes, and returns the changes.
     ///
     /// # Errors
     /// All nodes refuse.
@@ -225,7 +225,7 @@ fn widen(columns: &mut Columns, call: &Tapped) -> bool {
     cells(call).iter().enumerate().fold(false, |wider, (column, cell)| columns.widen(column, cell) || wider)
 }
 
-/// The headings of the columns, which become at least as wide.
+/// Formats the headings, and widens the columns to fit them.
 fn headings(columns: &mut Columns) -> String {
     let mut line = String::new();
     for (column, heading) in ["TRACE", "AT", "CALL", "FROM", "TO"].into_iter().enumerate() {
@@ -235,7 +235,7 @@ fn headings(columns: &mut Columns) -> String {
     output::shaded(&format!("{line}{:>6}  ENDED", "TOOK"), Shade::Faint)
 }
 
-/// Formats a call for people.
+/// Formats a call as one line.
 fn line(call: &Tapped, columns: &Columns) -> String {
     let shades = [Shade::Faint, Shade::Faint, Shade::Name, Shade::Plain, Shade::Plain];
     let mut line = String::new();

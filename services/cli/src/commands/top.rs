@@ -1,4 +1,4 @@
-//! `qmesh top`: what a mesh does, live.
+//! `qmesh top`: a live dashboard of the mesh.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -28,16 +28,16 @@ use crate::{
     top::{self, Look, Wish},
 };
 
-/// The time between two answers.
+/// Refresh interval.
 const SECOND: Duration = Duration::from_secs(1);
 /// The time between two diagnoses.
 const DIAGNOSIS_PAUSE: Duration = Duration::from_secs(3);
-/// Keys that wait for their turn.
+/// Capacity of the queue of key presses.
 const KEYS: usize = 64;
-/// How often the thread that reads keys looks whether it is still wanted.
+/// Interval at which the keyboard thread checks whether it should exit.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Shows the mesh until somebody has seen enough, or once as JSON.
+/// Shows the dashboard until the user quits, or prints one snapshot as JSON.
 ///
 /// # Errors
 /// No node answers, or there is no terminal.
@@ -66,7 +66,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// The terminal, which is as it was before once this is dropped.
+/// A guard that restores the terminal on drop.
 struct Screen(DefaultTerminal);
 
 impl Drop for Screen {
@@ -75,7 +75,7 @@ impl Drop for Screen {
     }
 }
 
-/// What `-o json` prints.
+/// The output of `-o json`.
 #[derive(serde::Serialize)]
 struct Printed {
     #[serde(flatten)]
@@ -95,7 +95,7 @@ async fn print(target: &Target) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the screen follows.
+/// An event that updates the screen.
 enum News {
     Key(Event),
     Rates(Result<Box<MeshRates>, String>),
@@ -145,7 +145,7 @@ async fn show(
     }
 }
 
-/// Asks the mesh every second. Where the node that is asked goes away, it finds another one.
+/// Polls the mesh every second, and switches to another node if the connection is lost.
 async fn follow(mut client: ControlClient, mut window: Window, target: &Target, told: mpsc::Sender<News>) {
     let mut next = Instant::now() + SECOND;
     loop {
@@ -163,7 +163,7 @@ async fn follow(mut client: ControlClient, mut window: Window, target: &Target, 
     }
 }
 
-/// Diagnoses the mesh again and again. A diagnosis can take seconds, so it has a session of its own.
+/// Diagnoses the mesh periodically. A diagnosis can take seconds, so it uses its own session.
 async fn follow_findings(target: &Target, told: mpsc::Sender<News>) {
     let mut kept = None;
     loop {
@@ -183,7 +183,7 @@ async fn follow_findings(target: &Target, told: mpsc::Sender<News>) {
     }
 }
 
-/// Reads keys until nobody wants them.
+/// Reads key presses until the receiver is dropped.
 fn read_keys(to: &mpsc::Sender<News>) {
     while !to.is_closed() {
         let event = match event::poll(LOOK) {
@@ -191,7 +191,7 @@ fn read_keys(to: &mpsc::Sender<News>) {
             Ok(true) => event::read(),
             Err(error) => Err(error),
         };
-        // Without a terminal there is nobody to look.
+        // The terminal is gone, so there is no user left.
         let Ok(event) = event else { return };
         if to.blocking_send(News::Key(event)).is_err() {
             return;

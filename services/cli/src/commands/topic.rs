@@ -25,10 +25,10 @@ use crate::{
     text,
 };
 
-/// How long a call may take. A publisher waits ten seconds for a slow subscriber.
+/// Call timeout. It exceeds the ten seconds that a publisher waits for a slow subscriber.
 const PATIENCE: Duration = Duration::from_secs(25);
 
-/// What to do.
+/// Arguments of `qmesh topic`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh topic serve
@@ -41,7 +41,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Run a node through which commands, the console and clients of NATS publish and subscribe.
+    /// Run a node that serves topics to the CLI, the console and NATS clients.
     Serve(Box<Serve>),
     /// Publish a message.
     #[command(name = "pub")]
@@ -67,7 +67,7 @@ pub(crate) struct Publish {
     topic: String,
     #[command(flatten)]
     payload: PayloadArgs,
-    /// Keep the message as the last value of its topic, for subscribers that come later.
+    /// Retain the message as the topic's last value, for later subscribers.
     #[arg(long)]
     retain: bool,
     #[command(flatten)]
@@ -76,15 +76,15 @@ pub(crate) struct Publish {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sub {
-    /// The topics: `*` stands for one level, and `>` for all further ones. Put it in quotes.
+    /// The topic filter: `*` matches one level, and `>` all remaining levels. Quote it in a shell.
     filter: String,
-    /// Join this queue group: one of its members takes each message.
+    /// Join this queue group. Each message goes to one member.
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// What happens when this command does not keep up.
+    /// What to do when this subscriber falls behind.
     #[arg(long, value_enum, default_value = "drop-oldest", value_name = "POLICY", ignore_case = true)]
     when_slow: Policy,
-    /// End after this many messages.
+    /// Exit after this many messages.
     #[arg(long, value_name = "NUMBER")]
     count: Option<u64>,
     #[command(flatten)]
@@ -97,9 +97,9 @@ enum Policy {
     DropOldest,
     /// Keep only the newest message of each topic.
     Newest,
-    /// Make publishers wait.
+    /// Block publishers.
     Wait,
-    /// End the command.
+    /// Exit.
     End,
 }
 

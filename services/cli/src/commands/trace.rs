@@ -1,5 +1,4 @@
-//! `qmesh trace`: lists the slow and failed calls that nodes keep, or shows one trace as a
-//! waterfall over all nodes.
+//! `qmesh trace`: lists retained slow and failed calls, or shows one trace as a waterfall across all nodes.
 
 pub(super) mod kept;
 mod selection;
@@ -19,21 +18,21 @@ use crate::{
     text,
 };
 
-/// Which traces.
+/// Arguments of `qmesh trace`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh trace                                 failed, or slower than 100ms
   qmesh trace --all --service echo.Echo       all traces of a service
-  qmesh trace --outcome deadline_exceeded     calls that ended in this way
-  qmesh trace 3f2a91                          one trace, over all nodes
-  qmesh why 3f2a91                            why the call went where it went
+  qmesh trace --outcome deadline_exceeded     calls with this outcome
+  qmesh trace 3f2a91                          one trace, across all nodes
+  qmesh why 3f2a91                            how the call was routed
 
-Nodes keep a sample of all traces in memory for a while. They keep slow and failed traces for longer, and those of \
-`qmesh call`, which prints the id of its trace if it fails. Of a failed call that was not sampled, they keep a single span.
+Nodes keep a sample of all traces in memory for a while. Slow and failed traces are kept longer, as are traces from \
+`qmesh call`, which prints its trace id on failure. A failed call that was not sampled has only one span.
 
 FROM is the node that made the call. `qmesh call` asks a node to call for it; `qmesh why` names both.")]
 pub(crate) struct Args {
-    /// The id of a trace, or its first digits.
+    /// A trace id, or a prefix of one.
     #[arg(value_name = "ID", value_parser = kept::parse_id)]
     id: Option<String>,
     /// Only calls of this service.
@@ -43,17 +42,17 @@ pub(crate) struct Args {
     /// deadline_exceeded.
     #[arg(long, conflicts_with = "id", value_parser = OneOf(TraceFilter::OUTCOMES), hide_possible_values = true)]
     outcome: Option<String>,
-    /// Only calls that took at least this long, for example 250ms; a number alone is seconds.
+    /// Only calls that took at least this long, for example 250ms; a bare number is seconds.
     #[arg(long, value_parser = durations::parse_seconds, value_name = "DURATION", conflicts_with = "id")]
     #[arg(allow_hyphen_values = true)]
     slower: Option<Duration>,
-    /// Only calls since then: 10m ago, a time such as 14:30, or a date and time.
+    /// Only calls after this time: a duration such as 10m, a time such as 14:30, or a date and time.
     #[arg(long, value_parser = moments::parse_moment, value_name = "WHEN", conflicts_with = "id")]
     since: Option<Timestamp>,
     /// Include fast calls that succeeded.
     #[arg(long, conflicts_with = "id")]
     all: bool,
-    /// How many calls to list, the latest first.
+    /// Maximum number of calls to list, newest first.
     #[arg(
         short = 'n',
         long,
@@ -100,7 +99,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     filter.min_ms = args.slower.map_or(0, |slower| u64::try_from(slower.as_millis()).unwrap_or(u64::MAX));
     let has_filter = args.all || args.outcome.is_some() || args.slower.is_some();
     let since = args.since.map_or(0, |since| u64::try_from(since.as_microsecond()).unwrap_or_default());
-    // One more than is shown, to know whether there are more.
+    // Request one extra, to detect whether there are more.
     filter.max = args.count.saturating_add(1);
     let filters = if has_filter { vec![filter] } else { filter.failed_or_slow().into() };
     let mut kept = Vec::new();
@@ -111,7 +110,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     let count = usize::try_from(args.count).unwrap_or(usize::MAX);
     let selection = select(TraceRow::merge(kept), count, !has_filter);
     if output == OutputFormat::Json {
-        // Programs get all reports of these traces, those of callers first.
+        // JSON output includes all reports of these traces, with the callers' reports first.
         let calls = selection.traces.iter().map(|row| &row.call);
         let mut all: Vec<_> = calls.chain(selection.traces.iter().flat_map(|row| &row.others)).collect();
         all.truncate(count);
@@ -140,7 +139,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     Ok(())
 }
 
-/// The full name of a service that the mesh offers, or that a kept call went to.
+/// Resolves the full name of a service that is running or appears in a retained call.
 async fn service(client: &mut ControlClient, typed: &str, output: OutputFormat) -> anyhow::Result<String> {
     let mut known: BTreeSet<_> = client.services().await?.into_iter().map(|service| service.name).collect();
     if let Ok(name) = names::resolve("service", typed, &known) {
@@ -150,7 +149,7 @@ async fn service(client: &mut ControlClient, typed: &str, output: OutputFormat) 
     all.max = u32::MAX;
     known.extend(kept::traces(client, &all, output).await?.into_iter().map(|call| call.service));
     match names::resolve("service", typed, &known) {
-        // Programs get an empty list.
+        // JSON output is an empty list in this case.
         Err(unknown) if output == OutputFormat::Json => {
             notice(&unknown.to_string(), output);
             Ok(typed.to_owned())

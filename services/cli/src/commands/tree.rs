@@ -1,4 +1,4 @@
-//! `qmesh tree`: what a node runs.
+//! `qmesh tree`: shows a node's supervision tree.
 
 use std::{collections::BTreeMap, process::ExitCode};
 
@@ -13,39 +13,39 @@ use crate::{
     text,
 };
 
-/// Whose tree.
+/// Arguments of `qmesh tree`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Rows:
-  service/NAME      a service; `running: NAME` is its job or method now
-  client/NUMBER     a command line that is connected, such as this one
-  connection/NAME   all that belongs to another node:
-    session         keeps the encrypted connection with it
+  service/NAME      a service; `running: NAME` is its current job or method
+  client/NUMBER     a connected CLI client, such as this one
+  connection/NAME   the connection to another node:
+    session         maintains the encrypted connection
     channel/NUMBER  carries calls over that connection
   gossip            exchanges the list of nodes and services with other nodes
   listener/ADDRESS  accepts connections at this address
   listener/unix-N   accepts connections from this host, on a Unix socket;
-                    N is its place among the listeners, from 0
-  peers             follows which nodes join and leave
+                    N is its index among the listeners, from 0
+  peers             tracks which nodes join and leave
   renewal           renews the certificate of the node
   revocations       keeps the list of revoked certificates up to date
   seeds             looks for nodes through which to join the mesh
 
-FOR is the time since the state began, OLDEST how long the oldest call in the queue waits.")]
+FOR is the time in the current state. OLDEST is the age of the oldest queued call.")]
 pub(crate) struct Args {
-    /// The node whose tree it is, by name or by how its id begins (default: the one that is asked).
+    /// The node to show, by name or id prefix (default: the connected node).
     #[arg(value_name = "NAME", conflicts_with = "all")]
     name: Option<String>,
-    /// The same, as other commands have it.
+    /// Same as the positional argument, for consistency with other commands.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "all"])]
     of: Option<String>,
-    /// The trees of all nodes of the mesh.
+    /// Show the trees of all nodes.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
     target: Target,
 }
 
-/// An actor, and its name behind the branch that leads to it.
+/// An actor, and its name prefixed with the tree connector.
 struct TreeLine {
     line: String,
     actor: ActorRow,
@@ -54,7 +54,7 @@ struct TreeLine {
 /// Shows the supervision tree of a node, or of all.
 ///
 /// # Errors
-/// No node answers, or not the one that is meant.
+/// No node responds, or the requested node does not.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let asked = client.node().to_owned();
@@ -67,14 +67,14 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         None => (asked, client.tree().await.map(Ok)),
         Some(typed) => {
             let nodes = client.nodes().await?;
-            // Of one that it does not know, the node says whom it knows.
+            // For an unknown name, the node's error lists the nodes that it knows.
             let other = connect::find_node(&nodes, &typed).map_or(typed, |node| node.name.clone());
             let mut actors = client.tree_of(&other).await;
             if let Ok(Err(unknown)) = &actors
                 && unknown.reason() == Reason::NoEndpoint
                 && let Some(found) = args.target.connect_to_unknown(&other).await
             {
-                // It may be killed, or refuse other nodes.
+                // The node may have been killed, or may refuse other nodes.
                 client.close().await;
                 client = found?;
                 actors = client.tree().await.map(Ok);
@@ -103,7 +103,7 @@ fn unanswered(node: &str, failure: &Failure) -> Problem {
     let silent = || Problem::new(Exit::NoNode, format!("{node} does not answer"));
     match failure.reason() {
         Reason::ConnectionLost | Reason::DeadlineExceeded => silent().hint(hint),
-        // Other nodes still list it, and the node that was asked has tried to reach it.
+        // Other nodes still list it, and the connected node failed to reach it.
         Reason::Unreachable if failure.endpoint().is_some() => silent().hint(failure.detail()).more(hint),
         _ => Problem::new(Exit::NoNode, failure.detail()).hint(hint),
     }
@@ -141,7 +141,7 @@ fn print(actors: Vec<ActorInfo>) -> anyhow::Result<()> {
     Ok(table.print()?)
 }
 
-/// The actors in the order of the tree, each with its name behind the branch that leads to it.
+/// Lays out the actors in tree order.
 fn lines(actors: Vec<ActorInfo>) -> Vec<TreeLine> {
     let rows = ActorRow::tree(actors);
     let branches = branches(rows.iter().map(|row| row.depth));
@@ -161,7 +161,7 @@ fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
     };
     let restarts = if actor.restarts == 0 { Shade::Faint } else { Shade::Odd };
     let queue = actor.queue_depth.map(|depth| depth.to_string());
-    // The age of nothing says nothing.
+    // An empty queue has no oldest call.
     let oldest = actor.oldest_ms.filter(|_| actor.queue_depth.is_some_and(|depth| depth > 0));
     [
         TableCell::new(line, Shade::Plain),

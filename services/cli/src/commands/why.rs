@@ -1,4 +1,4 @@
-//! `qmesh why`: explains a call: where it could have gone, where it went, and why.
+//! `qmesh why`: explains how a call was routed and where its time was spent.
 
 mod story;
 
@@ -12,18 +12,18 @@ use crate::{
 };
 use story::{Attempt, Call, Candidate, calls};
 
-/// Which call.
+/// Arguments of `qmesh why`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   qmesh call echo.Echo/Say '{\"text\":\"hello\"}' --timeout 0.001
   qmesh why 3f2a91
 
-For each call of the trace, it shows which endpoints there were, with their latencies and states; which \
+For each call of the trace, it shows the candidate endpoints, with their latencies and states; which \
 one was chosen, and how it was reached; how each attempt ended; how many retries were left; and where the time was spent.
 
 The trace of a call with streams ends when the method returns. It does not show how a stream ended later.")]
 pub(crate) struct Args {
-    /// The id of the call's trace, or its first digits.
+    /// The call's trace id, or a prefix of it.
     #[arg(value_name = "ID", value_parser = kept::parse_id)]
     id: String,
     #[command(flatten)]
@@ -60,7 +60,7 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
-    // Only the serving node reports the calls with streams that a command line makes.
+    // Streaming calls from the CLI are reported only by the serving node.
     if call.status == "ok" && call.node.is_none() && call.guest.is_some() {
         output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
     }
@@ -79,7 +79,7 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Who made the call.
+/// Describes the caller.
 fn who(call: &Call) -> String {
     let by_itself =
         |caller: &String| call.guest.as_ref().is_some_and(|guest| *guest == format!("client/{caller}"));
@@ -148,7 +148,7 @@ fn print_times(served: &story::Served, took: u64, indent: &str) -> anyhow::Resul
     Ok(output::prose(format!("{indent}time: {}", times.join(", ")))?)
 }
 
-/// Why an attempt went to its endpoint.
+/// Explains why an attempt's endpoint was chosen.
 fn reason(attempt: &Attempt) -> String {
     let others = attempt.candidates.iter().filter(|candidate| !candidate.chosen);
     let connected = others.clone().filter(|other| other.state == "connected").count();

@@ -8,7 +8,7 @@ use std::{
 
 use super::race::Candidate;
 
-/// How many nodes are tried at most, so that a directory full of dead nodes does not take for ever.
+/// Maximum number of nodes to try, which limits the delay caused by stale address files.
 const NODES_MAX: usize = 64;
 
 /// When a node started, and where it listens.
@@ -17,8 +17,8 @@ struct AddressFile {
     candidates: Vec<Candidate>,
 }
 
-/// Reads the addresses of all nodes of this host, the longest running first, or those of the node
-/// `name`. Killed nodes are among them, since they leave their file behind.
+/// Reads the addresses of the node `name`, or of all nodes on this host, oldest first. The result includes
+/// killed nodes, which leave their file behind.
 pub(super) fn read(data_dir: &Path, name: Option<&str>) -> Vec<Candidate> {
     let entries = fs::read_dir(data_dir.join("nodes")).into_iter().flatten().filter_map(Result::ok);
     let mut found: Vec<_> = entries

@@ -1,4 +1,4 @@
-//! The identity that a command line shows to the nodes that it asks.
+//! The identity that the CLI presents to nodes.
 
 use std::{io::ErrorKind, path::Path};
 
@@ -15,7 +15,7 @@ use crate::{
     text,
 };
 
-/// The name of a command line that has no certificate of its own.
+/// The client name used when the CLI has no certificate of its own.
 const CLIENT_NAME: &str = "cli";
 
 /// An identity, and the name to use it with.
@@ -25,12 +25,12 @@ pub(crate) struct NamedIdentity {
     pub(crate) name: String,
 }
 
-/// The identity of a client, which asks nodes and serves nothing.
+/// Loads the identity of a client, which queries nodes and serves nothing.
 pub(crate) fn of_client(args: &IdentityArgs) -> anyhow::Result<NamedIdentity> {
     let Some(certified) = args.certificate()? else {
         expect_authority(&args.data_dir)?;
         let identity = args.data_dir.identity()?;
-        // A host that has joined its mesh has only the clients that were invited.
+        // A host that joined by token has certificates only for the clients that were invited.
         let invited = identity.joined_as(Role::Client).into_iter().next();
         if let (None, Some(node)) = (&invited, identity.joined_as(Role::Node).first()) {
             return Err(uninvited(node, identity.mesh()).into());
@@ -48,7 +48,7 @@ pub(crate) fn of_client(args: &IdentityArgs) -> anyhow::Result<NamedIdentity> {
     Ok(NamedIdentity { identity: certified.identity, name: certified.name })
 }
 
-/// The problem that this host has joined the mesh as a node alone.
+/// The error for a host that has a node certificate but no client certificate.
 fn uninvited(node: &str, mesh: &str) -> Problem {
     let what = format!("this host is the node {node} of mesh {mesh}, and has no certificate for commands");
     Problem::new(Exit::NoNode, what).hint(
@@ -56,7 +56,7 @@ fn uninvited(node: &str, mesh: &str) -> Problem {
     )
 }
 
-/// Checks that there is an authority. A client does not make one: no running node would trust it.
+/// Checks that a CA exists. A client never creates one, because no running node would trust it.
 fn expect_authority(data_dir: &DataDir) -> anyhow::Result<()> {
     let certificate = data_dir.authority().join("authority.pem");
     match certificate.try_exists() {
@@ -85,7 +85,7 @@ fn expect_authority(data_dir: &DataDir) -> anyhow::Result<()> {
         .into())
 }
 
-/// ` --data-dir DIR` for the next command that the user copies, unless it is the default.
+/// Returns ` --data-dir DIR` for a suggested command, unless the directory is the default.
 pub(crate) fn data_dir_flag(data_dir: &DataDir) -> String {
     if data_dir.path == Path::new(DATA_DIR) {
         return String::new();
@@ -93,7 +93,7 @@ pub(crate) fn data_dir_flag(data_dir: &DataDir) -> String {
     format!(" --data-dir {}", text::path(&data_dir.path))
 }
 
-/// The line of shell after which every command uses this directory.
+/// Returns a shell line that makes later commands use this directory.
 pub(crate) fn export_data_dir(data_dir: &DataDir) -> String {
     format!("export QMESH_DATA_DIR={}", text::path(&data_dir.path))
 }

@@ -10,8 +10,7 @@ use super::{identity::NamedIdentity, race::Candidate};
 /// How often to check for answers.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits up to `patience` for nodes of the guest's mesh, and returns those that are found at the
-/// same time as the first one.
+/// Waits up to `patience` for nodes of the client's mesh, and returns the first batch found.
 pub(super) async fn search(guest: &NamedIdentity, patience: Duration) -> Result<Vec<Candidate>, String> {
     let credentials = guest.identity.client_credentials(&guest.name).map_err(|error| error.to_string())?;
     let mdns = Mdns::start(&credentials).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Connects to the first of several nodes that answers.
+//! Races connection attempts to several nodes, and returns the first to succeed.
 
 use std::{fmt, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio::{task::JoinSet, time::timeout};
 
 use super::{identity::NamedIdentity, vacancy};
 
-/// After this time without an answer, the next candidate is tried as well.
+/// Delay before the next candidate is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// An address where a node may listen.
@@ -21,7 +21,7 @@ pub(crate) struct Candidate {
 /// Attempts to reach a node. An attempt that fails returns the candidates that it tried.
 pub(super) type Attempts = JoinSet<Result<ControlClient, Vec<Tried>>>;
 
-/// A candidate that was tried without success. As a text, it is a line for people.
+/// A candidate that failed. It displays as one human-readable line.
 #[derive(Clone, Debug)]
 pub(super) struct Tried {
     pub(super) candidate: Candidate,
@@ -43,7 +43,7 @@ enum Why {
 /// All candidates that were tried, in the order in which they failed.
 ///
 /// # Cancel safety
-/// Cancelling ends all attempts.
+/// Cancelling aborts all attempts.
 pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClient, Vec<Tried>> {
     let mut tried = Vec::new();
     while let Some(attempt) = attempts.join_next().await {
@@ -57,8 +57,8 @@ pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClien
     Err(tried)
 }
 
-/// Connects to the first candidate that answers. The next candidate is tried as soon as one fails
-/// or takes long; each has `patience` to answer.
+/// Connects to the first candidate that responds. The next candidate starts as soon as one fails or is slow.
+/// `patience` is the timeout for each.
 ///
 /// # Errors
 /// As [`first_success`].
@@ -76,7 +76,7 @@ pub(super) async fn connect(
         match timeout(HEAD_START, attempts.join_next()).await {
             Ok(Some(Ok(Ok(client)))) => return Ok(client),
             Ok(Some(Ok(Err(failed)))) => tried.extend(failed),
-            // The attempt panicked, or takes long.
+            // The attempt panicked or is slow.
             Ok(Some(Err(_)) | None) | Err(_) => {}
         }
     }
@@ -104,7 +104,7 @@ async fn attempt(
 // === impl Tried ===
 
 impl Tried {
-    /// Who refused whom, and why, if a node answered at all.
+    /// Describes which side refused the connection and why, if the node responded.
     pub(super) fn refusal(&self) -> Option<String> {
         matches!(self.why, Why::RefusedUs(_) | Why::RefusedIt(_)).then(|| self.why.to_string())
     }
@@ -130,7 +130,7 @@ impl Why {
             }
             ControlError::Dial(DialError::RefusedPeer { reason, .. }) => Self::RefusedIt(reason),
             other => {
-                // Dial errors begin with the address, which the line for people has already.
+                // Strip the address from dial errors, since the printed line already includes it.
                 let (why, address) = (other.to_string(), format!("{address}: "));
                 Self::Other(why.strip_prefix(&address).map_or_else(|| why.clone(), str::to_owned))
             }

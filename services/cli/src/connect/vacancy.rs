@@ -1,16 +1,15 @@
-//! Finds out quickly that nobody listens at an address, such as that of a node that was killed.
+//! Quickly detects that nothing is listening at an address, as after a node was killed.
 //!
-//! A host refuses a datagram to a port without a socket, and a TCP connection; on this host, the refusal comes within a
-//! millisecond. QUIC ignores such refusals, since anybody can forge them, and waits for seconds.
-//! Here, a forged refusal only causes a wrong error message.
+//! A host refuses both UDP datagrams and TCP connections to a closed port, within a millisecond on loopback.
+//! QUIC ignores these refusals because they can be forged, and waits for seconds. Here, a forged refusal only
+//! causes a wrong error message.
 
 use std::{future::pending, io::ErrorKind, net::SocketAddr};
 
 use qmesh::Address;
 use tokio::net::{TcpStream, UdpSocket};
 
-/// Resolves once it is certain that nobody listens at the address. Never resolves if somebody may
-/// listen there.
+/// Resolves once the port is known to be closed, and never resolves otherwise.
 ///
 /// # Cancel safety
 /// Cancel safe.

@@ -1,5 +1,4 @@
-//! Keeps the mesh busy after the run, so that there is something to see: repeats a sample of the
-//! calls.
+//! Keeps the mesh busy after the run by replaying a sample of the calls.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -12,10 +11,10 @@ use crate::demo::words::CounterClient;
 pub(crate) const SAMPLE: usize = 64;
 /// The time between two calls.
 const PACE: Duration = Duration::from_millis(50);
-/// How many calls are under way at most.
+/// Maximum number of calls in flight.
 const CALLS_MAX: usize = 32;
 
-/// Calls until it is cancelled. The console shows how the calls end.
+/// Makes calls until cancelled. Their outcomes are visible in the console.
 pub(crate) async fn keep_calling(node: &Node, sample: &[Vec<String>]) -> Infallible {
     let client: CounterClient = node.client();
     let (mut pace, mut calls) = (interval(PACE), JoinSet::new());

@@ -1,4 +1,4 @@
-//! Reads the text of the demo, and cuts it into batches of lines.
+//! Reads the text of the demo, and splits it into batches of lines.
 
 use std::{fs, path::Path};
 
@@ -21,14 +21,14 @@ const BATCHES: usize = 1000;
 /// With fewer batches, the work would be done before a worker could be killed and replaced.
 const BATCHES_MIN: usize = 100;
 
-/// The longest text in a call. This is far below the 4 MiB of a message, since the answer is longer
-/// than the text.
+/// Maximum size of a batch. This is far below the 4 MiB message limit, since the response is larger than the
+/// batch.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// A text in batches.
 #[derive(Debug)]
 pub(crate) struct Input {
-    /// Its name, for people.
+    /// The display name of the text.
     pub(crate) title: String,
     /// The lines of each batch, with their line ends.
     pub(crate) batches: Vec<Vec<String>>,
@@ -41,7 +41,7 @@ impl Input {
         let (title, text) = match file {
             Some(path) => {
                 let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-                // Other bytes are counted as they are.
+                // Input that cannot be decoded is counted as raw bytes.
                 let bytes = encoding::read(&bytes[..]).map_or(bytes, String::into_bytes);
                 (path.display().to_string(), bytes)
             }

@@ -1,4 +1,4 @@
-//! Keeps track of a run: which worker began and answered each batch, and the sum of the answers.
+//! Tracks which worker started and answered each batch, and the sum of the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ struct Worker {
 }
 
 impl Ledger {
-    /// A worker has begun a batch. This message may come after the answer.
+    /// Records that a worker started a batch. This report may arrive after the response.
     pub(crate) fn begins(&mut self, worker: String, batch: u64) {
         let worker = self.workers.entry(worker).or_default();
         if !worker.answered.contains(&batch) {
@@ -30,7 +30,7 @@ impl Ledger {
         }
     }
 
-    /// A batch was answered. Returns `false` for a second answer, which does not count.
+    /// Records a response. Returns `false` for a duplicate, which is ignored.
     pub(crate) fn answers(&mut self, batch: u64, counted: Counted) -> bool {
         if !self.answered.insert(batch) {
             return false;
@@ -42,7 +42,7 @@ impl Ledger {
         true
     }
 
-    /// A call has failed.
+    /// Records a failed call.
     pub(crate) fn fails(&mut self, batch: u64, why: String) {
         self.failures.insert(batch, why);
     }

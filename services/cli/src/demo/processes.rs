@@ -1,4 +1,4 @@
-//! Starts and ends the workers of the demo, which are further processes of this program.
+//! Starts and stops the demo's workers, which are child processes of this program.
 
 use std::{
     collections::BTreeMap,
@@ -20,17 +20,17 @@ use tokio::{
 
 use crate::demo::worker::Message;
 
-/// How many messages may wait. A worker with more messages blocks.
+/// Capacity of the message queue. Workers block when it is full.
 const MESSAGES_MAX: usize = 1024;
 
-/// How long a worker may take to start or to shut down.
+/// Timeout for a worker to start or shut down.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// A message from a worker.
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(crate) from: String,
-    /// `None` if the worker has ended, and its standard output with it.
+    /// `None` if the worker has exited.
     pub(crate) message: Option<Message>,
 }
 
@@ -80,7 +80,7 @@ impl Processes {
             command.args(["--seed", &seed.to_string()]);
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
-        // Ctrl-C is only for this process, which then ends the workers.
+        // Ctrl-C must reach only this process, which then stops the workers.
         #[cfg(unix)]
         command.process_group(0);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
@@ -116,7 +116,7 @@ impl Processes {
         input.write_all(b"\n").await.with_context(|| format!("cannot write to {name}"))
     }
 
-    /// The error that a worker ended by itself.
+    /// Describes a worker's unexpected exit.
     pub(crate) fn describe_end(&self, name: &str) -> String {
         format!("{name} ended unexpectedly; its log ends with: {}", self.last_log_lines(name))
     }
@@ -147,7 +147,7 @@ impl Processes {
     }
 }
 
-/// Passes on the messages of a worker, and at last that it has ended.
+/// Forwards a worker's messages, and finally reports its exit.
 async fn listen(from: String, stdout: ChildStdout, to: mpsc::Sender<Received>) {
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(Some(line)) = lines.next_line().await {

@@ -11,7 +11,7 @@ use crate::{output, text};
 
 /// From this width on, there is room for text after the bars.
 const WIDE: u16 = 64;
-/// The width of the text after a bar: a count, and if there is room, what it means.
+/// The width of the text after a bar: a count and, if it fits, a label.
 const TAIL: usize = 14;
 const WIDE_TAIL: usize = 37;
 /// Without bars, how many times the counts are printed during a run.
@@ -63,7 +63,7 @@ impl Progress {
         Self { began: Instant::now(), total, answered: BTreeMap::new(), view }
     }
 
-    /// Prints what happened to `who`.
+    /// Prints an event about `who`.
     pub(crate) fn event(&self, tone: Tone, who: &str, what: &str, more: &str) {
         let text = format!("{who:<8} {what:<9}");
         self.line(&format!("{} {more}", self.paint(tone, &text)));
@@ -153,7 +153,7 @@ impl Bars {
         self.calls.set_position(sum);
         let bar = self.workers.entry(by.to_owned()).or_insert_with(|| {
             let style = style("{prefix:<8} ", "green", self.tail, |state, _| format!("{:>6}", state.pos()));
-            // The bar only compares workers, none of which answers half of all calls.
+            // The bar only compares workers, and no worker answers half of all calls.
             let total = self.calls.length().unwrap_or_default().div_ceil(2);
             self.all.add(ProgressBar::new(total).with_style(style).with_prefix(by.to_owned()))
         });

@@ -21,7 +21,7 @@ use crate::{
     text,
 };
 
-/// The figures of a run, for programs.
+/// The statistics of a run, for JSON output.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Figures {
     lines: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Report {
     in_flight_at_kill: usize,
     took: Duration,
     rows: Vec<Row>,
-    /// What is wrong with the result.
+    /// The discrepancies found in the result.
     problems: Vec<String>,
 }
 
@@ -191,7 +191,7 @@ impl Report {
     }
 }
 
-/// What is wrong with the answers. Empty if all is right.
+/// Returns the discrepancies in the responses, if any.
 fn find_problems(outcome: &Outcome, expected: &Counts, rows: &[Row]) -> Vec<String> {
     let mut problems = Vec::new();
     if outcome.ledger.sum() != expected {

@@ -1,5 +1,5 @@
-//! The main loop of the demo: it sends batches, follows what happens, kills a worker while calls to it
-//! are under way, and makes another one sick when the new worker has answered.
+//! The main loop of the demo. It sends batches, kills a worker while calls to it are in flight, and makes
+//! another worker unhealthy once the replacement has responded.
 //!
 //! ```text
 //! Joining --all three serve--> Working --kill--> Replacing --the new worker serves--> Finishing
@@ -27,7 +27,7 @@ use crate::demo::{
 /// How many calls are in flight at most. A run with few calls has fewer.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// The pause between two calls without lines.
+/// Interval between empty calls.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 
 /// After this time without any event, the run is stuck.
@@ -62,7 +62,7 @@ pub(crate) struct Outcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Kill {
     pub(crate) name: String,
-    /// Its calls that were under way. Other workers answered them.
+    /// The number of its calls that were in flight. Other workers answered them.
     pub(crate) in_flight: usize,
     /// The time from the kill until the caller's directory dropped the node.
     pub(crate) gone_after: Option<Duration>,
@@ -87,18 +87,18 @@ struct BatchAnswer {
     answer: Result<Counted, CallError<CountError>>,
 }
 
-/// What the loop waits for.
+/// An event that the main loop handles.
 enum Event {
     Ended(BatchAnswer),
     Received(Received),
     Changed(Vec<Change>),
     Mesh(MeshEvent),
-    /// The text is counted, and the sick worker is not ejected yet.
+    /// All batches are done, but the unhealthy worker is not ejected yet.
     OutOfWork,
     Stuck,
 }
 
-/// A run under way.
+/// A run in progress.
 pub(crate) struct Run<'a> {
     setup: &'a mut Setup,
     progress: &'a mut Progress,
@@ -138,10 +138,11 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Runs until every call has ended, the directory has dropped the killed node, and the sick one is ejected.
+    /// Runs until all calls have finished, the killed node has left the node directory, and the unhealthy
+    /// node is ejected.
     ///
     /// # Errors
-    /// The run did not show what it should show.
+    /// The run did not demonstrate the expected behavior.
     pub(crate) async fn finish(mut self) -> anyhow::Result<Outcome> {
         while !self.is_over() {
             match self.next().await {
@@ -193,7 +194,7 @@ impl<'a> Run<'a> {
                 self.progress.answered(&counted.by);
                 self.ledger.answers(batch, counted);
             }
-            // A service's own error is an answer, so it is the program that retries.
+            // The mesh does not retry application errors, so the program must.
             (Err(CallError::Service(CountError::Unavailable { .. })), Some(sickness)) => {
                 sickness.count_failure()?;
                 self.waiting.push_front((batch, lines));
@@ -271,8 +272,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Finds a worker to kill: not the seed, with its share of a quarter of the work done, and with
-    /// calls under way.
+    /// Picks a worker to kill. It must not be the seed, must have done its share of a quarter of the work,
+    /// and must have calls in flight.
     fn find_process_to_kill(&self) -> Option<String> {
         let part = self.total / (4 * self.setup.workers.len());
         let is_amid = |name: &&String| {
@@ -295,7 +296,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Makes the third worker sick, once the new one has answered.
+    /// Makes the third worker unhealthy once the replacement has responded.
     async fn make_sick(&mut self) -> anyhow::Result<()> {
         if let (Some(kill), None) = (&self.kill, &self.sickness)
             && self.ledger.answered_by(&self.setup.replacement).len() > 0
@@ -308,8 +309,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Sends as many batches as may be under way. A part of them is held back until after the kill,
-    /// and a part until the new worker serves, however fast the work is done.
+    /// Sends batches up to the in-flight limit. Some are held back until after the kill, and some until the
+    /// replacement is serving, however fast the workers are.
     fn send(&mut self) {
         let kept = match self.phase {
             Phase::Joining => self.total,

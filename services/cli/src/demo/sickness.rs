@@ -1,4 +1,5 @@
-//! The second fault of the demo: a worker that stays in the mesh and fails each call, until the caller ejects it.
+//! The demo's second fault, a gray failure: a worker stays in the mesh but fails every call, until the caller
+//! ejects it.
 
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use tokio::time::Instant;
 
 use crate::demo::words::{CountError, CounterClient};
 
-/// How many calls the sick worker may fail before the demo gives up.
+/// Maximum number of calls that the unhealthy worker may fail before the demo aborts.
 const FAILURES_MAX: u64 = 1000;
-/// How many calls without lines the demo makes before it gives up.
+/// Maximum number of empty calls before the demo aborts.
 const EMPTY_CALLS_MAX: u64 = 3000;
 
-/// What became of the sick worker.
+/// The state of the injected gray failure.
 #[derive(Debug)]
 pub(crate) struct Sickness {
     pub(crate) name: String,
@@ -21,7 +22,7 @@ pub(crate) struct Sickness {
     pub(crate) ejected_after: Option<Duration>,
     /// The batches that it failed, probes included. The demo sent them again.
     pub(crate) resent: u64,
-    /// Calls without lines. Only calls reveal a sick worker, and a short text has too few.
+    /// The number of empty calls. Only calls reveal an unhealthy worker, and a short text yields too few.
     pub(crate) empty_calls: u64,
 }
 
@@ -37,7 +38,7 @@ impl Sickness {
         Ok(())
     }
 
-    /// Makes a call without lines.
+    /// Makes a call with an empty batch.
     pub(crate) async fn call_empty(&mut self, client: &CounterClient) -> anyhow::Result<()> {
         self.empty_calls += 1;
         ensure!(self.empty_calls < EMPTY_CALLS_MAX, "{} was not ejected", self.name);

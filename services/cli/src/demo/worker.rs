@@ -1,7 +1,7 @@
 //! A worker of the demo: a process with a node that counts words until its standard input ends.
 //!
-//! On its standard output, it reports its address and each batch that it begins, so that the demo
-//! knows after a kill which calls were under way. A byte on its standard input makes it sick.
+//! It reports its address and each batch that it starts on standard output, so that the demo knows which
+//! calls were in flight at a kill. Any byte on standard input makes it unhealthy.
 
 use std::{
     fmt,
@@ -57,7 +57,7 @@ struct Worker {
     name: String,
     record: Arc<Record>,
     pace: Duration,
-    /// A sick worker stays in the mesh, and fails each call at once.
+    /// An unhealthy worker stays in the mesh, and fails every call immediately.
     is_sick: Arc<AtomicBool>,
 }
 
@@ -92,8 +92,7 @@ pub(crate) fn node(name: &str, data: &Path) -> anyhow::Result<qmesh::NodeBuilder
     Ok(Node::builder(name).identity(identity).data_dir(data.join(name)).config(config))
 }
 
-/// The time for a call: between half and one and a half of the pace, so that calls do not end at
-/// the same time.
+/// Returns a call duration between 0.5 and 1.5 times the pace, so that calls do not finish together.
 fn call_time(pace: Duration, batch: u64) -> Duration {
     pace.mul_f64(0.5 + (batch * 37 % 101) as f64 / 100.0)
 }

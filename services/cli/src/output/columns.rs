@@ -1,10 +1,10 @@
 //! Aligns the columns of lines that are printed one by one.
 
-/// The width of each column: that of its longest text so far.
+/// The width of each column, which is the length of its longest cell so far.
 #[derive(Debug, Default)]
 pub(crate) struct Columns(Vec<usize>);
 
-/// A longer text does not widen its column.
+/// Maximum column width. Longer cells do not widen their column.
 const WIDTH_MAX: usize = 32;
 
 impl Columns {

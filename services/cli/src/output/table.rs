@@ -22,8 +22,8 @@ pub(crate) struct Table {
 /// The columns that fit, by their index.
 struct Fitting {
     shown: Vec<usize>,
-    /// The width of each. `None` if lines are not limited: there is no terminal, or it breaks them
-    /// itself.
+    /// The column widths. `None` if lines are unlimited, because there is no terminal or the terminal wraps
+    /// them itself.
     widths: Option<Vec<u16>>,
     left_out: Vec<&'static str>,
 }
@@ -111,8 +111,8 @@ impl Table {
         }
     }
 
-    /// Gives each column the width of its longest word, and the rest of the room to the first
-    /// columns that can use it. Returns `None` if there is too little room.
+    /// Gives each column the width of its longest word, and the remaining space to the first columns that can
+    /// use it. Returns `None` if the columns do not fit.
     fn widths(&self, shown: &[usize], room: u16) -> Option<Vec<u16>> {
         let mut widths: Vec<_> = shown.iter().map(|column| self.widest(*column, *column == 0)).collect();
         // The last column has no gap after it.
@@ -125,8 +125,8 @@ impl Table {
         Some(widths)
     }
 
-    /// The length of the longest line of a column, or of its longest word. Lines of the first
-    /// column are never broken, as it has the names.
+    /// Returns the length of a column's longest line or longest word. The first column holds names, so it is
+    /// never wrapped.
     fn widest(&self, column: usize, whole_lines: bool) -> u16 {
         let texts = self.rows.iter().map(|row| row[column].text.as_str()).chain([self.headings[column]]);
         let length = |text: &str| text.chars().count();
@@ -139,7 +139,7 @@ impl Table {
     }
 }
 
-/// The width of the terminal in characters. A terminal that reports a width of 0 does not know it.
+/// Returns the terminal width in characters. A reported width of 0 means unknown.
 pub(crate) fn terminal_width() -> Option<u16> {
     comfy_table::Table::new().width().filter(|columns| *columns > 0)
 }

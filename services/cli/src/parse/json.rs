@@ -20,11 +20,11 @@ const MARK: [u8; 3] = [0xef, 0xbb, 0xbf];
 /// How many characters of a wrong input are shown.
 const SHOWN_CHARS: usize = 40;
 
-/// Iterates over the values of an input, each as the text in which it was written.
+/// Iterates over the JSON values of an input, yielding the source text of each.
 pub(crate) struct Values<R: Read> {
     parsed: StreamDeserializer<'static, IoRead<Recorder<Utf8Reader<R>>>, UniqueKeys>,
     text: Rc<RefCell<Text>>,
-    /// Whether the input was not JSON. Nothing more is read then.
+    /// Set after invalid JSON, which ends the iteration.
     is_broken: bool,
 }
 
@@ -50,8 +50,7 @@ struct Recorder<R> {
     text: Rc<RefCell<Text>>,
 }
 
-/// Accepts any value, unless an object in it has a key twice: it would not be clear which of the
-/// two is meant.
+/// Accepts any value except an object with duplicate keys, which would be ambiguous.
 struct UniqueKeys;
 
 // === impl Values ===
@@ -97,7 +96,7 @@ impl NotJson {
     pub(crate) fn new(error: &serde_json::Error, read: &[u8]) -> Self {
         let text = error.to_string();
         let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
-        // The parser looks for `true`, `false` or `null` where a word begins with their letters.
+        // serde_json expects `true`, `false` or `null` when a bare word starts with `t`, `f` or `n`.
         let what = what.replace("expected ident", "a word without quotes");
         let is_cut = |error: std::str::Utf8Error| error.error_len().is_none();
         let is_utf8 = std::str::from_utf8(read).map_or_else(is_cut, |text| !text.contains('\0'));
@@ -155,8 +154,7 @@ impl<R: Read> Read for Recorder<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.from.read(into)?;
-            // Joined files have byte-order marks in the middle of the text. The parser reads one
-            // byte at a time.
+            // Concatenated files have byte-order marks in the middle. The parser reads one byte at a time.
             if into[..count] == MARK[..1] && self.text.borrow().bytes.is_empty() {
                 let mut rest = Vec::new();
                 self.from.by_ref().take(2).read_to_end(&mut rest)?;

@@ -1,4 +1,4 @@
-//! Parses moments in the past.
+//! Parses points in time in the past.
 
 use std::time::Duration;
 
@@ -9,11 +9,10 @@ use crate::parse::durations::parse_seconds;
 /// One day.
 const DAY: Duration = Duration::from_hours(24);
 
-/// Parses a moment in the past: how long ago, a time of day, or a date and time, in the time zone
-/// of this host.
+/// Parses a past time: a duration ago, a time of day, or a date and time, in the local time zone.
 ///
 /// # Errors
-/// How to write a moment.
+/// The input is invalid. The message lists the accepted formats.
 pub(crate) fn parse_moment(text: &str) -> Result<Timestamp, String> {
     let now = Zoned::now();
     parse_past(text, &now).ok_or_else(|| {
@@ -33,8 +32,8 @@ fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
     if let Ok(moment) = text.parse::<Timestamp>() {
         return Some(moment);
     }
-    // A time of day with its offset from UTC, as lists and logs show it. There, it may be the next
-    // day already.
+    // A time of day with a UTC offset, as shown in lists and logs. At that offset, it may already be
+    // tomorrow.
     if let Ok(mut last) = format!("{}T{text}", now.date().tomorrow().ok()?).parse::<Timestamp>() {
         while last > now.timestamp() {
             last = last.checked_sub(DAY).ok()?;

@@ -1,4 +1,4 @@
-//! Finds out which of the known names a person means, and which new name.
+//! Resolves typed names against known names, and validates new names.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use crate::{
     output::{OutputFormat, notice},
 };
 
-/// Finds the known name that is meant.
+/// Resolves `typed` to a known name.
 ///
 /// # Errors
-/// There is none. The error lists the known names.
+/// No name matches. The error lists the known names.
 pub(crate) fn resolve(kind: &str, typed: &str, known: &BTreeSet<String>) -> Result<String, Problem> {
     let meant = find(typed, known.iter().map(String::as_str));
     if let Match::Same(name) = meant {
@@ -23,8 +23,8 @@ pub(crate) fn resolve(kind: &str, typed: &str, known: &BTreeSet<String>) -> Resu
     Err(Problem::usage(what).hint(format!("known {kind}s: {}", join(known.iter().map(String::as_str)))))
 }
 
-/// Parses the name for a certificate. Since the certificate has to name exactly what the user
-/// meant, only letter case and the spaces around the name are corrected.
+/// Parses the name for a certificate. Only case and surrounding spaces are corrected, since a certificate
+/// must name exactly what the user meant.
 ///
 /// # Errors
 /// The text is not a name. The error says which name to type.

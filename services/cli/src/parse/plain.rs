@@ -1,12 +1,11 @@
-//! Parses the addresses of programs that know nothing of qmesh.
+//! Parses the addresses of plain TCP and Unix socket programs.
 
 use qmesh::Address;
 
-/// Parses `tcp://HOST:PORT` or `unix:///PATH`. A port alone is one of this host, and what begins with a
-/// slash is a path.
+/// Parses `tcp://HOST:PORT` or `unix:///PATH`. A bare port means this host, and a leading slash means a path.
 ///
 /// # Errors
-/// How to write an address.
+/// The input is invalid. The message lists the accepted formats.
 pub(crate) fn parse(typed: &str) -> Result<Address, String> {
     let typed = typed.trim();
     let whole = if typed.parse::<u16>().is_ok() {

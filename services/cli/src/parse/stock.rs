@@ -4,10 +4,10 @@ use qmesh_services::Stock;
 
 use crate::parse::names::{self, Match};
 
-/// Finds the built-in service that is meant.
+/// Resolves the name of a built-in service.
 ///
 /// # Errors
-/// There is none of that name. The error lists all built-in services.
+/// No service matches. The error lists all built-in services.
 pub(crate) fn parse(typed: &str) -> Result<Stock, String> {
     let meant = names::find(typed, Stock::ALL.map(Stock::name));
     match meant {

@@ -1,5 +1,4 @@
-//! The columns of each table: what is in them, how they sort, and which go first where there is
-//! little room.
+//! The columns of each table: their contents, sort order, and priority on narrow terminals.
 
 use qmesh::rates::{
     CallerRow, Calls, EdgeRow, EndpointRow, HumanRate, HumanShare, MethodRow, NodeRow, ServiceRow, failures,
@@ -7,36 +6,36 @@ use qmesh::rates::{
 
 use crate::text;
 
-/// What a table lists.
+/// A row type of a table.
 pub(super) trait Listed: Sized + 'static {
     const COLUMNS: &'static [Column<Self>];
 
-    /// Tells rows apart, and is what a filter looks at.
+    /// Identifies the row. Filters match against this key.
     fn key(&self) -> String;
 }
 
 /// A column of a table.
 pub(super) struct Column<R> {
     pub(super) title: &'static str,
-    /// The least that it takes.
+    /// The minimum width.
     pub(super) width: u16,
-    /// Numbers stand at the right.
+    /// Numbers are right-aligned.
     pub(super) is_number: bool,
-    /// 0 stays; the highest goes first where there is no room.
+    /// Columns with higher values are hidden first on a narrow terminal. 0 is never hidden.
     pub(super) spare: u8,
     pub(super) text: fn(&R) -> String,
     pub(super) order: fn(&R) -> Order,
     pub(super) tone: fn(&R) -> Tone,
 }
 
-/// What rows are sorted by: numbers begin with the largest, names with the first.
+/// A sort key. Numbers sort in descending order, and names in ascending order.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
 pub(super) enum Order {
     Number(f64),
     Name(String),
 }
 
-/// How a cell looks.
+/// The style of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tone {
     Plain,
@@ -46,11 +45,11 @@ pub(super) enum Tone {
     Faint,
 }
 
-/// A queue that waits for so long is worth a look; for so long, worth a call.
+/// Queue ages at which a cell is highlighted, first as a warning and then as an error.
 const OLD_MS: u64 = 100;
 const TOO_OLD_MS: u64 = 1000;
 
-/// The title of a column, and the room that it takes.
+/// The title and width of a column.
 #[derive(Clone, Copy)]
 struct Head {
     title: &'static str,
@@ -76,7 +75,7 @@ const fn number<R>(
     Column { is_number: true, tone, ..name(head, text, order) }
 }
 
-/// The columns about calls of any row that has some.
+/// Generates the call statistics columns for a row type.
 macro_rules! of_calls {
     (rate of $calls:ident) => {
         number(
@@ -90,7 +89,7 @@ macro_rules! of_calls {
         number(
             head("ERRORS", 7),
             |row| share(&row.$calls),
-            // In thousandths: whole numbers tell rows apart.
+            // Scaled to thousandths, because sorting compares whole numbers.
             |row| Order::Number(row.$calls.errors * 1000.0),
             |row| failing(&row.$calls),
         )
@@ -342,7 +341,7 @@ impl Listed for qmesh::SessionLoad {
     }
 }
 
-/// What a service is at.
+/// Describes the current activity of a service.
 fn at_work(row: &EndpointRow) -> String {
     match (&row.load.running, &row.load.held_up) {
         _ if !row.load.ready => "takes no calls".to_owned(),
@@ -353,7 +352,7 @@ fn at_work(row: &EndpointRow) -> String {
     }
 }
 
-/// Who calls, for people.
+/// Returns the display name of a caller.
 pub(super) fn caller(from: &str) -> String {
     if from.is_empty() { "(program)".to_owned() } else { from.to_owned() }
 }

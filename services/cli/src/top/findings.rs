@@ -14,10 +14,10 @@ use crate::{
     top::look::{Inside, Look},
 };
 
-/// How many findings stand above the tables.
+/// Maximum number of findings in the banner above the tables.
 const BANNER_MAX: usize = 3;
 
-/// The lines above the tables. None if nothing is wrong.
+/// Returns the banner lines, which are empty if there are no findings.
 pub(super) fn banner(look: &Look) -> Vec<Line<'_>> {
     let found = look.findings.as_deref().unwrap_or_default();
     if found.is_empty() || look.inside == Some(Inside::Findings) {

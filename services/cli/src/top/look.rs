@@ -1,5 +1,5 @@
-//! How somebody looks at a mesh: which table, sorted by what, filtered, how deep. Keys change it,
-//! and nothing else.
+//! The view state of `qmesh top`: the active table, sort order, filter and detail view. Only key presses
+//! change it.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -11,16 +11,15 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use crate::top::columns::{Listed, Order};
 
-/// What a table has beside its rows.
+/// The view state of one table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Table {
-    /// The column that it is sorted by.
+    /// The index of the sort column.
     pub(super) sort: usize,
     pub(super) is_reversed: bool,
-    /// The row that the keys mean, by its key: it stays when others move.
+    /// The key of the selected row, so that the selection survives reordering.
     pub(super) selected: String,
-    /// The mean of late in the column that it is sorted by, for each row by its key: rows that are
-    /// alike keep their places.
+    /// A moving average of the sort column by row key, which keeps similar rows from swapping places.
     pub(super) lately: HashMap<String, f64>,
 }
 
@@ -33,7 +32,7 @@ pub(crate) enum Pane {
     Edges = 2,
 }
 
-/// What is shown in place of the tables.
+/// A view that replaces the tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Inside {
     Service(String),
@@ -41,7 +40,7 @@ pub(super) enum Inside {
     Findings,
 }
 
-/// How somebody looks.
+/// The view state.
 #[derive(Clone, Debug)]
 pub(crate) struct Look {
     pub(super) pane: Pane,
@@ -52,31 +51,31 @@ pub(crate) struct Look {
     pub(super) inside: Option<Inside>,
     pub(super) shows_help: bool,
     pub(super) is_paused: bool,
-    /// What went wrong last, until something goes well.
+    /// The last error, cleared by the next success.
     pub(super) trouble: Option<String>,
-    /// What is wrong with the mesh, or why that is not known.
+    /// The latest findings, or the reason why they are unavailable.
     pub(super) findings: Result<Vec<Finding>, String>,
-    /// The rates of each service of late.
+    /// The recent call rates of each service.
     pub(super) history: HashMap<String, VecDeque<f64>>,
 }
 
-/// What the keys ask for beyond the look.
+/// The action that a key press requests from the main loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wish {
     Stay,
     Quit,
 }
 
-/// How many rates of a service are kept: what the trend shows at most.
+/// Number of rates kept per service, which is the maximum length of the trend.
 pub(super) const HISTORY_MAX: usize = 24;
 
-/// What the newest number of a row counts in its mean.
+/// Weight of the newest sample in the moving average.
 const NEWEST: f64 = 0.1;
 
 const PANES: [Pane; 3] = [Pane::Services, Pane::Nodes, Pane::Edges];
 
 impl Look {
-    /// The services by their rate, the nodes by their name, the edges by their rate.
+    /// Creates the initial state, with services and edges sorted by rate, and nodes by name.
     pub(crate) fn new() -> Self {
         let by = |sort| Table { sort, ..Table::default() };
         Self {
@@ -97,7 +96,7 @@ impl Look {
         self.is_paused
     }
 
-    /// There is news.
+    /// Records a new snapshot.
     pub(crate) fn saw(&mut self, snapshot: &MeshRates) {
         self.trouble = None;
         let [services, nodes, edges] = &mut self.tables;
@@ -114,17 +113,17 @@ impl Look {
         }
     }
 
-    /// There is none, and why.
+    /// Records a failure to fetch a snapshot.
     pub(crate) fn missed(&mut self, why: String) {
         self.trouble = Some(why);
     }
 
-    /// A diagnosis has ended.
+    /// Records the result of a diagnosis.
     pub(crate) fn diagnosed(&mut self, findings: Result<Vec<Finding>, String>) {
         self.findings = findings;
     }
 
-    /// A key was pressed.
+    /// Handles a key press.
     pub(crate) fn press(&mut self, key: KeyEvent, snapshot: &MeshRates) -> Wish {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             return Wish::Quit;
@@ -204,7 +203,7 @@ impl Look {
         table.is_reversed = false;
     }
 
-    /// The rows of a table that the filter lets through, in order.
+    /// Returns the filtered and sorted rows of a table.
     pub(super) fn rows<'a, R: Listed>(&self, pane: Pane, rows: &'a [R]) -> Vec<&'a R> {
         let filter = self.filter.to_lowercase();
         let passes = |row: &&R| row.key().to_lowercase().contains(&filter);
@@ -233,7 +232,7 @@ impl Look {
         }
     }
 
-    /// What is inside of the row that the keys mean: of an edge, the service that is called.
+    /// Returns the detail view of the selected row. For an edge, this is the called service.
     fn row_inside(&self, snapshot: &MeshRates) -> Option<Inside> {
         let keys = self.keys(snapshot);
         let selected = &self.table(self.pane).selected;
@@ -250,7 +249,7 @@ impl Look {
 }
 
 impl Table {
-    /// The rows have new numbers.
+    /// Updates the moving averages.
     fn follow<R: Listed>(&mut self, rows: &[R]) {
         let Some(column) = R::COLUMNS.get(self.sort) else { return };
         let mean = |row: &R| {
@@ -262,8 +261,7 @@ impl Table {
     }
 }
 
-/// Numbers begin with the largest, names with the first. Numbers that are about the same are
-/// ordered by the key.
+/// Sorts numbers in descending order and names in ascending order. Nearly equal numbers are ordered by key.
 pub(super) fn sort<R: Listed>(rows: &mut [&R], table: &Table) {
     let Some(column) = R::COLUMNS.get(table.sort) else { return };
     let number = |row: &R, now| coarse(table.lately.get(&row.key()).copied().unwrap_or(now));
@@ -282,7 +280,7 @@ pub(super) fn sort<R: Listed>(rows: &mut [&R], table: &Table) {
     });
 }
 
-/// The first two digits of a number, and none behind the point. A little is more than nothing.
+/// Reduces a number to a whole number with two significant digits. Small positive values stay above zero.
 fn coarse(number: f64) -> f64 {
     let step = 10_f64.powf(number.max(10.0).log10().floor() - 1.0);
     let rounded = (number / step).round() * step;

@@ -18,19 +18,19 @@ use crate::{
     },
 };
 
-/// Below this many lines, or columns, there is room for one table alone.
+/// Below this height or width, only one table is shown.
 const LINES_FOR_ALL: u16 = 24;
 const COLUMNS_FOR_TWO: u16 = 120;
-/// What the trend takes.
+/// The width of the trend column.
 const TREND: u16 = 12;
 
-/// A column for which there is room, and its index among all columns.
+/// A visible column, and its index among all columns.
 struct ShownColumn<R: 'static> {
     at: usize,
     column: &'static Column<R>,
 }
 
-/// A mesh is drawn.
+/// Draws the screen.
 pub(crate) fn draw(frame: &mut Frame<'_>, look: &Look, snapshot: &MeshRates) {
     let deadlocks = u16::try_from(snapshot.deadlocks.len().min(3)).unwrap_or(0);
     let banner = findings::banner(look);
@@ -60,8 +60,8 @@ pub(crate) fn draw(frame: &mut Frame<'_>, look: &Look, snapshot: &MeshRates) {
     }
 }
 
-/// Takes the colours away. A terminal that is told of one in the midst of a line may forget what is
-/// inverted or bold there.
+/// Removes all colours. Some terminals drop inverse or bold attributes at a colour code in the middle of a
+/// line.
 pub(crate) fn bleach(frame: &mut Frame<'_>) {
     for cell in &mut frame.buffer_mut().content {
         (cell.fg, cell.bg) = (Color::Reset, Color::Reset);
@@ -170,18 +170,18 @@ fn draw_pane(
     }
 }
 
-/// Whether the keys mean a table.
+/// Whether a table has the keyboard focus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Focus {
     Here,
     Elsewhere,
-    /// They mean none.
+    /// No table has the focus.
     Nowhere,
 }
 
 type Trend<'a, R> = &'a dyn Fn(&R) -> Option<String>;
 
-/// What a table shows.
+/// The contents of a table.
 struct Shown<'a, R> {
     title: &'a str,
     rows: &'a [&'a R],
@@ -238,7 +238,7 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>
     frame.render_stateful_widget(widget, area, &mut state);
 }
 
-/// The columns for which there is room: those that can be spared go first.
+/// Returns the columns that fit, dropping the least important first.
 fn fitting<R: Listed>(room: u16) -> Vec<ShownColumn<R>> {
     let mut shown: Vec<_> =
         R::COLUMNS.iter().enumerate().map(|(at, column)| ShownColumn { at, column }).collect();
@@ -273,7 +273,7 @@ const fn tone(tone: Tone) -> Style {
     }
 }
 
-/// Rates as bars, the newest at the right, the highest of them as the full height.
+/// Draws rates as a sparkline, newest on the right, scaled to the maximum.
 fn trend<'a>(rates: impl IntoIterator<Item = &'a f64>) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let rates: Vec<_> = rates.into_iter().copied().collect();
@@ -287,7 +287,7 @@ fn trend<'a>(rates: impl IntoIterator<Item = &'a f64>) -> String {
     rates.iter().map(bar).collect()
 }
 
-/// What is to be known of one service.
+/// Draws the detail view of a service.
 fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
     let Some(row) = snapshot.services.iter().find(|row| row.service == name) else {
         return draw_gone(frame, area, &format!("{name} is served nowhere, and nobody calls it"));
@@ -305,7 +305,7 @@ fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRa
     draw_list(frame, callers, " callers ", &row.callers, 2);
 }
 
-/// What is to be known of one node.
+/// Draws the detail view of a node.
 fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
     let Some(row) = snapshot.nodes.iter().find(|row| row.node == name) else {
         return draw_gone(frame, area, &format!("there is no node {name} any more"));

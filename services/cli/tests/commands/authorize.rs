@@ -1,4 +1,4 @@
-//! `--authorize`: a file says who may call what.
+//! `--authorize`: authorization rules from a file.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ async fn a_file_says_who_may_call_what() {
     let _guarded = host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
     let asked = host.json(&["call", "echo.Echo/WhoAmI", "--node", "b"]).await;
     assert_eq!((&asked["caller"], &asked["on_behalf_of"]), (&"cli".into(), &serde_json::Value::Null));
-    // A node that calls for a command line names the command line.
+    // A node that calls on behalf of a CLI client forwards the client's identity.
     let _other = host.start(&["serve", "clock.Clock", "--name", "c"]).await;
     let asked = host.json(&["call", "echo.Echo/WhoAmI", "--node", "c"]).await;
     assert_eq!((&asked["caller"], &asked["on_behalf_of"]), (&"c".into(), &"cli".into()));

@@ -46,7 +46,7 @@ async fn any_node_can_be_asked_by_url_or_name() {
         let paths = names(&tree, "path");
         assert!(paths.contains(&"node/service/echo.Echo".to_owned()), "{paths:?}");
         assert!(!paths.contains(&"node/service/clock.Clock".to_owned()), "{paths:?}");
-        // The first node passes the question on.
+        // The first node forwards the query.
         let relayed = host.json(&["tree", "b", "--node", "dev"]).await;
         let paths = names(&relayed, "path");
         assert!(!paths.contains(&"node/service/clock.Clock".to_owned()), "{paths:?}");
@@ -74,7 +74,7 @@ async fn one_node_tells_of_all() {
             && ran.stderr.contains("it knows b, dev"),
         "{ran:?}"
     );
-    // A stopped node delays the answers of other nodes at most by the time that it has to answer.
+    // A stopped node delays the combined response by at most its own timeout.
     second.signal("STOP").await;
     let all = host.json(&["tree", "--all"]).await;
     second.signal("CONT").await;

@@ -1,4 +1,4 @@
-//! A mailbox file that is damaged: what a node does with it, and `qmesh mailbox verify`.
+//! How a node and `qmesh mailbox verify` handle a damaged mailbox file.
 
 use serde_json::{Value, json};
 

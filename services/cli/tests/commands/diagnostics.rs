@@ -1,4 +1,4 @@
-//! `qmesh events`, `qmesh doctor` and `qmesh tap`: what happened, and what is wrong.
+//! `qmesh events`, `qmesh doctor` and `qmesh tap`.
 
 use serde_json::{Value, json};
 use tokio::{
@@ -60,7 +60,7 @@ async fn events_of_all_nodes_are_told_and_followed() {
     second.signal("KILL").await;
     second.ended().await;
     next(&mut follower, &json!({"node": "dev", "event": "died", "peer": "b"})).await;
-    // The node was restarted, and the numbers of its events go on.
+    // Event sequence numbers continue after the node's restart.
     let _again = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     let started = next(&mut follower, &json!({"node": "b", "event": "started"})).await;
     let before = all.iter().filter(|event| event["node"] == "b").map(|event| event["seq"].as_u64().unwrap());
@@ -123,7 +123,7 @@ async fn the_doctor_finds_nothing_in_a_mesh_that_is_well_and_a_seed_that_is_not_
     for node in ["b", "dev"] {
         host.eventually(&["nodes", "--node", node], |nodes| names(nodes, "name").len() == 2).await;
     }
-    // Mistakes on a command line are no fault of the mesh.
+    // CLI usage errors must not produce findings.
     for [method, arguments] in
         [["no.Such/say", "{}"], ["echo.Echo/nothing", "{}"], ["echo.Echo/say", r#"{"text":1}"#]]
     {

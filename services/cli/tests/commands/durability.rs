@@ -1,4 +1,4 @@
-//! What a mailbox promises, against what its process and its disk do.
+//! Mailbox durability under process crashes and disk faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use crate::host::{Host, Running};
 
 const SERVE: [&str; 4] = ["mailbox", "serve", "--name", "post"];
 
-/// What senders and receivers were told, by the ids of the messages.
+/// The results that senders and receivers observed, by message id.
 #[derive(Default)]
 struct Ledger {
     synced: BTreeSet<String>,
@@ -48,7 +48,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A failure would hide the failure of the test.
+        // Ignore errors, which would mask the test's own failure.
         let _unmounted = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }
@@ -103,8 +103,8 @@ async fn receive_for_ever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
     }
 }
 
-/// Kills the node again and again while eight senders and two receivers work, and compares the ledger.
-/// `before` and `after` run around each kill.
+/// Kills the node repeatedly while eight senders and two receivers run, and checks the ledger. `before` and
+/// `after` run around each kill.
 #[expect(clippy::print_stdout, reason = "says how much was tested")]
 async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), after: impl Fn(&mut StdRng)) {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
@@ -170,7 +170,7 @@ async fn killed_at_random_with_torn_tails_it_loses_nothing_synced_and_repeats_no
     storm(&host, &["--file", "mail"], async |_| (), tear).await;
 }
 
-/// Takes all room that is left.
+/// Fills the remaining disk space.
 fn fill(file: &Path) {
     let mut file = File::create(file).unwrap();
     while file.write_all(&[1; 4096]).is_ok() {}
@@ -212,7 +212,7 @@ async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
     for _ in 0..stored {
         deliveries.next().await.unwrap().ack().await.unwrap();
     }
-    // The room of the acknowledged messages is free again.
+    // The space of the acknowledged messages is reclaimed.
     let end = Instant::now() + Duration::from_secs(30);
     while let Err(error) = mail.send(Message::to("bob", vec![1; 100_000])).await {
         assert!(Instant::now() < end, "{error}");
@@ -220,7 +220,7 @@ async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
     }
 }
 
-/// A change of an entry writes its block again, with small bodies and the tails of large ones.
+/// Changing an entry rewrites its block, including small bodies and the tails of large ones.
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
 async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
@@ -251,7 +251,7 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
     }
 }
 
-/// How many receipts left before a sync had covered their messages.
+/// Counts receipts that were sent before their messages were synced.
 #[derive(Debug, Default, PartialEq)]
 struct Early {
     alone: usize,
@@ -283,7 +283,7 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
 
     let (mut written, mut synced, mut told, mut early) =
         (BTreeSet::new(), BTreeSet::new(), 0, Early::default());
-    // For each thread: the call that has begun, and what was written before it.
+    // For each thread: the system call in progress, and the writes that preceded it.
     let mut begun = BTreeMap::new();
     let trace = fs::read_to_string(host.path().join("trace")).unwrap();
     for (thread, line) in trace.lines().filter_map(|line| line.split_once(' ')) {
@@ -295,7 +295,7 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
                 let (alone, shared) = (named(line), line.matches(SHARED_RECEIPT).count());
                 told += alone.len() + shared;
                 early.alone += alone.iter().filter(|id| !synced.contains(*id)).count();
-                // These receipts have no ids. But all earlier waves are answered, so their number tells.
+                // These receipts have no ids, but all earlier waves are answered, so counting them is enough.
                 early.in_shared_calls += if told > synced.len() { shared } else { 0 };
             }
         }

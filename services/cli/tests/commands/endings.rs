@@ -1,4 +1,4 @@
-//! How nodes and commands end when they get a signal.
+//! How nodes and commands shut down on a signal.
 
 use crate::host::{Host, names};
 
@@ -24,7 +24,7 @@ async fn sigterm_lets_the_calls_at_work_finish() {
     assert!(!host.path().join(".qmesh/nodes/dev/address").exists(), "nobody looks for it any more");
 }
 
-/// Streams of the node that serves them, and of a node that passes them on.
+/// Covers streams on both the serving node and a forwarding node.
 #[tokio::test]
 async fn sigterm_lets_streams_finish() {
     let host = Host::new();

@@ -1,4 +1,4 @@
-//! The exit codes for scripts, and the messages for people.
+//! Exit codes and error messages.
 
 use serde_json::Value;
 

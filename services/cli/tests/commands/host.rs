@@ -16,18 +16,18 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// How long each step may take. It is long, since the machine may be busy.
+/// Timeout for each step. It is generous, since the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// With this preset, sessions survive a short pause of the machine. A killed node is noticed after
 /// 5 to 6.5 seconds.
 const PATIENT: [&str; 2] = ["--preset", "lan"];
-/// The exit code of a command that no node has answered in time.
+/// The exit code when no node responds in time.
 const NO_NODE: i32 = 3;
 
 /// A directory with its own mesh.
 pub(crate) struct Host(TempDir);
 
-/// A command that has ended.
+/// The result of a finished command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: i32,
@@ -46,7 +46,7 @@ pub(crate) struct Talk {
 pub(crate) struct Running {
     child: Child,
     stdout: Lines<BufReader<ChildStdout>>,
-    /// What it printed when it started.
+    /// The node's startup summary.
     pub(crate) about: Value,
 }
 
@@ -61,7 +61,7 @@ impl Host {
         self.0.path()
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub(crate) async fn run(&self, args: &[&str]) -> Ran {
         self.run_with_input(args, "").await
     }
@@ -74,7 +74,7 @@ impl Host {
         Self::to_its_end(self.command(args), input).await
     }
 
-    /// Runs a command to its end, with environment variables.
+    /// Runs a command to completion, with environment variables.
     pub(crate) async fn run_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Ran {
         let mut command = self.command(args);
         command.envs(variables.iter().copied());
@@ -140,7 +140,7 @@ impl Host {
         self.start(&["dev", "--no-mdns"]).await
     }
 
-    /// Repeats a command until its answer is as wanted.
+    /// Repeats a command until its output satisfies `wanted`.
     pub(crate) async fn eventually(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let (code, answer) = self.ends_with(args, wanted).await;
         assert_eq!(code, 0, "{args:?}: {answer}");
@@ -164,8 +164,7 @@ impl Host {
         }
     }
 
-    /// Runs a line of shell on a terminal, and returns the output. The line calls the program as
-    /// `$qmesh`.
+    /// Runs a shell line on a terminal, and returns the output. The line invokes the program as `$qmesh`.
     #[cfg(target_os = "linux")]
     pub(crate) async fn on_a_terminal(&self, line: &str) -> Vec<u8> {
         let mut shell = self.environment(Command::new("script"));

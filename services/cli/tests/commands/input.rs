@@ -24,7 +24,7 @@ async fn arguments_are_read_however_they_were_saved() {
             assert_eq!((ran.code, ran.stdout.as_str()), (0, "\"hällo\"\n"), "{arguments:?}: {ran:?}");
         }
     }
-    // A method without arguments reads no input, so that a shell loop around the call keeps it.
+    // A method without arguments must not consume the standard input of an enclosing shell loop.
     let ran = host.run_with_input(&["call", "clock.Clock/Now"], "no JSON").await;
     assert_eq!(ran.code, 0, "{ran:?}");
 }

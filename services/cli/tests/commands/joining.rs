@@ -1,4 +1,4 @@
-//! New hosts: tokens in place of copied keys.
+//! Joining hosts with tokens instead of copied keys.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -72,7 +72,7 @@ async fn a_token_that_is_of_no_use_says_what_to_do() {
     check(attic.run(&["ca", "invite", "attic"]).await, 1, "has no key of an authority");
 }
 
-/// Lets a host join as the node `attic`, and gives it an authority of its own.
+/// Joins a host as the node `attic`, and gives it an intermediate CA.
 async fn attic_with_authority(office: &Host) -> Host {
     let attic = Host::new();
     attic.json(&["join", &invite(office, &["attic"]).await]).await;

@@ -33,7 +33,7 @@ async fn a_call_names_its_entity() {
         Node::builder("tally").identity(identity).data_dir(&data_dir).serve(server).start().await.unwrap();
     host.eventually(&["services", "--node", "dev"], |services| services.to_string().contains("tests.Tally"))
         .await;
-    // The node that is asked serves the key, or passes the call on.
+    // The connected node either serves the key or forwards the call.
     for (asked, key, sum) in [("dev", "ada", "2\n"), ("tally", "ada", "4\n"), ("dev", "bob", "2\n")] {
         let ran = host.run(&["call", "tests.Tally/add", TWO, "--by-key", key, "--node", asked]).await;
         assert_eq!((ran.code, ran.stdout.as_str()), (0, sum), "{asked}, {key}: {ran:?}");

@@ -1,4 +1,5 @@
-//! `qmesh mailbox serve` when its file is missing, its hand-over cannot end, or its database is away.
+//! `qmesh mailbox serve` when its file is missing, its handover cannot finish, or its database is
+//! unavailable.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The command line as people and scripts use it: the real binary, in processes of its own.
+//! End-to-end tests that run the real `qmesh` binary.
 
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by it")]

@@ -1,4 +1,4 @@
-//! `qmesh ca revoke`: what it ends, what it leaves, and what it says.
+//! The effects and the output of `qmesh ca revoke`.
 
 use std::net::UdpSocket;
 

@@ -1,4 +1,4 @@
-//! What a terminal shows: with 80 columns, with fewer, and with an unknown size.
+//! Terminal output at 80 columns, at narrower widths, and at an unknown size.
 
 use crate::host::{Host, names};
 
@@ -101,6 +101,6 @@ async fn times_are_those_of_the_readers_zone() {
     assert!(east.ends_with("+05") && west.ends_with("-03"), "{east} {west}");
     let hour = |at: &str| at.split([' ', ':']).nth(1).unwrap().parse::<u32>().unwrap();
     assert_eq!((hour(&east) + 24 - hour(&west)) % 24, 8, "{east} {west}");
-    // The time zone does not change what programs read.
+    // The time zone does not affect JSON output.
     assert_eq!(names(&host.json(&["nodes"]).await, "name"), ["dev"]);
 }

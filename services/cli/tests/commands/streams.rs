@@ -105,7 +105,7 @@ async fn a_talk_goes_both_ways_at_once() {
     // Otherwise the command prints that it waits for the service.
     host.eventually(&["services", "--node", "b"], |services| services.to_string().contains("echo.Echo"))
         .await;
-    // The node that is asked serves the method, or passes the call on.
+    // The connected node either serves the method or forwards the call.
     for node in ["dev", "b"] {
         let mut talk = host.talk(&["call", "echo.Echo/Repeat", "--node", node]);
         for text in [r#""one""#, r#""two""#, "", r#""three""#] {
@@ -271,7 +271,7 @@ async fn a_call_whose_streams_are_still_for_too_long_ends() {
         assert_eq!((ran.code, ran.stdout.lines().count()), (7, 1), "{node}: {ran:?}");
         assert!(ran.stderr.contains("no item came or went for 3s"), "{node}: {}", ran.stderr);
     }
-    // An upload: it is cut, and the service learns of it.
+    // An upload is aborted, and the service is notified.
     let mut talk = scene.host.talk(&["call", "tests.Flow/take", "--idle", "3", "--node", "dev"]);
     for number in 1..=10 {
         talk.say(&number.to_string()).await;

@@ -1,4 +1,4 @@
-//! `qmesh top` and `qmesh tap`: what the mesh does.
+//! `qmesh top` and `qmesh tap`: live traffic.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `qmesh expose` and `qmesh forward`: a server that knows nothing of the mesh, by its name.
+//! `qmesh expose` and `qmesh forward`: reaching an ordinary server by name.
 
 use serde_json::{Value, json};
 use tokio::{
@@ -24,7 +24,7 @@ async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
     client.write_all(b"hello").await.unwrap();
     let mut stream = loop {
         let (mut stream, _) = server.accept().await.unwrap();
-        // Who only looks whether the server is there says nothing.
+        // Health checks connect without sending anything.
         if stream.read_exact(&mut [0; 5]).await.is_ok() {
             break stream;
         }

@@ -1,4 +1,4 @@
-//! Functions as values: `{"$fnptr": id}`, where the id is a selector of the side that sent the value.
+//! Functions passed as values: `{"$fnptr": id}`, where the id is a selector served by the sender.
 
 use std::sync::{Arc, Weak};
 
@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize, Serializer, de::DeserializeOwned};
 
 use super::{Call, CallError, HandlerError, Peer, clean_selector, handlers::Handler, peer::State};
 
-/// A function of the other side. It can be called on the session that it came by, for as long as that side keeps it.
+/// A handle to a remote function. It can be called on the session it arrived on, for as long as the remote
+/// side keeps it registered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FunctionPointer {
     /// The selector of the function.
@@ -14,9 +15,10 @@ pub struct FunctionPointer {
     pub id: String,
 }
 
-/// A function of ours that the other side can call. It is written as a [`FunctionPointer`].
+/// A local function that the remote side can call. It serializes as a [`FunctionPointer`].
 ///
-/// Dropping it removes the function: calls that run go on, and later calls are served as any unknown selector is.
+/// Dropping it unregisters the function. Calls in flight continue, and later calls are treated like calls to
+/// any unknown selector.
 #[derive(Debug)]
 #[must_use = "dropping a callback removes its function"]
 pub struct Callback {
@@ -27,7 +29,8 @@ pub struct Callback {
 // === impl Peer ===
 
 impl Peer {
-    /// Registers a function with types under a random selector. See [`Handlers::function`](super::Handlers::function).
+    /// Registers a typed function under a random selector. See
+    /// [`Handlers::function`](super::Handlers::function).
     pub fn callback<A, R, F>(&self, function: impl Fn(Self, A) -> F + Send + Sync + 'static) -> Callback
     where
         A: DeserializeOwned,
@@ -46,7 +49,7 @@ impl Peer {
     }
 
     fn register(&self, handler: Handler) -> Callback {
-        // Twenty characters, as the ids of Go have. They hold 96 random bits.
+        // Twenty characters, like Go's ids, holding 96 random bits.
         let id = data_encoding::BASE32_DNSSEC.encode(&rand::random::<[u8; 12]>());
         self.0.callbacks.lock().insert(clean_selector(&id), handler);
         Callback { pointer: FunctionPointer { id }, peer: Arc::downgrade(&self.0) }
@@ -56,7 +59,7 @@ impl Peer {
 // === impl FunctionPointer ===
 
 impl FunctionPointer {
-    /// Calls the function, by the peer that received this pointer.
+    /// Calls the function through the peer that received this pointer.
     ///
     /// # Errors
     ///
@@ -88,7 +91,7 @@ impl Serialize for Callback {
 impl Drop for Callback {
     fn drop(&mut self) {
         if let Some(peer) = self.peer.upgrade() {
-            // The function may own other callbacks, so it is dropped after the lock.
+            // The function may own other callbacks, so drop it after releasing the lock.
             let function = peer.callbacks.lock().remove(&clean_selector(self.id()));
             drop(function);
         }

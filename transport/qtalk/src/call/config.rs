@@ -5,32 +5,32 @@ use std::time::Duration;
 use super::{Dialect, Room};
 use crate::Codec;
 
-/// How a [`Peer`](super::Peer) speaks, and how much it takes from the other side.
+/// Codec, dialect and limits of a [`Peer`](super::Peer).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct PeerConfig {
     /// The codec of all frames. Default: JSON.
     pub codec: Codec,
-    /// The dialect of our calls. Default: `None`, which is the dialect of the other side's latest call, and
-    /// [`Dialect::Selector`] before its first call. An answer always has the dialect of its call.
+    /// The dialect of outgoing calls. Default: `None`, which follows the latest incoming call, and uses
+    /// [`Dialect::Selector`] until one arrives. A response always uses the dialect of its call.
     pub dialect: Option<Dialect>,
-    /// The longest frame that is received. Default: 16 MiB.
+    /// Maximum size of an incoming frame. Default: 16 MiB.
     pub frame_bytes_max: usize,
-    /// How many bytes the unfinished frames and the arguments of running handlers may hold together. A frame that
-    /// came in several parts counts until its reader reads on or is dropped. A frame that finds no room fails its
-    /// call. Default: 64 MiB.
+    /// Memory budget, in bytes, for partial frames and the arguments of running handlers. A frame that
+    /// arrived in several parts counts until its reader reads again or is dropped. A frame that exceeds the
+    /// budget fails its call. Default: 64 MiB.
     pub held_bytes_max: usize,
-    /// A second bound on those bytes, for all peers that are given this room. Small frames do not count in it, so
-    /// they pass when others have filled it. Default: none.
+    /// A second budget for the same bytes, shared by several peers. Small frames are exempt, so they still
+    /// pass when it is exhausted. Default: none.
     pub shared_room: Option<Room>,
-    /// How many bytes the peer may hold although others have filled the shared room. Default: 0.
+    /// Bytes that this peer may hold even when the shared budget is exhausted. Default: 0.
     pub reserved_bytes: usize,
-    /// How many handlers run at once. A further call fails before its handler runs. Default: 1024.
+    /// Maximum number of concurrent handlers. Further calls fail without running. Default: 1024.
     pub calls_max: usize,
-    /// How long a caller may take to send the header and the first frame of arguments. Default: 30 s.
+    /// Timeout for receiving the header and the first argument frame of a call. Default: 30 s.
     pub request_timeout: Duration,
-    /// How long a caller may take to make room for an answer. Frames after `Continue` have no timeout.
-    /// Default: 30 s.
+    /// Timeout for writing a response to a slow caller. Frames after `Continue` have no timeout. Default: 30
+    /// s.
     pub answer_timeout: Duration,
 }
 

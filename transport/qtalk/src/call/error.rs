@@ -1,27 +1,27 @@
-//! Why a call or a frame fails.
+//! Errors of calls and frames.
 
 use std::time::Duration;
 
 use crate::{ChannelError, CodecError, SessionError};
 
-/// What a handler fails with. If the call has no answer yet, the caller gets the text of this error.
+/// An error returned by a handler. If no response has been sent yet, the caller receives its message.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a call has no value, and whether its function ran.
+/// A failed call. The variant indicates whether the function may have run.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
-    /// The other side has not heard of the call. A retry is safe.
+    /// The call was not sent. It is safe to retry.
     #[error("not sent: {0}")]
     NotSent(FrameError),
-    /// The other side answered with this error.
+    /// The remote side responded with this error.
     #[error("remote: {0}")]
     Remote(String),
-    /// The call was sent, and no readable answer came. The function may have run.
+    /// The call was sent, but no readable response arrived. The function may have run.
     #[error("outcome unknown: {0}")]
     Unknown(FrameError),
 }
 
-/// Why a frame cannot be sent or received.
+/// An error sending or receiving a frame.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -31,33 +31,35 @@ pub enum FrameError {
     /// The channel or its session has ended.
     #[error(transparent)]
     Channel(#[from] ChannelError),
-    /// A value cannot be written or read.
+    /// A value could not be encoded or decoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The frame is longer than the limit. No memory was taken for it, and the frames behind it cannot be read.
+    /// The frame exceeds the size limit. No memory was allocated for it, and subsequent frames cannot be
+    /// read.
     #[error("a frame of {bytes} bytes is longer than the limit of {limit}: send large data as a stream")]
     TooLong {
         /// The length of the frame.
         bytes: usize,
-        /// The longest frame that is taken here.
+        /// The maximum frame size.
         limit: usize,
     },
-    /// Other frames hold the memory that this frame needs.
-    #[error("other calls hold the {limit} bytes that there are for frames: send fewer large frames at once")]
+    /// The memory budget for frames is exhausted.
+    #[error("other calls are using the frame budget of {limit} bytes: send fewer large frames at once")]
     NoRoom {
-        /// The size of the room that is full.
+        /// The size of the exhausted budget.
         limit: usize,
     },
     /// The channel ended within a frame.
     #[error("the channel ended in the middle of a frame")]
     Cut,
-    /// The channel ended before this part of a call.
+    /// The channel ended before the named part of a call arrived.
     #[error("the channel ended before {0}")]
     Missing(&'static str),
-    /// The other side took too long to send a call, or to make room for an answer.
+    /// The remote side took too long to send a call or to read a response.
     #[error("the other side has stalled for {0:?}")]
     Stalled(Duration),
-    /// The other side ended its stream with this error, by [`FrameWriter::fail`](super::FrameWriter::fail).
+    /// The remote side ended its stream with this error, using
+    /// [`FrameWriter::fail`](super::FrameWriter::fail).
     #[error("remote: {0}")]
     Failed(String),
 }

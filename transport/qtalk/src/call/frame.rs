@@ -1,4 +1,4 @@
-//! Frames, without I/O: four bytes of length in big-endian order, then one value.
+//! Sans-I/O framing: a four-byte big-endian length, then one value.
 
 use std::fmt;
 
@@ -9,34 +9,34 @@ use super::{FrameError, room::Held};
 use crate::Codec;
 
 const PREFIX_BYTES: usize = 4;
-/// The first byte of a frame that ends a stream with an error. No value of JSON or CBOR begins with it, so a peer
-/// that does not know it reports an error, too.
+/// The first byte of a frame that ends a stream with an error. No JSON or CBOR value starts with it, so a
+/// peer without this extension also reports an error.
 const FAILURE: u8 = 0x1c;
 
-/// Finds the frames in the chunks of a channel.
+/// Splits the chunks of a channel into frames.
 pub(super) struct Splitter {
-    /// What has arrived and was not looked at.
+    /// Received bytes that have not been parsed yet.
     chunk: Bytes,
-    /// The beginning of a frame that did not arrive in one chunk, with its prefix.
+    /// The start of a frame that spans several chunks, including its length prefix.
     unfinished: Vec<u8>,
-    /// Counts the unfinished frame. It goes on counting that frame until the next read, because a program that does
-    /// not read on is usually waiting to pass the frame on.
+    /// The budget held by the partial frame. It stays held until the next read, because a program that stops
+    /// reading is usually waiting to forward the frame.
     held: Held,
 }
 
-/// The bytes of a frame for a value.
+/// Encodes a value as a frame.
 pub(super) fn of_value<T: Serialize + ?Sized>(codec: Codec, value: &T) -> Result<Bytes, FrameError> {
     seal(end_line(codec, codec.append(begin(60), value)?))
 }
 
-/// The bytes of a frame for a value that is encoded already.
+/// Frames an already encoded value.
 pub(super) fn of_encoded(codec: Codec, value: &[u8]) -> Result<Bytes, FrameError> {
     let mut frame = begin(value.len() + 1);
     frame.extend_from_slice(value);
     seal(end_line(codec, frame))
 }
 
-/// The bytes of a frame that ends a stream with an error.
+/// Builds a frame that ends a stream with an error.
 pub(super) fn of_failure(text: &str) -> Result<Bytes, FrameError> {
     let mut frame = begin(text.len() + 1);
     frame.push(FAILURE);
@@ -44,7 +44,7 @@ pub(super) fn of_failure(text: &str) -> Result<Bytes, FrameError> {
     seal(frame)
 }
 
-/// The value in the body of a frame.
+/// Extracts the value from a frame body.
 pub(super) fn value(codec: Codec, body: Bytes) -> Result<Bytes, FrameError> {
     match &*body {
         [FAILURE, text @ ..] => Err(FrameError::Failed(String::from_utf8_lossy(text).into_owned())),
@@ -75,7 +75,8 @@ fn seal(mut frame: Vec<u8>) -> Result<Bytes, FrameError> {
     Ok(frame.into())
 }
 
-/// The length of the frame that `bytes` begin with, prefix included. `None` until the prefix is whole.
+/// Returns the length of the first frame in `bytes`, including the prefix, or `None` if the prefix is
+/// incomplete.
 fn length(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
     match bytes.first_chunk().map(|prefix| u32::from_be_bytes(*prefix) as usize) {
         Some(bytes) if bytes > limit => Err(FrameError::TooLong { bytes, limit }),
@@ -90,13 +91,13 @@ impl Splitter {
         Self { chunk: Bytes::new(), unfinished: Vec::new(), held }
     }
 
-    /// Takes the next chunk. The chunk before must be used up.
+    /// Adds the next chunk. The previous chunk must be fully consumed.
     pub(super) fn push(&mut self, chunk: Bytes) {
         debug_assert!(self.chunk.is_empty());
         self.chunk = chunk;
     }
 
-    /// Returns the body of the next frame, or `None` if the chunk is used up. An error loses no byte.
+    /// Returns the body of the next frame, or `None` if the chunk is consumed. No bytes are lost on error.
     pub(super) fn next(&mut self, limit: usize) -> Result<Option<Bytes>, FrameError> {
         self.release();
         if self.unfinished.is_empty()
@@ -118,7 +119,7 @@ impl Splitter {
         }
     }
 
-    /// Returns up to `limit` bytes that have arrived and were not returned as a frame.
+    /// Returns up to `limit` buffered bytes, ignoring framing.
     pub(super) fn raw(&mut self, limit: usize) -> Bytes {
         if !self.unfinished.is_empty() {
             self.chunk = [&self.take_unfinished()[..], &self.chunk[..]].concat().into();
@@ -127,24 +128,24 @@ impl Splitter {
         self.take(limit.min(self.chunk.len()))
     }
 
-    /// Gives back the room of the last frame that was returned.
+    /// Releases the budget held by the last returned frame.
     pub(super) fn release(&mut self) {
         if self.unfinished.is_empty() {
             self.held.release();
         }
     }
 
-    /// How many bytes have arrived and were not returned.
+    /// Returns the number of buffered bytes.
     pub(super) fn waiting(&self) -> usize {
         self.unfinished.len() + self.chunk.len()
     }
 
-    /// Moves bytes from the chunk, until the unfinished frame has `wanted` bytes.
+    /// Moves bytes from the chunk until the partial frame has `wanted` bytes.
     fn gather(&mut self, wanted: usize) -> Result<(), FrameError> {
         let (length, capacity) = (self.unfinished.len(), self.unfinished.capacity());
         let more = (wanted - length).min(self.chunk.len());
         if length + more > capacity {
-            // Memory follows the bytes that have arrived, not the length that the prefix claims.
+            // Allocate for the bytes received, not for the length that the prefix claims.
             let capacity = (length + more).max(capacity.saturating_mul(2)).min(wanted);
             self.held.grow_to(capacity)?;
             self.unfinished.reserve_exact(capacity - length);
@@ -154,7 +155,7 @@ impl Splitter {
         Ok(())
     }
 
-    /// Takes bytes from the chunk. A chunk that is used up lets go of its memory.
+    /// Takes bytes from the chunk, and frees the chunk once it is consumed.
     fn take(&mut self, bytes: usize) -> Bytes {
         if bytes == self.chunk.len() { std::mem::take(&mut self.chunk) } else { self.chunk.split_to(bytes) }
     }
@@ -164,7 +165,7 @@ impl Splitter {
     }
 }
 
-/// Leaves out the bytes, which may be secret.
+/// Omits the bytes, which may be secret.
 impl fmt::Debug for Splitter {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Splitter").field("waiting", &self.waiting()).finish_non_exhaustive()

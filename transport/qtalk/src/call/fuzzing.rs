@@ -10,11 +10,11 @@ use super::{
 };
 use crate::Codec;
 
-/// Splits bytes into frames, and reads each frame as a header. The size of the chunks changes nothing.
+/// Splits bytes into frames and parses each as a header. The result must not depend on the chunk size.
 ///
 /// # Panics
 ///
-/// If the splitter or the reader of headers is wrong.
+/// If the splitter or the header parser has a bug.
 pub fn qtalk_frames(bytes: &[u8]) {
     let frames = split(bytes, bytes.len().max(1));
     for chunk_bytes in [1, 7] {
@@ -36,7 +36,7 @@ pub fn qtalk_frames(bytes: &[u8]) {
     }
 }
 
-/// The frames in front of the first error.
+/// Returns the frames before the first error.
 fn split(bytes: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
     let room = Room::new(usize::MAX);
     let (mut splitter, mut frames) = (Splitter::new(Held::nothing(&room, None, 0)), Vec::new());

@@ -1,4 +1,4 @@
-//! The functions that a peer serves, by their selectors.
+//! Routes incoming calls to handlers by selector.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -8,11 +8,12 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Call, HandlerError, Peer, clean_selector, frame};
 use crate::CodecError;
 
-/// Handlers by pattern. Cloning is cheap, so all sessions of a server can share them.
+/// A routing table from selector patterns to handlers. Cloning is cheap, so all sessions of a server can
+/// share one.
 ///
-/// Patterns are [cleaned](clean_selector) as selectors are. A call goes to the pattern that equals its selector,
-/// or else to the longest pattern that ends in `/` and begins its selector. So `""` catches all other calls. A call
-/// without a handler fails with `not found: /Selector`.
+/// Patterns are [cleaned](clean_selector) like selectors. An exact match wins. Otherwise a call goes to the
+/// longest pattern that ends in `/` and is a prefix of its selector, so `""` is a catch-all. A call without a
+/// handler fails with `not found: /Selector`.
 #[derive(Clone, Debug, Default)]
 pub struct Handlers(Arc<BTreeMap<String, Handler>>);
 
@@ -24,17 +25,18 @@ pub(super) struct Handler(Arc<dyn Fn(Call) -> Running + Send + Sync>);
 // === impl Handlers ===
 
 impl Handlers {
-    /// No handlers.
+    /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a function with types. `A` is the first frame of arguments, usually a tuple. The function also gets the
-    /// peer, to call its caller. When the caller cancels, the future of the function is dropped.
+    /// Adds a typed function. `A` is decoded from the first argument frame, and is usually a tuple. The
+    /// function also receives the peer, so it can call back. If the caller cancels, the function's future is
+    /// dropped.
     ///
     /// # Panics
     ///
-    /// The pattern has a handler already.
+    /// If the pattern already has a handler.
     #[must_use]
     pub fn function<A, R, F>(
         self,
@@ -49,12 +51,12 @@ impl Handlers {
         self.add(pattern, Handler::function(function))
     }
 
-    /// Adds a handler that answers by itself: with several values, a stream, or frames that it does not decode.
-    /// It runs to its end even if the caller cancels: see [`Call::cancelled`].
+    /// Adds a handler that writes its own response: several values, a stream, or undecoded frames. It runs to
+    /// completion even if the caller cancels: see [`Call::cancelled`].
     ///
     /// # Panics
     ///
-    /// The pattern has a handler already.
+    /// If the pattern already has a handler.
     #[must_use]
     pub fn raw<F>(self, pattern: &str, handler: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
     where
@@ -63,9 +65,9 @@ impl Handlers {
         self.add(pattern, Handler::raw(handler))
     }
 
-    /// The handler of a cleaned selector.
+    /// Looks up the handler for a cleaned selector.
     pub(super) fn find(&self, selector: &str) -> Option<&Handler> {
-        // Of the patterns that begin one selector, the longest comes last.
+        // Among the prefixes of a selector, the longest sorts last.
         let begins = |pattern: &str| pattern.ends_with('/') && selector.starts_with(pattern);
         self.0.get(selector).or_else(|| Some(self.0.iter().rfind(|(pattern, _)| begins(pattern))?.1))
     }
@@ -119,7 +121,7 @@ impl fmt::Debug for Handler {
     }
 }
 
-/// Callers know these texts from Go.
+/// These messages match Go's, which callers expect.
 fn wrong_arguments(why: CodecError) -> String {
     match why {
         CodecError::Length { expected, found } => format!("fn: expected {expected} params, got {found}"),

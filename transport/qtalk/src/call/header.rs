@@ -1,4 +1,4 @@
-//! The headers of a call and of its answer, in both dialects.
+//! Call and response headers, in both dialects.
 
 use std::{fmt, str::FromStr};
 
@@ -11,7 +11,7 @@ use crate::{Codec, CodecError, UnknownName};
 /// Maximum size of a call header. A larger one fails the call before memory is allocated.
 pub(super) const CALL_HEADER_BYTES_MAX: usize = 4096;
 
-/// How the keys of headers are spelled.
+/// The spelling of header keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
     /// `Selector`, `Error` and `Continue`: qtalk-go and qtalk-js.
@@ -28,7 +28,7 @@ pub(super) struct CallHeader<Text = String> {
     pub(super) selector: Text,
 }
 
-/// The first frame from the responder. JavaScript leaves out what it has no value for.
+/// The first frame from the responder. JavaScript omits keys that have no value.
 #[derive(Debug, Deserialize, PartialEq)]
 #[serde(expecting = "the header of an answer")]
 pub(super) struct AnswerHeader {
@@ -38,14 +38,14 @@ pub(super) struct AnswerHeader {
     pub(super) continues: Option<bool>,
 }
 
-/// The header of an answer, as it is written.
+/// An outgoing response header.
 pub(super) struct Answer<'a> {
     pub(super) dialect: Dialect,
     pub(super) error: Option<&'a str>,
     pub(super) continues: bool,
 }
 
-/// The form in which selectors are compared: with a `/` in front, and a `/` for each `.`.
+/// Normalizes a selector for comparison: adds a leading `/`, and replaces each `.` with `/`.
 ///
 /// ```
 /// assert_eq!(qmesh_qtalk::clean_selector("chat.Chat.History"), "/chat/Chat/History");
@@ -118,7 +118,7 @@ impl<Text: Serialize> Serialize for CallHeader<Text> {
 // === impl Answer ===
 
 impl Answer<'_> {
-    /// The frames of an answer that is an error. Callers expect a value even then.
+    /// Builds the frames of an error response. Callers expect a value even after an error.
     pub(super) fn failure(codec: Codec, dialect: Dialect, text: &str) -> Result<[Bytes; 2], FrameError> {
         let header = Answer { dialect, error: Some(text), continues: false };
         Ok([frame::of_value(codec, &header)?, frame::of_value(codec, &())?])

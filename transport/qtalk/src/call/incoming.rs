@@ -1,4 +1,4 @@
-//! A call that we serve, as a raw handler sees it.
+//! An incoming call, as passed to a raw handler.
 
 use std::fmt;
 
@@ -9,9 +9,10 @@ use tokio::sync::oneshot;
 use super::{Dialect, FrameError, FrameReader, FrameWriter, Peer, frame, header::Answer};
 use crate::{Codec, CodecError};
 
-/// A call of the other side, whose first frame of arguments has arrived.
+/// An incoming call whose first argument frame has arrived.
 ///
-/// If it is dropped without an answer, the caller gets the handler's error, or else an error that says so.
+/// If it is dropped without a response, the caller receives the handler's error, or else an error saying that
+/// there was no response.
 pub struct Call {
     pub(super) peer: Peer,
     pub(super) selector: String,
@@ -22,7 +23,8 @@ pub struct Call {
     pub(super) writer: Unanswered,
 }
 
-/// The writer of a call without an answer. Dropping it returns the writer to the task that serves the channel.
+/// The writer of a call that has no response yet. Dropping it returns the writer to the task that serves the
+/// channel.
 pub(super) struct Unanswered(Option<(FrameWriter, oneshot::Sender<FrameWriter>)>);
 
 // === impl Call ===
@@ -38,7 +40,7 @@ impl Call {
         &self.spelling
     }
 
-    /// The dialect of the call, and so of its answer.
+    /// The dialect of the call and of its response.
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
@@ -53,12 +55,12 @@ impl Call {
         &self.peer
     }
 
-    /// The first frame of arguments, neither decoded nor checked.
+    /// The first argument frame, neither decoded nor validated.
     pub fn arguments(&self) -> &Bytes {
         &self.arguments
     }
 
-    /// Decodes the first frame of arguments.
+    /// Decodes the first argument frame.
     ///
     /// # Errors
     ///
@@ -67,7 +69,7 @@ impl Call {
         self.codec().decode(&self.arguments)
     }
 
-    /// Receives a further frame of arguments. Caller and handler must agree on which frame is the last one.
+    /// Receives the next argument frame. Caller and handler must agree on which frame is the last.
     ///
     /// # Errors
     ///
@@ -81,21 +83,22 @@ impl Call {
         self.writer.get().closed()
     }
 
-    /// Answers with one value, and closes the channel.
+    /// Responds with one value, and closes the channel.
     ///
     /// # Errors
     ///
-    /// The codec cannot express the value, or the caller has gone or does not take the answer.
+    /// The value cannot be encoded, or the caller has disconnected or is not reading.
     pub async fn answer<T: Serialize + ?Sized>(self, value: &T) -> Result<(), FrameError> {
         let frame = frame::of_value(self.codec(), value)?;
         self.succeed([frame], false).await.map(drop)
     }
 
-    /// Answers with several values that are encoded already, and closes the channel. No value is sent as one null.
+    /// Responds with several already encoded values, and closes the channel. An empty slice is sent as one
+    /// null.
     ///
     /// # Errors
     ///
-    /// The caller has gone or does not take the answer.
+    /// The caller has disconnected or is not reading.
     pub async fn answer_frames(self, values: &[Bytes]) -> Result<(), FrameError> {
         if values.is_empty() {
             return self.answer(&()).await;
@@ -105,25 +108,25 @@ impl Call {
         self.succeed(frames, false).await.map(drop)
     }
 
-    /// Answers with an error, and closes the channel.
+    /// Responds with an error, and closes the channel.
     ///
     /// # Errors
     ///
-    /// The caller has gone or does not take the answer.
+    /// The caller has disconnected or is not reading.
     pub async fn fail(self, text: &str) -> Result<(), FrameError> {
         let frames = Answer::failure(self.codec(), self.dialect, text)?;
         self.writer.take().write_answer(frames, self.peer.0.config.answer_timeout).await
     }
 
-    /// Answers with `Continue` and a first value that is encoded already. The channel stays open for frames or raw
+    /// Responds with `Continue` and an already encoded first value. The channel stays open for frames or raw
     /// bytes in both directions.
     ///
-    /// From then on an error or a panic of the handler just closes the channel. [`FrameWriter::fail`] tells the
-    /// caller of an error.
+    /// After this, a handler error or panic only closes the channel. Use [`FrameWriter::fail`] to report an
+    /// error to the caller.
     ///
     /// # Errors
     ///
-    /// The caller has gone or does not take the answer.
+    /// The caller has disconnected or is not reading.
     pub async fn proceed(self, first: Bytes) -> Result<(FrameReader, FrameWriter), FrameError> {
         let frame = frame::of_encoded(self.codec(), &first)?;
         self.succeed([frame], true).await
@@ -142,7 +145,7 @@ impl Call {
     }
 }
 
-/// Leaves out the arguments, which may be secret.
+/// Omits the arguments, which may be secret.
 impl fmt::Debug for Call {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Call").field("selector", &self.selector).finish_non_exhaustive()

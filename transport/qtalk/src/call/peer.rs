@@ -1,4 +1,4 @@
-//! One side of a session: it calls the other side, and serves the other side's calls.
+//! The RPC endpoint of a session, which makes outgoing calls and serves incoming ones.
 
 use std::{
     collections::HashMap,
@@ -20,11 +20,11 @@ use super::{
 };
 use crate::{Channel, Codec, Session, SessionError};
 
-/// Calls and serves functions on one session. A clone is the same peer.
+/// Calls and serves functions on one session. Clones share the same peer.
 ///
-/// The peer serves as long as a clone of it lives, and each running call holds a clone. So a server waits for
-/// [`closed`](Self::closed). qtalk has no deadlines: put a timeout around a call. Dropping the future of a call
-/// cancels the call.
+/// The peer serves calls for as long as a clone exists, and each running call holds one. A server should
+/// therefore hold the peer and await [`closed`](Self::closed). qtalk has no deadlines, so wrap calls in a
+/// timeout. Dropping a call's future cancels the call.
 #[derive(Clone, Debug)]
 pub struct Peer(pub(super) Arc<State>);
 
@@ -32,11 +32,11 @@ pub struct Peer(pub(super) Arc<State>);
 pub(super) struct State {
     pub(super) config: PeerConfig,
     pub(super) handlers: Handlers,
-    /// By their cleaned selectors.
+    /// Keyed by cleaned selector.
     pub(super) callbacks: Mutex<HashMap<String, Handler>>,
     /// A permit for each handler that may run.
     pub(super) calls: Semaphore,
-    /// Whether the latest call of the other side was in the short dialect.
+    /// Whether the latest incoming call used the short dialect.
     pub(super) heard_short: AtomicBool,
     session: Session,
     room: Room,
@@ -44,11 +44,11 @@ pub(super) struct State {
 }
 
 impl Peer {
-    /// Begins to serve the calls of the other side, each in a task of its own.
+    /// Creates a peer and starts serving incoming calls, each in its own task.
     ///
     /// # Panics
     ///
-    /// Outside of a runtime of Tokio.
+    /// If called outside a Tokio runtime.
     pub fn new(session: Session, config: PeerConfig, handlers: Handlers) -> Self {
         let state = Arc::new(State {
             handlers,
@@ -66,11 +66,12 @@ impl Peer {
         Self(state)
     }
 
-    /// Calls a function, and decodes the first value of its answer. Most functions expect a tuple of arguments.
+    /// Calls a function, and decodes the first value of its response. Most functions expect a tuple of
+    /// arguments.
     ///
     /// # Errors
     ///
-    /// The error says whether the function may have run.
+    /// The error indicates whether the function may have run.
     pub async fn call<R: DeserializeOwned>(
         &self,
         selector: &str,
@@ -81,11 +82,12 @@ impl Peer {
         self.codec().decode(&reply.value).map_err(|why| CallError::Unknown(why.into()))
     }
 
-    /// Calls a function with arguments that are encoded already. The reply also has further values and the stream.
+    /// Calls a function with already encoded arguments. The reply gives access to further values and to the
+    /// stream.
     ///
     /// # Errors
     ///
-    /// The error says whether the function may have run.
+    /// The error indicates whether the function may have run.
     pub async fn call_frame(&self, selector: &str, arguments: Bytes) -> Result<Reply, CallError> {
         let frame = frame::of_encoded(self.codec(), &arguments).map_err(CallError::NotSent)?;
         drop(arguments);
@@ -111,7 +113,7 @@ impl Peer {
         open.await.map_err(CallError::NotSent)
     }
 
-    /// The session, for instance to close it. The peer accepts all of its channels.
+    /// Returns the session, for example to close it. The peer accepts all incoming channels of the session.
     pub fn session(&self) -> &Session {
         &self.0.session
     }
@@ -121,13 +123,13 @@ impl Peer {
         self.0.config.codec
     }
 
-    /// The dialect of our next call.
+    /// The dialect of the next outgoing call.
     pub fn dialect(&self) -> Dialect {
         let heard = || if self.0.heard_short.load(Relaxed) { Dialect::Short } else { Dialect::Selector };
         self.0.config.dialect.unwrap_or_else(heard)
     }
 
-    /// Waits until the session has ended, and says why it has.
+    /// Waits until the session ends, and returns the reason.
     pub async fn closed(&self) -> SessionError {
         self.0.session.closed().await
     }
@@ -143,7 +145,7 @@ impl Peer {
     }
 }
 
-/// The session bounds its channels, and so these tasks. Why the session ends is told by [`Peer::closed`].
+/// The session's channel limit also limits these tasks. [`Peer::closed`] reports why the session ended.
 async fn accept(session: Session, state: Weak<State>) {
     while let Ok(channel) = session.accept().await
         && let Some(state) = state.upgrade()

@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{ChannelError, ChannelReader, Codec};
 
-/// Receives the frames of a call. After `Continue` it also reads raw bytes, and is an [`AsyncRead`] of them.
+/// Receives the frames of a call. After `Continue` it can also read raw bytes, including through
+/// [`AsyncRead`].
 ///
 /// The channel closes when this half and the [`FrameWriter`](super::FrameWriter) are dropped. All methods are
 /// cancel safe.
@@ -37,12 +38,13 @@ impl FrameReader {
         Self { channel, splitter: Splitter::new(held), codec, frame_bytes_max }
     }
 
-    /// Receives the next value, and neither decodes nor checks it. Returns `None` when the other side has closed
-    /// its direction or the channel.
+    /// Receives the next value without decoding or validating it. Returns `None` once the remote side has
+    /// closed its write half or the channel.
     ///
     /// # Errors
     ///
-    /// The frame is too long, finds no room or is cut, the other side sent a failure, or the session has ended.
+    /// The frame is too long, exceeds the memory budget or is truncated, the remote side sent a failure, or
+    /// the session has ended.
     pub async fn receive(&mut self) -> Result<Option<Bytes>, FrameError> {
         self.receive_within(self.frame_bytes_max).await
     }
@@ -51,12 +53,14 @@ impl FrameReader {
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive), or the value does not fit `T`. The next frame can be received then.
+    /// As [`receive`](Self::receive), or the value does not match `T`. After a mismatch, the next frame can
+    /// still be received.
     pub async fn receive_value<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
         Ok(self.receive().await?.map(|value| self.codec.decode(&value)).transpose()?)
     }
 
-    /// Reads the next raw bytes. Returns `None` when the other side has closed its direction or the channel.
+    /// Reads the next raw bytes. Returns `None` once the remote side has closed its write half or the
+    /// channel.
     ///
     /// # Errors
     ///
@@ -65,23 +69,23 @@ impl FrameReader {
         Ok(poll_fn(|cx| self.poll_raw(cx, usize::MAX)).await?)
     }
 
-    /// Receives a value that must come. `what` names the value in the error.
+    /// Receives a required value. `what` names the value in the error.
     pub(super) async fn require(&mut self, what: &'static str, limit: usize) -> Result<Bytes, FrameError> {
         self.receive_within(limit.min(self.frame_bytes_max)).await?.ok_or(FrameError::Missing(what))
     }
 
-    /// Gives back the room of the last frame. Each read does that, too.
+    /// Releases the budget held by the last frame. Every read also does this.
     pub(super) fn release(&mut self) {
         self.splitter.release();
     }
 
-    /// How many bytes were taken from the channel and not returned yet. While [`receive`](Self::receive) waits, they
-    /// are the beginning of a frame.
+    /// Returns the number of bytes read from the channel but not yet returned. While
+    /// [`receive`](Self::receive) is pending, they are the start of a frame.
     pub fn waiting(&self) -> usize {
         self.splitter.waiting()
     }
 
-    /// Gives up the bytes that wait, and their room.
+    /// Discards the buffered bytes and releases their budget.
     pub(super) fn into_channel(self) -> ChannelReader {
         self.channel
     }

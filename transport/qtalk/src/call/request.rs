@@ -1,33 +1,34 @@
-//! A call that we make, from its header to its answer.
+//! An outgoing call, from its header to its response.
 
 use bytes::Bytes;
 
 use super::{CallError, FrameError, FrameReader, FrameWriter, header::AnswerHeader};
 use crate::ChannelError;
 
-/// A call whose header is sent. The other side expects at least one frame of arguments. Dropping it cancels the call.
+/// An outgoing call whose header has been sent. The responder expects at least one argument frame. Dropping
+/// it cancels the call.
 #[derive(Debug)]
 pub struct Request {
     pub(super) reader: FrameReader,
     pub(super) writer: FrameWriter,
 }
 
-/// An answer that is no error. Dropping it closes the channel.
+/// A successful response. Dropping it closes the channel.
 #[derive(Debug)]
 pub struct Reply {
     /// The first value, not decoded.
     pub value: Bytes,
-    /// Whether the responder said `Continue`, and keeps the channel open for frames or raw bytes.
+    /// Whether the responder set `Continue`, which keeps the channel open for frames or raw bytes.
     pub continues: bool,
-    /// Receives the other values of the answer, and after `Continue` the stream.
+    /// Receives the remaining values of the response and, after `Continue`, the stream.
     pub reader: FrameReader,
-    /// Sends our direction of the stream after `Continue`.
+    /// Writes the outgoing half of the stream after `Continue`.
     pub writer: FrameWriter,
 }
 
 impl Request {
-    /// Sends a frame of arguments. It is no error if the responder has closed the channel already: the responder
-    /// may have answered without reading, and [`reply`](Self::reply) tells.
+    /// Sends an argument frame. This succeeds even if the responder has closed the channel, because it may
+    /// have responded without reading. [`reply`](Self::reply) returns the outcome.
     ///
     /// # Errors
     ///
@@ -39,12 +40,12 @@ impl Request {
         }
     }
 
-    /// Tells the responder that no more arguments come.
+    /// Signals that no more arguments follow.
     pub fn close_write(&mut self) {
         self.writer.close_write();
     }
 
-    /// Waits for the answer and its first value.
+    /// Waits for the response and its first value.
     ///
     /// # Errors
     ///
@@ -62,9 +63,10 @@ impl Request {
         Ok(Reply { value, continues: continues == Some(true), reader, writer })
     }
 
-    /// Sends the only frame of arguments, and waits for the answer.
+    /// Sends the only argument frame, and waits for the response.
     pub(super) async fn finish(mut self, frame: Bytes) -> Result<Reply, CallError> {
-        // An answer that came before the session ended can still be read, and otherwise the reader has the error.
+        // A response that arrived before the session ended is still readable. Otherwise the reader reports
+        // the error.
         if let Err(why) = self.writer.write_raw(frame).await {
             tracing::trace!(%why, "the arguments of a call were not sent");
         }

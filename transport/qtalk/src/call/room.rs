@@ -1,4 +1,4 @@
-//! Counts the memory that the frames of other sides hold.
+//! Memory budgets for incoming frames.
 
 use std::sync::{
     Arc,
@@ -7,10 +7,10 @@ use std::sync::{
 
 use super::FrameError;
 
-/// The most that a frame may hold without counting in a shared room.
+/// Frames up to this size are exempt from the shared budget.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
-/// A number of bytes that frames may hold together. A clone is the same room.
+/// A memory budget for incoming frames, in bytes. Clones share the same budget.
 #[derive(Clone, Debug)]
 pub struct Room(Arc<Count>);
 
@@ -20,27 +20,27 @@ struct Count {
     held: AtomicUsize,
 }
 
-/// Bytes that are held in the room of a peer, and in the room that the peer shares. Dropping gives them back.
+/// A reservation in a peer's own budget and in its shared budget. It is released on drop.
 #[derive(Debug)]
 pub(super) struct Held {
     own: Room,
     shared: Option<Room>,
-    /// What the peer may hold while the shared room is full.
+    /// Bytes that the peer may hold even when the shared budget is exhausted.
     reserved_bytes: usize,
     bytes: usize,
-    /// The part of `bytes` that counts in the shared room.
+    /// The part of `bytes` charged to the shared budget.
     shared_bytes: usize,
 }
 
 // === impl Room ===
 
 impl Room {
-    /// An empty room of this size.
+    /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
         Self(Arc::new(Count { limit: bytes, held: AtomicUsize::new(0) }))
     }
 
-    /// How many bytes are held now.
+    /// Returns the number of bytes in use.
     pub fn held(&self) -> usize {
         self.0.held.load(Relaxed)
     }
@@ -63,7 +63,7 @@ impl Held {
         Self { own: own.clone(), shared: shared.cloned(), reserved_bytes, bytes: 0, shared_bytes: 0 }
     }
 
-    /// Holds at least `bytes` in all. After an error, it holds what it held before.
+    /// Grows the reservation to at least `bytes`. On error, the reservation is unchanged.
     pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), FrameError> {
         let Some(more) = bytes.checked_sub(self.bytes) else { return Ok(()) };
         self.own.take(more)?;

@@ -1,4 +1,4 @@
-//! Serves one channel: reads the call, runs its handler, and answers if the handler did not.
+//! Serves one channel: reads the call, runs its handler, and responds if the handler did not.
 
 use std::{any::Any, panic::AssertUnwindSafe, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -13,17 +13,17 @@ use super::{
 };
 use crate::{Channel, ChannelReader};
 
-/// Maximum gap in the remainder of a rejected frame, which is discarded so that a Go caller gets to read the
-/// error. After it, or after `request_timeout`, the channel is closed.
+/// Idle timeout while discarding the rest of a rejected frame, which lets a Go caller go on to read the
+/// error. The channel is closed after this timeout, or after `request_timeout`.
 const REST_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Maximum length of a handler's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
-/// A call that still needs an answer, and the error that it gets.
+/// An error response that has yet to be sent.
 struct Failure {
     writer: FrameWriter,
     text: String,
-    /// The other half, if the caller may still be writing a frame that was refused.
+    /// The read half, if the caller may still be writing a rejected frame.
     rest: Option<ChannelReader>,
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn channel(peer: Peer, channel: Channel) {
     }
 }
 
-/// Throws the rest of a refused frame away. A caller in Go reads the error only if its write succeeds.
+/// Discards the rest of a rejected frame. A Go caller reads the error only if its write succeeds.
 async fn skip(mut rest: ChannelReader) {
     while let Ok(Ok(Some(_))) = timeout(REST_PAUSE_MAX, rest.read()).await {}
 }
@@ -100,10 +100,10 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
     }
 }
 
-/// Reads the selector and the first frame of arguments.
+/// Reads the selector and the first argument frame.
 ///
-/// Even a call that will be refused is read that far: a caller in Go that cannot write its arguments does not read
-/// the error.
+/// This happens even for a call that will be rejected, because a Go caller that cannot write its arguments
+/// never reads the error.
 async fn read(
     peer: &Peer,
     reader: &mut FrameReader,
@@ -116,12 +116,13 @@ async fn read(
     *dialect = heard;
     peer.0.heard_short.store(heard == Dialect::Short, Relaxed);
     let arguments = reader.require("the arguments", usize::MAX).await?;
-    // The arguments count for as long as the handler runs, and must not count twice.
+    // The arguments are charged to the budget while the handler runs, and must not be charged twice.
     reader.release();
     Ok((selector, arguments))
 }
 
-/// The text of a handler's error may come from the other side, and nothing counts it while it waits for window.
+/// Truncates a handler's error message. The remote side may control its length, and no budget covers it while
+/// it is blocked on flow control.
 fn shortened(text: String) -> String {
     if text.len() <= ERROR_BYTES_MAX {
         return text;

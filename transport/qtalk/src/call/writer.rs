@@ -14,10 +14,11 @@ use tokio::io::AsyncWrite;
 use super::{FrameError, frame};
 use crate::{ChannelWriter, Codec};
 
-/// Sends the frames of a call. After `Continue` it also writes raw bytes, and is an [`AsyncWrite`] of them.
+/// Sends the frames of a call. After `Continue` it can also write raw bytes, including through
+/// [`AsyncWrite`].
 ///
-/// Dropping it closes this direction. The channel closes when the [`FrameReader`](super::FrameReader) is dropped,
-/// too. A frame whose sending was cancelled is still sent whole before the next frame.
+/// Dropping it closes this direction. The channel closes once the [`FrameReader`](super::FrameReader) is
+/// dropped too. If a send is cancelled, its frame is still sent in full before the next one.
 #[derive(Debug)]
 pub struct FrameWriter {
     channel: ChannelWriter,
@@ -31,11 +32,11 @@ impl FrameWriter {
         Self { channel, codec }
     }
 
-    /// Sends a value that is encoded already. It does not check the value.
+    /// Sends an already encoded value without validating it.
     ///
     /// # Errors
     ///
-    /// This direction, the channel or the session is closed, or the value has 4 GiB or more.
+    /// This direction, the channel or the session is closed, or the value is 4 GiB or larger.
     pub async fn send(&mut self, value: Bytes) -> Result<(), FrameError> {
         let frame = frame::of_encoded(self.codec, &value)?;
         drop(value);
@@ -46,15 +47,16 @@ impl FrameWriter {
     ///
     /// # Errors
     ///
-    /// As [`send`](Self::send), or the codec cannot express the value.
+    /// As [`send`](Self::send), or the value cannot be encoded.
     pub async fn send_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), FrameError> {
         self.write_raw(frame::of_value(self.codec, value)?).await
     }
 
     /// Ends a stream of frames with an error, and closes this direction.
     ///
-    /// qtalk has no word for that. The frame is the byte `0x1c` and the text. A [`FrameReader`](super::FrameReader)
-    /// returns [`FrameError::Failed`], and other peers fail to decode the frame.
+    /// This is an extension of qtalk: the frame is the byte `0x1c` followed by the message. A
+    /// [`FrameReader`](super::FrameReader) returns [`FrameError::Failed`], and other implementations fail to
+    /// decode the frame.
     ///
     /// # Errors
     ///
@@ -84,7 +86,8 @@ impl FrameWriter {
         self.channel.closed()
     }
 
-    /// Writes the frames of an answer. Each frame is a message of its own, because JavaScript needs that.
+    /// Writes the frames of a response. Each frame is a separate message, as the JavaScript implementation
+    /// requires.
     pub(super) async fn write_answer(
         &mut self,
         frames: impl IntoIterator<Item = Bytes>,

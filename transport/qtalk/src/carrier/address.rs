@@ -1,4 +1,4 @@
-//! The address of a qtalk peer, as people type it.
+//! Parses and formats the addresses of qtalk peers.
 
 use std::{
     fmt,
@@ -9,10 +9,10 @@ use std::{
 
 use qmesh_transport::Address as NodeAddress;
 
-/// What an error shows as examples.
+/// Example addresses for error messages.
 const EXAMPLES: &str = "tcp://127.0.0.1:7000, tls://HOST:PORT, ws://HOST:PORT, wss://HOST:PORT, quic://HOST:PORT, unix:///PATH or stdio:";
 
-/// Where a qtalk peer listens. `tcp` and `ws` are plaintext, so they work on loopback alone.
+/// The address of a qtalk peer. `tcp` and `ws` are plaintext, so they are restricted to loopback.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Address {
@@ -20,7 +20,7 @@ pub enum Address {
     Tcp(HostPort),
     /// `tls://host:port`: TLS over TCP.
     Tls(HostPort),
-    /// `ws://host:port/path`: WebSocket. A listener takes every path.
+    /// `ws://host:port/path`: WebSocket. A listener accepts any path.
     Ws(HostPort, String),
     /// `wss://host:port/path`: WebSocket over TLS.
     Wss(HostPort, String),
@@ -41,7 +41,7 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// A function of a peer.
+/// A remote function: a peer's address and a selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// Where the peer listens.
@@ -50,24 +50,24 @@ pub struct Target {
     pub selector: String,
 }
 
-/// A text that is no address of a qtalk peer.
+/// An error parsing the address of a qtalk peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// The text has no known scheme, or what follows the scheme is wrong.
-    #[error("`{0}` is no address of a qtalk peer; write {EXAMPLES}")]
+    /// The scheme is unknown, or the rest of the address is malformed.
+    #[error("`{0}` is not a qtalk address; write {EXAMPLES}")]
     Malformed(String),
-    /// The text names no function.
+    /// The selector is missing.
     #[error("`{0}` names no function; write tcp://127.0.0.1:7000/svc/Upper, or unix:///PATH#svc/Upper")]
     NoSelector(String),
 }
 
 impl Address {
-    /// Reads an address with a selector: `tcp://host:port/svc/Upper`. Where the address has a path of its own, the
+    /// Parses an address with a selector: `tcp://host:port/svc/Upper`. If the address has its own path, the
     /// selector follows `#`: `unix:///run/a.sock#svc/Upper`.
     ///
     /// # Errors
-    /// The text is no address, or has no selector.
+    /// The address is malformed, or has no selector.
     pub fn parse_with_selector(text: &str) -> Result<Target, AddressError> {
         let text = text.trim();
         let after_host = || {
@@ -97,7 +97,7 @@ impl Address {
         }
     }
 
-    /// Whether only programs of this host can reach the address.
+    /// Whether the address is reachable only from this host.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.host_port().is_none_or(|place| is_loopback(&place.host))
@@ -116,7 +116,7 @@ impl Address {
         }
     }
 
-    /// The same address at the socket that a listener has got.
+    /// Returns this address with the socket address that a listener is bound to.
     pub(super) fn at(mut self, socket: SocketAddr) -> Self {
         if let Self::Tcp(place)
         | Self::Tls(place)
@@ -130,7 +130,7 @@ impl Address {
     }
 }
 
-/// Whether a host name or an IP address means this host.
+/// Whether a host name or an IP address refers to this host.
 pub(super) fn is_loopback(host: &str) -> bool {
     let host = host.trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost")
@@ -146,7 +146,7 @@ impl FromStr for Address {
         let malformed = || AddressError::Malformed(text.to_owned());
         let (scheme, rest) = text.trim().split_once(':').ok_or_else(malformed)?;
         let scheme = scheme.to_ascii_lowercase();
-        // The addresses of nodes have the same parts, but their `tcp` has TLS.
+        // Node addresses have the same syntax, but their `tcp` scheme implies TLS.
         let as_node = format!("{}:{rest}", if scheme == "tls" { "tcp" } else { &scheme });
         Ok(match (scheme.as_str(), as_node.parse().map_err(|_no_address| malformed())?) {
             ("tcp", NodeAddress::Tcp { host, port }) => Self::Tcp(HostPort { host, port }),

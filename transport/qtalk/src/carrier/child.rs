@@ -12,13 +12,13 @@ use tokio::{
     process::{Child, ChildStdout, Command},
 };
 
-/// The output of a child. It ends with the child, and dropping it kills the child.
+/// The standard output of a child. It reaches EOF when the child exits, and dropping it kills the child.
 struct Output {
     child: Child,
     pipe: ChildStdout,
 }
 
-/// Starts a child. Its standard error stays as the command has it.
+/// Spawns a child, leaving standard error as configured in `command`.
 pub(super) fn spawn(mut command: Command) -> io::Result<impl AsyncRead + AsyncWrite + Send + 'static> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (input, pipe) = child.stdin.take().zip(child.stdout.take()).expect("both pipes were asked for");
@@ -36,9 +36,9 @@ impl AsyncRead for Output {
         if let Poll::Ready(read) = Pin::new(&mut self.pipe).poll_read(cx, buffer) {
             return Poll::Ready(read);
         }
-        // Children of the child may hold the pipe open after its end.
+        // Grandchildren may hold the pipe open after the child exits.
         let _status = ready!(pin!(self.child.wait()).poll(cx))?;
-        // The runtime may not have heard of the child's last bytes yet.
+        // The reactor may not have seen the child's last bytes yet.
         #[cfg(unix)]
         match rustix::io::read(&self.pipe, buffer.initialize_unfilled()) {
             Ok(bytes) => buffer.advance(bytes),

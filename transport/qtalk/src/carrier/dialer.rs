@@ -1,4 +1,4 @@
-//! Begins sessions with peers that listen, and with child processes.
+//! Opens sessions to listening peers and to child processes.
 
 use std::{fmt, io};
 
@@ -8,7 +8,7 @@ use tokio::{net::TcpStream, process::Command};
 use super::{Address, HostPort, child, in_time, quic, stdio, tcp, websocket};
 use crate::{Config, Session};
 
-/// Begins sessions. It never dials again by itself.
+/// Opens outgoing sessions. It never reconnects automatically.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Dialer {
@@ -18,31 +18,31 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// A dialer with the default settings, which trusts the public authorities.
+    /// Creates a dialer with the default settings, which trusts the public certificate authorities.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the bounds of its sessions.
+    /// Sets the limits for new sessions.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// Trusts these certificates, as PEM, in place of the public authorities. Without them, the certificate of a
-    /// QUIC peer on loopback is not checked, since QUIC has no plaintext.
+    /// Trusts these PEM certificates instead of the public CAs. If none are set, the certificate of a QUIC
+    /// peer on loopback is not verified, since QUIC has no plaintext mode.
     pub fn authorities(mut self, pem: impl Into<String>) -> Self {
         self.authorities = Some(pem.into());
         self
     }
 
-    /// Sends a bearer token with the request for a WebSocket. The other carriers have no place for a token.
+    /// Sends a bearer token with the WebSocket upgrade request. The other carriers cannot send a token.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());
         self
     }
 
-    /// Begins a session with the peer at `address`. `stdio:` means the parent of this process.
+    /// Opens a session to the peer at `address`. `stdio:` means the parent of this process.
     ///
     /// # Errors
     /// The peer cannot be reached within 10 s, a handshake fails, or the address would send plaintext to another
@@ -54,8 +54,8 @@ impl Dialer {
         in_time(self.begin(address)).await
     }
 
-    /// Starts a child, and begins a session over its standard input and output. The child is killed when the
-    /// session has ended.
+    /// Spawns a child, and opens a session over its standard input and output. The child is killed when the
+    /// session ends.
     ///
     /// # Errors
     /// The child cannot be started.

@@ -1,4 +1,4 @@
-//! Takes the sessions that peers begin.
+//! Accepts incoming sessions.
 
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,28 +16,28 @@ use super::{
 };
 use crate::{Config, Session};
 
-/// The pause after the system has refused to accept, most often for lack of files.
+/// Backoff after `accept` fails, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The settings of a [`Listener`].
 #[derive(Clone, Default)]
 pub struct ListenOptions {
-    /// The bounds of each session.
+    /// The limits of each session.
     pub config: Config,
-    /// What `tls`, `wss` and `quic` present. Without it, they present the certificate of the mesh. Without a
-    /// mesh, they present a new self-signed certificate, which only suits clients that check none.
+    /// The server certificate for `tls`, `wss` and `quic`. Defaults to the mesh certificate or, without a
+    /// mesh, to a new self-signed certificate, which only suits clients that skip verification.
     pub certificate: Option<PortCertificate>,
-    /// Which requests may become a WebSocket. Without it, the pages of other hosts are refused.
+    /// Filters WebSocket upgrade requests. By default, requests from web pages on other hosts are rejected.
     pub check_upgrade: Option<UpgradeCheck>,
 }
 
-/// An open port for qtalk peers. Dropping it closes the port; with QUIC, also its sessions.
+/// Listens for qtalk peers. Dropping it closes the port and, with QUIC, its sessions.
 pub struct Listener {
     port: Port,
     setup: Arc<Setup>,
 }
 
-/// What all handshakes of a listener need.
+/// State shared by all handshakes of a listener.
 struct Setup {
     address: Address,
     options: ListenOptions,
@@ -51,7 +51,7 @@ enum Port {
     Stdio(Option<stdio::Streams>),
 }
 
-/// A peer before its handshake. Dropping it refuses the peer.
+/// An incoming connection before its handshake. Dropping it refuses the connection.
 pub struct Arrival {
     connection: Connection,
     certificate: Option<PortCertificate>,
@@ -66,25 +66,25 @@ enum Connection {
     Stdio(stdio::Streams),
 }
 
-/// A peer with its session, and what it has shown of itself.
+/// An accepted connection: the peer's session and the credentials it presented.
 #[non_exhaustive]
 pub struct Visitor {
     /// The session.
     pub session: Session,
-    /// Who the peer is, if it has presented a certificate of the mesh.
+    /// The peer's identity, if it presented a mesh certificate.
     pub certificate: Option<PeerIdentity>,
-    /// The bearer token of its request for a WebSocket. Nothing has checked the token.
+    /// The bearer token from the WebSocket upgrade request. It has not been verified.
     pub token: Option<String>,
-    /// Where the peer is. `None` for a Unix socket and for standard input.
+    /// The peer's address. `None` for a Unix socket and for standard input.
     pub address: Option<SocketAddr>,
 }
 
 impl Listener {
-    /// Opens a port. A Unix socket admits the processes of our own user alone. `stdio:` takes the standard input and
-    /// output at once; what the process prints afterwards goes to standard error.
+    /// Binds to `address`. A Unix socket admits only processes of the same user. `stdio:` takes over standard
+    /// input and output immediately, and redirects later output of the process to standard error.
     ///
     /// # Errors
-    /// The system refuses the address, or the address would take plaintext from other hosts.
+    /// Binding fails, or the address would accept plaintext from other hosts.
     pub async fn bind(address: &Address, options: ListenOptions) -> io::Result<Self> {
         let (port, socket) = match address {
             Address::Tcp(place) | Address::Tls(place) | Address::Ws(place, _) | Address::Wss(place, _) => {
@@ -107,14 +107,14 @@ impl Listener {
         Ok(Self { port, setup: Arc::new(Setup { address, options }) })
     }
 
-    /// The address, with the port that the system has chosen.
+    /// Returns the bound address, including the port that the OS assigned.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.setup.address
     }
 
-    /// The next peer. `stdio:` has one peer, and then returns `None`. The listener does not bound the number of
-    /// sessions: its owner drops the arrivals that are too many.
+    /// Waits for the next connection. `stdio:` yields one connection, and then `None`. The listener does not
+    /// limit the number of sessions, so the caller should drop excess connections.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -144,7 +144,7 @@ impl Listener {
 }
 
 impl Arrival {
-    /// Where the peer is. `None` for a Unix socket and for standard input.
+    /// Returns the peer's address. `None` for a Unix socket and for standard input.
     #[must_use]
     pub fn remote_address(&self) -> Option<SocketAddr> {
         match &self.connection {
@@ -161,11 +161,11 @@ impl Arrival {
         self
     }
 
-    /// Makes the handshakes of TLS, WebSocket or QUIC, within 10 s. A peer decides how long they take, so each
-    /// needs a task of its own. `mesh` verifies the peer's certificate, if the peer has one.
+    /// Performs the TLS, WebSocket or QUIC handshakes, with a timeout of 10 s. A peer can stall them, so run
+    /// each in its own task. `mesh` verifies the peer's certificate, if it presents one.
     ///
     /// # Errors
-    /// A handshake failed, or was refused.
+    /// A handshake failed or was rejected.
     ///
     /// # Cancel safety
     /// Cancelling closes the connection.
@@ -241,7 +241,7 @@ impl fmt::Debug for Arrival {
     }
 }
 
-/// Leaves the token out.
+/// Omits the token.
 impl fmt::Debug for Visitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { certificate, address, .. } = self;

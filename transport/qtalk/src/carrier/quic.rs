@@ -24,9 +24,9 @@ use crate::{ChannelError, Config, Session, SessionError, seam};
 const PROTOCOL: &str = "qtalk-quic";
 /// The code with which a stream or the connection is closed.
 const CLOSE_CODE: u32 = 42;
-/// Go's peers know an orderly end by this text.
+/// Go peers recognize a graceful close by this reason.
 const CLOSE_REASON: &str = "close connection";
-/// The time in which the packet that closes the connection leaves, before the program may exit.
+/// Grace period for sending the packet that closes the connection, before the program may exit.
 const FAREWELL: Duration = Duration::from_millis(10);
 
 /// A session. It closes when the last handle and the last channel are dropped.
@@ -36,10 +36,10 @@ pub(crate) struct Handle(Arc<Link>);
 #[derive(Debug)]
 struct Link {
     connection: QuicConnection,
-    /// The channels that the peer may open are bounded by QUIC; those of this side by this.
+    /// Limits locally opened channels. QUIC itself limits the channels that the peer opens.
     own_channels: Arc<Semaphore>,
     closing: CancellationToken,
-    /// The dropped channels whose last bytes are on their way.
+    /// Dropped channels whose last bytes are still in flight.
     finishing: TaskTracker,
     /// Set if some of those bytes may be lost.
     stalled: Arc<OnceLock<()>>,
@@ -60,7 +60,7 @@ pub(super) async fn dial(
     Ok(session(QuicConnection::dial(address, host, PROTOCOL, authorities, streams(config)).await?, config))
 }
 
-/// Begins a session, and spawns the task that closes it.
+/// Starts a session, and spawns the task that closes it.
 pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
     let link = Link {
         connection,
@@ -136,7 +136,7 @@ impl Link {
         self.closing.is_cancelled() || self.connection.end().is_some()
     }
 
-    /// Why the session has ended.
+    /// Returns the reason why the session ended.
     fn end(&self) -> SessionError {
         match self.connection.end() {
             Some(QuicEnd::There) => SessionError::PeerClosed,

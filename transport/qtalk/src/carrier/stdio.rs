@@ -6,11 +6,11 @@ use tokio::io::{AsyncRead, AsyncWrite, Join, join};
 
 type Input = Box<dyn AsyncRead + Send + Unpin>;
 type Output = Box<dyn AsyncWrite + Send + Unpin>;
-/// Both as one stream.
+/// Standard input and output, joined into one stream.
 pub(super) type Streams = Join<Input, Output>;
 
-/// Takes both streams. From now on others read nothing from standard input, and what they write to standard
-/// output goes to standard error, where it cannot break the session.
+/// Takes over both streams. From then on, other code reads nothing from standard input, and its standard
+/// output is redirected to standard error, where it cannot corrupt the session.
 #[cfg(unix)]
 pub(super) fn take() -> io::Result<Streams> {
     use std::{
@@ -30,7 +30,8 @@ pub(super) fn take() -> io::Result<Streams> {
     };
     let input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    // A blocking read would keep the process from ending. Node.js gives its children sockets in place of pipes.
+    // A blocking read would keep the process from exiting. Node.js gives its children sockets instead of
+    // pipes.
     let input: Input = match input.metadata()?.file_type() {
         kind if kind.is_fifo() => Box::new(pipe::Receiver::from_file(input)?),
         kind if kind.is_socket() => Box::new(socket(input)?),

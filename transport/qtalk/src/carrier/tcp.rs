@@ -7,13 +7,13 @@ use tokio::net::{TcpStream, lookup_host};
 
 use super::{Address, HostPort};
 
-/// After this silence the system probes the peer, and again at this interval. qtalk's qmux has no ping.
+/// TCP keepalive idle time and probe interval. qtalk's qmux has no ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// A peer that has not confirmed a probe or data for this long is gone.
+/// The connection fails if a probe or data stays unacknowledged for this long.
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// The sockets of `place`, which is the host of `address`. IPv4 comes first, as in Go's listeners.
+/// Resolves `place`, the host and port of `address`. IPv4 comes first, as in Go's listeners.
 ///
 /// # Errors
 /// The host is unknown, or the address is plaintext and not on loopback.
@@ -39,10 +39,10 @@ pub(super) async fn resolve(address: &Address, place: &HostPort) -> io::Result<V
     Ok(sockets)
 }
 
-/// Prepares a new connection with the peer at `remote`.
+/// Sets the socket options of a new connection to `remote`.
 pub(super) fn prepare(stream: &TcpStream, remote: SocketAddr) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // On this host, the system ends the connections of a process that has died.
+    // On loopback, the OS closes the connections of a dead process, so keepalive is unnecessary.
     if !remote.ip().to_canonical().is_loopback() {
         let socket = SockRef::from(stream);
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(KEEP_ALIVE))?;

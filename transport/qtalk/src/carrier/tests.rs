@@ -1,4 +1,4 @@
-//! Sessions over each carrier, and what each carrier refuses.
+//! Sessions over each carrier, and the connections that each carrier rejects.
 
 use std::{io::ErrorKind, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ async fn next(listener: &mut Listener) -> io::Result<Visitor> {
     listener.accept().await.unwrap().handshake(None).await
 }
 
-/// A certificate for 127.0.0.1, and its text as PEM.
+/// A certificate for 127.0.0.1, and its PEM encoding.
 fn certificate() -> (ListenOptions, String) {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let certificate = PortCertificate::from_pem(&made.cert.pem(), &made.signing_key.serialize_pem()).unwrap();
@@ -108,7 +108,7 @@ async fn quic_has_the_bytes_of_qtalks_binding() {
     let (raw, visitor) = tokio::join!(dial, next(&mut listener));
     let (raw, session) = (raw.unwrap(), visitor.unwrap().session);
 
-    // A stream without its first byte holds up no other, and the value of that byte does not matter.
+    // A stream that lacks its first byte does not block other streams, and the value of that byte is ignored.
     let (_silent, (_reader, mut writer)) = (raw.open().await.unwrap(), raw.open().await.unwrap());
     std::future::poll_fn(|cx| writer.poll_write(cx, b"?hi")).await.unwrap();
     writer.finish();

@@ -14,22 +14,22 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{Address, HostPort, address::is_loopback};
 use crate::{Config, Session};
 
-/// Room for the header of a packet, and for the small messages that a peer may put beside it. A message
+/// Allowance for the packet header, and for small messages that a peer may batch with the packet. A message
 /// larger than the packet size plus this allowance closes the session.
 const EXTRA_BYTES: usize = 4 << 10;
 
-/// Decides whether a request may become a WebSocket. The second argument says whether the request came as
-/// plaintext. The client gets the text of a refusal.
+/// Decides whether to accept a WebSocket upgrade request. The second argument is true if the request arrived
+/// in plaintext. The error message is sent to the client.
 pub type UpgradeCheck = Arc<dyn Fn(&Request<()>, bool) -> Result<(), String> + Send + Sync>;
 
-/// A WebSocket that a client has asked for.
+/// An accepted WebSocket connection.
 pub(super) struct Upgraded {
     pub(super) session: Session,
-    /// The bearer token of its request.
+    /// The bearer token from the upgrade request.
     pub(super) token: Option<String>,
 }
 
-/// Answers the request of a client.
+/// Performs the server side of the WebSocket handshake.
 pub(super) async fn accept(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     check: Option<&UpgradeCheck>,
@@ -45,7 +45,7 @@ pub(super) async fn accept(
     Ok(Upgraded { session: session(socket, config), token })
 }
 
-/// Asks the server at `address`, whose host is `place`.
+/// Performs the client side of the WebSocket handshake. `place` is the host and port of `address`.
 pub(super) async fn connect(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     address: &Address,
@@ -54,11 +54,11 @@ pub(super) async fn connect(
     config: Config,
 ) -> io::Result<Session> {
     let value = |text: String| {
-        let wrong = |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token has visible ASCII alone");
+        let wrong = |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token may contain only visible ASCII");
         HeaderValue::try_from(text).map_err(wrong)
     };
     let mut headers = HeaderMap::new();
-    // Go's listener refuses a request without an origin.
+    // Go's listener rejects a request without an origin.
     let scheme = if matches!(address, Address::Wss(..)) { "https" } else { "http" };
     headers.insert(ORIGIN, value(format!("{scheme}://{place}"))?);
     if let Some(token) = token {
@@ -96,8 +96,8 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Every page in a browser can reach a port of its host. So only the pages of this host get in, and programs
-/// that name no origin or the port itself.
+/// Any web page can connect to a port on the browser's host. So accept only pages served from this host, and
+/// programs that send no origin or the listener's own address.
 fn check_origin(headers: &HeaderMap) -> Result<(), String> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
     let origin = Uri::try_from(origin.as_bytes()).unwrap_or_default();

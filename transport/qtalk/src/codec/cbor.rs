@@ -1,4 +1,4 @@
-//! The items of CBOR (RFC 8949): any spelling is read, and definite lengths are written.
+//! Low-level CBOR (RFC 8949). The reader accepts any encoding, and the writer uses definite lengths.
 
 use std::borrow::Cow;
 
@@ -28,14 +28,14 @@ pub(super) enum Item<'a> {
     Null,
     Boolean(bool),
     Unsigned(u128),
-    /// An integer below zero.
+    /// A negative integer.
     Negative(i128),
     /// An integer of more than 128 bits.
     Huge,
     Float(f64),
     Bytes(Cow<'a, [u8]>),
     Text(Cow<'a, str>),
-    /// The number of items that the head claims. Without a number, a break ends the list.
+    /// The declared number of items, or `None` for an indefinite-length list, which ends with a break.
     List(Option<u64>),
     Map(Option<u64>),
 }
@@ -51,7 +51,7 @@ pub(super) struct Writer {
     depth: usize,
 }
 
-/// A list or map that was begun before its length was known.
+/// An open list or map whose length will be filled in later.
 #[derive(Debug)]
 pub(super) struct Begun {
     length_at: usize,
@@ -95,17 +95,17 @@ impl<'a> Reader<'a> {
                     tag = Some(self.definite(first)?);
                     continue;
                 }
-                _ => return Err(malformed("a value begins with a byte that has no meaning")),
+                _ => return Err(malformed("a value starts with an invalid byte")),
             });
         }
     }
 
-    /// Reads null or undefined, if that comes next.
+    /// Consumes null or undefined, if it is next.
     pub(super) fn take_null(&mut self) -> bool {
         self.take_byte(NULL) || self.take_byte(UNDEFINED)
     }
 
-    /// Reads the end of a list or map without a length, if that comes next.
+    /// Consumes the break that ends an indefinite-length list or map, if it is next.
     pub(super) fn take_break(&mut self) -> bool {
         self.take_byte(BREAK)
     }
@@ -123,7 +123,7 @@ impl<'a> Reader<'a> {
         while !self.take_break() {
             let [piece] = self.array()?;
             if piece >> 5 != first >> 5 {
-                return Err(malformed("a piece of a string is no such string"));
+                return Err(malformed("a string chunk has the wrong type"));
             }
             let length = self.definite(piece)?;
             whole.extend_from_slice(self.take(length)?);
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
         if first & 0x1f == 0x1f { Ok(None) } else { self.definite(first).map(Some) }
     }
 
-    /// Reads the number of a head: a value, a length or a tag.
+    /// Reads the argument of a head: a value, a length or a tag.
     fn definite(&mut self, first: u8) -> Result<u64, CodecError> {
         match first & 0x1f {
             small @ 0..24 => Ok(small.into()),
@@ -143,7 +143,7 @@ impl<'a> Reader<'a> {
                 let digits = self.take(1 << (size - 24))?;
                 Ok(digits.iter().fold(0, |sum, digit| sum << 8 | u64::from(*digit)))
             }
-            _ => Err(malformed("a head has no number")),
+            _ => Err(malformed("an item header has no valid argument")),
         }
     }
 
@@ -167,13 +167,13 @@ fn text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, CodecError> {
         Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
         Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
     }
-    .ok_or_else(|| malformed("a text is no UTF-8"))
+    .ok_or_else(|| malformed("a string is not valid UTF-8"))
 }
 
 /// JavaScript writes integers beyond 32 bits as floats, so a whole float of up to 64 bits is an integer.
 #[expect(clippy::cast_possible_truncation, reason = "the float is whole and in range")]
 fn number(float: f64) -> Item<'static> {
-    // Both bounds are left out: integers beyond 64 bits are rounded to them.
+    // The range is exclusive, because integers wider than 64 bits round to its ends.
     match float {
         _ if float.fract() != 0.0 => Item::Float(float),
         _ if float.is_sign_positive() && float < u64::MAX as f64 => Item::Unsigned(float as u128),
@@ -182,7 +182,7 @@ fn number(float: f64) -> Item<'static> {
     }
 }
 
-/// The value of a float of 16 bits.
+/// Decodes a half-precision float.
 fn half(bits: u16) -> f64 {
     let fraction = f64::from(bits & 0x3ff);
     let magnitude = match bits >> 10 & 0x1f {
@@ -258,7 +258,7 @@ impl Writer {
         self.bytes.extend_from_slice(&digits[8 - length..]);
     }
 
-    /// Begins a list or map, and leaves four bytes for its length.
+    /// Opens a list or map, and reserves four bytes for its length.
     pub(super) fn begin(&mut self, major: u8) -> Begun {
         self.depth += 1;
         self.bytes.extend_from_slice(&[major << 5 | 26, 0, 0, 0, 0]);
@@ -272,7 +272,7 @@ impl Writer {
         Ok(())
     }
 
-    /// How many lists and maps are begun and not completed.
+    /// Returns the number of open lists and maps.
     pub(super) fn depth(&self) -> usize {
         self.depth
     }

@@ -1,4 +1,4 @@
-//! Reads CBOR into serde's types, and accepts what Go and JavaScript mean by it.
+//! A serde deserializer for CBOR that accepts the conventions of Go and JavaScript.
 
 use data_encoding::BASE64;
 use serde::de::{
@@ -16,21 +16,21 @@ type Read<T> = Result<T, CodecError>;
 /// Reads one value.
 pub(super) struct Deserializer<'de> {
     reader: Reader<'de>,
-    /// What the peer wrote. JSON has texts in the place of bytes.
+    /// The codec that the peer used. JSON encodes bytes as strings.
     source: Codec,
     depth: usize,
-    /// Whether the next item is the key of a map. JSON and JavaScript have texts for all keys.
+    /// Whether the next item is a map key. In JSON and JavaScript, all keys are strings.
     is_key: bool,
 }
 
 /// The items of a list, or the entries of a map.
 struct Parts<'a, 'de> {
     deserializer: &'a mut Deserializer<'de>,
-    /// `None` until the break, if the head has no length.
+    /// The number of remaining items, or `None` for an indefinite length until its break is read.
     left: Option<u64>,
 }
 
-/// Methods for the types that a key can stand for.
+/// Generates the methods for types that can be parsed from a string key.
 macro_rules! from_key {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
@@ -81,7 +81,7 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// Reads the parts of a list or map, and checks that none is left.
+    /// Reads the contents of a list or map, and checks that all of it was consumed.
     fn within<T>(&mut self, left: Option<u64>, read: impl FnOnce(&mut Parts<'_, 'de>) -> Read<T>) -> Read<T> {
         if self.depth == DEPTH_MAX {
             return Err(CodecError::TooDeep);
@@ -143,7 +143,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
         match self.item()? {
-            // serde would take the number for the position of a field.
+            // serde would interpret the number as a field index.
             Item::Unsigned(key) => visitor.visit_string(key.to_string()),
             item => self.visit(item, visitor),
         }
@@ -223,7 +223,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         visitor: V,
     ) -> Read<V::Value> {
         match self.item()? {
-            // serde would fill the fields by position, which no peer means.
+            // serde would fill the fields by position, which no peer intends.
             Item::List(_) => Err(CodecError::invalid_type(de::Unexpected::Seq, &visitor)),
             item => self.visit(item, visitor),
         }
@@ -248,7 +248,8 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 // === impl Parts ===
 
 impl Parts<'_, '_> {
-    /// Counts a part off. The claimed length is no hint for serde: it would reserve memory by it.
+    /// Counts down the remaining items. The declared length is not passed to serde as a size hint, because
+    /// serde would preallocate for it.
     fn has_next(&mut self) -> bool {
         match &mut self.left {
             Some(0) => false,

@@ -1,4 +1,4 @@
-//! Fuzz targets for values of JSON and CBOR.
+//! Fuzz targets for the JSON and CBOR decoders.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Codec, plain_cbor};
 
-/// A type that asks the reader for each of its shapes.
+/// A type that exercises every method of the deserializer.
 #[derive(Debug, Deserialize, Serialize)]
 enum Shape {
     Unit,
@@ -17,11 +17,11 @@ enum Shape {
     More(Vec<Self>),
 }
 
-/// Reads a value of CBOR. What `plain_cbor` writes is CBOR that it leaves as it is.
+/// Decodes a CBOR value, and checks that `plain_cbor` is idempotent.
 ///
 /// # Panics
 ///
-/// If the reader is wrong.
+/// If the decoder has a bug.
 pub fn qtalk_cbor(bytes: &[u8]) {
     read(Codec::Cbor, bytes);
     if let Ok(plain) = plain_cbor(bytes) {
@@ -30,16 +30,16 @@ pub fn qtalk_cbor(bytes: &[u8]) {
     }
 }
 
-/// Reads a value of JSON.
+/// Decodes a JSON value.
 ///
 /// # Panics
 ///
-/// If the reader is wrong.
+/// If the decoder has a bug.
 pub fn qtalk_json(bytes: &[u8]) {
     read(Codec::Json, bytes);
 }
 
-/// Whatever is read is well-formed, and can be written and read again.
+/// Checks that any value that decodes is well-formed, and can be encoded and decoded again.
 fn read(codec: Codec, bytes: &[u8]) {
     if let Ok(value) = codec.decode::<serde_json::Value>(bytes) {
         assert_eq!(codec.check(bytes), Ok(()));

@@ -1,4 +1,4 @@
-//! Copies a value from any reader of serde into CBOR whose keys are texts.
+//! Transcodes a value from any serde deserializer to CBOR with string keys.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 
 use super::cbor::{LIST, MAP, Writer};
 
-/// Copies one value. The reader bounds the depth.
+/// Transcodes one value. The deserializer limits the depth.
 pub(super) struct Plain<'a>(pub(super) &'a mut Writer);
 
-/// Copies the key of a map, as a text.
+/// Transcodes a map key to a string.
 struct Key<'a>(&'a mut Writer);
 
-/// Methods of a visitor that write their value by one expression.
+/// Generates visitor methods whose body is a single expression.
 macro_rules! visit {
     ($($method:ident($value:ident: $ty:ty) => $write:ident($written:expr);)*) => {$(
         fn $method<E>(self, $value: $ty) -> Result<(), E> {

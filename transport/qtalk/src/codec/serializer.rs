@@ -1,6 +1,7 @@
-//! Writes serde's values as CBOR, in the shapes that they have in JSON.
+//! A serde serializer for CBOR that uses the same data layout as JSON.
 //!
-//! cbor4ii writes `()`, and so the null of `serde_json::Value`, as an empty list. A peer expects null.
+//! cbor4ii is unsuitable: it writes `()`, and hence the null of `serde_json::Value`, as an empty list, where
+//! peers expect null.
 
 use serde::ser::{self, Serialize};
 
@@ -14,12 +15,12 @@ type Written = Result<(), CodecError>;
 /// A list or map that is being written.
 pub(super) struct Parts<'a> {
     writer: &'a mut Writer,
-    /// Where the length goes, if serde did not know it.
+    /// The placeholder for the length, if serde did not know it in advance.
     begun: Option<Begun>,
     length: usize,
 }
 
-/// Methods that write their value by one method of the writer.
+/// Generates methods that delegate to one method of the writer.
 macro_rules! simple {
     ($($method:ident($ty:ty) => $write:ident;)*) => {$(
         fn $method(self, value: $ty) -> Written {
@@ -29,7 +30,7 @@ macro_rules! simple {
     )*};
 }
 
-/// Implements a trait of serde for `Parts`. The name of a field is its key.
+/// Implements one of serde's compound traits for `Parts`. Field names become keys.
 macro_rules! parts {
     ($($name:ident::$method:ident($($key:ident)?);)*) => {$(
         impl ser::$name for Parts<'_> {
@@ -62,7 +63,7 @@ impl Writer {
         Parts { writer: self, begun, length: 0 }
     }
 
-    /// Begins a map whose one key is the name of a variant.
+    /// Opens a map whose only key is the variant name.
     fn variant(&mut self, name: &str) -> &mut Self {
         self.head(MAP, 1);
         self.text(name);

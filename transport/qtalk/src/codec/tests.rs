@@ -1,4 +1,4 @@
-//! What the codecs write, and which spellings they read.
+//! Tests of the encodings that the codecs write and accept.
 
 use std::collections::BTreeMap;
 
@@ -121,7 +121,7 @@ fn a_whole_float_is_an_integer_and_an_integer_is_a_float() {
     assert_eq!(json("[3.0, -1e3, 2]\n"), Ok((3_u8, -1000_i32, 2.0_f32)));
     assert_eq!(cbor("82 fb4270000000000000 02"), Ok((1_u64 << 40, 2.0_f64)));
     assert!(json::<f64>("-0.0").unwrap().is_sign_negative());
-    // Rounding would make another number of each of these.
+    // Rounding would change each of these numbers.
     assert!(json::<u8>("3.5").is_err());
     assert!(json::<u8>("256.0").is_err());
     assert!(json::<u64>("18446744073709551616").is_err());

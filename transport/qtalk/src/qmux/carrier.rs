@@ -1,4 +1,4 @@
-//! What carries the messages of a session: a byte stream, or a stream of items such as WebSocket.
+//! The transport under a session: a byte stream, or a stream of items such as WebSocket messages.
 
 use std::{
     io,
@@ -12,17 +12,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Message;
 
-/// The most bytes that the machine receives in one step.
+/// Maximum number of bytes passed to the state machine in one step.
 const READ_BYTES: usize = 64 << 10;
 
 pub(crate) trait Carrier: Send + 'static {
-    /// Returns the next bytes of the peer, and `None` at their end.
+    /// Returns the next bytes from the peer, or `None` at EOF.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<&[u8]>>>;
 
-    /// Sends and flushes `batch`, which has whole messages. Removes from it what was sent.
+    /// Sends and flushes `batch`, which holds complete messages. Advances it past the bytes sent.
     fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Bytes) -> Poll<io::Result<()>>;
 
-    /// Ends this side's direction.
+    /// Shuts down the write direction.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 }
 
@@ -32,10 +32,10 @@ pub(crate) struct ByteStream<T> {
     buffer: Box<[u8]>,
 }
 
-/// Sends each message as one item. The peer may cut its items anywhere.
+/// Sends each message as one item. Incoming items need not align with message boundaries.
 pub(crate) struct Items<T> {
     io: Pin<Box<T>>,
-    /// What is left of the last item.
+    /// The unread remainder of the last item.
     rest: Bytes,
     received: Bytes,
 }

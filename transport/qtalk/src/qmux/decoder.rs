@@ -1,12 +1,12 @@
-//! Cuts a byte stream into messages, without holding any payload.
+//! Splits a byte stream into messages, without buffering payloads.
 
 use super::{Message, Violation};
 
 /// The length of OPEN_CONFIRMATION, the longest header.
 const HEADER_BYTES: usize = 17;
 
-/// Cuts a byte stream into messages. It allocates nothing: a payload passes through in the pieces
-/// in which it arrives, so an announced length costs no memory.
+/// An incremental message decoder. It never allocates: payloads are yielded in the pieces in which they
+/// arrive, so a declared length uses no memory.
 #[derive(Debug, Default)]
 pub struct Decoder {
     header: [u8; HEADER_BYTES],
@@ -16,7 +16,7 @@ pub struct Decoder {
     payload_missing: usize,
 }
 
-/// What a [`Decoder`] found.
+/// An item produced by a [`Decoder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece<'a> {
     /// A message. After DATA, the next pieces are its payload.
@@ -33,7 +33,7 @@ pub enum Piece<'a> {
 // === impl Decoder ===
 
 impl Decoder {
-    /// Takes the next piece from the front of `input`. Returns `None` when `input` is used up.
+    /// Decodes the next piece from the front of `input`. Returns `None` when `input` is exhausted.
     ///
     /// # Errors
     /// A message has an unknown type. The byte stream cannot be read any further.

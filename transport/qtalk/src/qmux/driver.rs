@@ -1,4 +1,5 @@
-//! The one task of a session: it moves bytes between the carrier and the machine, and keeps the time.
+//! The background task of a session. It moves bytes between the carrier and the state machine, and runs the
+//! timers.
 
 use std::{
     future::poll_fn,
@@ -13,19 +14,19 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::{Machine, SessionError, carrier::Carrier, shared::Shared};
 
-/// How often the machine hears of time, while it needs to.
+/// Interval between timer ticks, while the state machine needs them.
 const TICK: Duration = Duration::from_millis(250);
-/// How long one direction of the byte stream goes on after the other has ended. After `close`, this extends
-/// to `close_timeout` while the peer is still sending.
+/// Linger time for one direction of the byte stream after the other has ended. After `close`, this extends to
+/// `close_timeout` while the peer is still sending.
 const PARTING_TIME_MAX: Duration = Duration::from_secs(1);
-/// After this many reads, other tasks get a turn.
+/// The driver yields to other tasks after this many reads.
 const READS_PER_TURN: usize = 64;
 
 struct Driver<C> {
     carrier: C,
     shared: Arc<Shared>,
     has_input_ended: bool,
-    /// Bytes have arrived since `settle` last looked.
+    /// Whether bytes have arrived since `settle` last checked.
     has_heard: bool,
     sending: Sending,
     tick: Pin<Box<Sleep>>,
@@ -34,21 +35,21 @@ struct Driver<C> {
 
 enum Sending {
     Idle,
-    /// The machine has output. The driver first lets the other tasks run, so that their messages
-    /// share one write.
+    /// The state machine has output. The driver yields first, so that messages from other tasks are batched
+    /// into one write.
     Gathering,
     Batch(Bytes),
-    /// This side's direction has ended, by a failure or not. Further output is thrown away.
+    /// The write direction has ended, cleanly or with an error. Further output is discarded.
     Ended(Result<(), SessionError>),
 }
 
-/// Ends the session for all handles, also if the runtime drops the task.
+/// A drop guard that ends the session for all handles, even if the runtime drops the task.
 struct Finish {
     shared: Arc<Shared>,
     outcome: SessionError,
 }
 
-/// Returns the task of a session.
+/// Returns the future that drives a session.
 pub(super) fn drive(
     carrier: impl Carrier,
     shared: Arc<Shared>,
@@ -74,7 +75,7 @@ impl<C: Carrier> Driver<C> {
     async fn run(mut self, close_timeout: Duration) -> SessionError {
         self.until(|driver, machine| machine.reason().is_some() || driver.failure().is_some()).await;
         if let Some(failure) = self.failure() {
-            // A peer that answers and leaves makes a write fail while its answer is still unread.
+            // If the peer responds and disconnects, a write can fail while the response is still unread.
             self.linger(|driver, _| driver.has_input_ended).await;
             return self.end(failure);
         }
@@ -82,7 +83,7 @@ impl<C: Carrier> Driver<C> {
             SessionError::Closed => match timeout(close_timeout, self.flush()).await {
                 Ok(Ok(())) => {
                     if timeout(close_timeout.max(PARTING_TIME_MAX), self.settle()).await.is_err() {
-                        tracing::trace!("a peer of qtalk's qmux went on sending to a closed session");
+                        tracing::trace!("a qmux peer kept sending to a closed session");
                     }
                     self.reason()
                 }
@@ -91,7 +92,7 @@ impl<C: Carrier> Driver<C> {
             },
             SessionError::PeerClosed => {
                 if !matches!(timeout(PARTING_TIME_MAX, self.flush()).await, Ok(Ok(()))) {
-                    tracing::trace!("a peer of qtalk's qmux left without reading the last messages");
+                    tracing::trace!("a qmux peer disconnected without reading the last messages");
                 }
                 SessionError::PeerClosed
             }
@@ -99,7 +100,7 @@ impl<C: Carrier> Driver<C> {
         }
     }
 
-    /// Sends all queued data, and ends this side's direction.
+    /// Sends all queued data, and shuts down the write direction.
     async fn flush(&mut self) -> Result<(), SessionError> {
         self.until(|driver, machine| match driver.sending {
             Sending::Idle => machine.is_flushed(),
@@ -112,9 +113,9 @@ impl<C: Carrier> Driver<C> {
         Ok(poll_fn(|cx| self.carrier.poll_close(cx)).await?)
     }
 
-    /// Waits until the peer is done or silent. A message that arrives at a closed TCP socket resets
-    /// the connection, and the system then drops the data that it has not sent. A peer behind a slow
-    /// link sends WINDOW_ADJUST for as long as that data arrives.
+    /// Waits until the peer has finished or is idle. A message that arrives at a closed TCP socket resets the
+    /// connection, and the OS then drops unsent data. A peer behind a slow link keeps sending WINDOW_ADJUST
+    /// while that data arrives.
     async fn settle(&mut self) {
         loop {
             self.has_heard = false;
@@ -124,14 +125,14 @@ impl<C: Carrier> Driver<C> {
             {
                 return;
             }
-            // `until` returns at once while input is ready, and the timeout needs a turn.
+            // `until` returns immediately while input is ready, so yield to let the timeout fire.
             tokio::task::yield_now().await;
         }
     }
 
     async fn linger(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
         if timeout(PARTING_TIME_MAX, self.until(is_done)).await.is_err() {
-            tracing::trace!("a peer of qtalk's qmux did not end its direction in time");
+            tracing::trace!("a qmux peer did not close its write half in time");
         }
     }
 
@@ -204,7 +205,7 @@ impl<C: Carrier> Driver<C> {
             self.end(reason);
             return;
         }
-        // The carrier has not promised to wake this task.
+        // The carrier has not registered this task's waker.
         cx.waker().wake_by_ref();
     }
 
@@ -226,7 +227,7 @@ impl<C: Carrier> Driver<C> {
         if let Sending::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
     }
 
-    /// Returns the reason that counts, which may be an earlier one.
+    /// Ends the session, and returns the effective reason, which may be an earlier one.
     fn end(&self, reason: SessionError) -> SessionError {
         self.shared.change(|state| state.machine.end(reason));
         self.reason()

@@ -1,43 +1,43 @@
-//! How sessions and channels fail.
+//! Session and channel errors.
 
 use std::{io, sync::Arc};
 
-/// Why a session ended, or why it did not open a channel.
+/// The reason why a session ended or failed to open a channel.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
     /// This side closed the session.
     #[error("the session was closed on this side")]
     Closed,
-    /// The byte stream of the peer ended.
+    /// The peer closed the byte stream.
     #[error("the peer closed the connection")]
     PeerClosed,
     /// The byte stream failed.
     #[error("the connection failed: {0}")]
     Io(Arc<io::Error>),
-    /// The peer broke a rule, so this side closed the byte stream.
+    /// The peer violated the protocol, so this side closed the byte stream.
     #[error("the peer broke a rule of qtalk's qmux: {0}")]
     Protocol(#[from] Violation),
     /// The peer did not read in time, so this side closed the byte stream. Queued data is lost.
     #[error("the peer did not read in time, so the connection was closed with data unsent")]
     Stalled,
-    /// The peer answered OPEN_FAILURE. The session goes on.
+    /// The peer responded with OPEN_FAILURE. The session stays open.
     #[error("the peer refused the channel: it has too many channels, or it accepts none")]
     Refused,
-    /// This side has too many channels, or too many messages that the peer has not read. Nothing
-    /// was sent, and the session goes on.
+    /// This side has too many channels, or too many messages that the peer has not read. Nothing was sent,
+    /// and the session stays open.
     #[error("the session has too many channels; retry when some have closed, or raise `channels_max`")]
     TooManyChannels,
 }
 
-/// Why a read or a write of a channel failed.
+/// An error reading from or writing to a channel.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChannelError {
     /// The peer closed the channel. A part of the write may have been sent.
     #[error("the peer closed the channel")]
     Closed,
-    /// This side has sent end-of-file. Nothing of the write was sent.
+    /// This side has already sent EOF. None of the data was sent.
     #[error("the channel was closed for writing on this side")]
     WriteClosed,
     /// The session ended. A part of the write may have been sent.
@@ -45,14 +45,14 @@ pub enum ChannelError {
     Session(#[from] SessionError),
 }
 
-/// A message that ends the session.
+/// A protocol violation by the peer, which ends the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Violation {
     /// The first byte of a message is not between 100 and 106.
     #[error("no message begins with the byte {0}; check that the peer speaks qtalk's qmux")]
     UnknownType(u8),
-    /// A message names a channel that this side never had.
+    /// A message refers to a channel id that was never allocated.
     #[error("there never was a channel {0}")]
     UnknownChannel(u32),
     /// DATA is longer than the packet size that this side advertised.
@@ -63,12 +63,12 @@ pub enum Violation {
         /// The packet size.
         packet_max: u32,
     },
-    /// DATA is longer than the rest of the window.
+    /// DATA exceeds the remaining window.
     #[error("DATA has {length} bytes, but the window has only {window} left")]
     WindowExceeded {
         /// The length that DATA announced.
         length: u32,
-        /// The rest of the window.
+        /// The remaining window.
         window: u32,
     },
     /// A window grew past 2^32 - 1.
@@ -77,7 +77,7 @@ pub enum Violation {
     /// OPEN_CONFIRMATION has a packet size that is not between 9 and 2^31.
     #[error("the packet size {0} is not between 9 and 2^31")]
     PacketSize(u32),
-    /// OPEN_CONFIRMATION or OPEN_FAILURE names a channel that waits for neither.
+    /// OPEN_CONFIRMATION or OPEN_FAILURE refers to a channel with no pending OPEN.
     #[error("channel {0} got an answer to OPEN, but waits for none")]
     UnaskedAnswer(u32),
 }

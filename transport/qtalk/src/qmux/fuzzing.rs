@@ -9,11 +9,11 @@ use crate::Config;
 
 const CHANNELS: usize = 4;
 
-/// A byte stream. The decoder finds the same bytes wherever the stream is cut, and the machine
-/// answers in the same way.
+/// Treats the input as a byte stream. The decoder's output and the state machine's responses must not depend
+/// on how it is chunked.
 ///
 /// # Panics
-/// If the decoder or the machine is wrong.
+/// If the decoder or the state machine has a bug.
 pub fn qtalk_qmux_decoder(bytes: &[u8]) {
     let whole = written_again(bytes, bytes.len().max(1));
     match &whole {
@@ -45,12 +45,12 @@ fn answers(bytes: &[u8], cut: usize) -> (Bytes, Option<String>) {
     (machine.take_output(), machine.reason().map(ToString::to_string))
 }
 
-/// Steps of three bytes: what the peer or the program does, on which channel, and with how many
-/// bytes. Whatever they do, the machine keeps every rule on which qtalk-go insists, and it keeps no
-/// channel that the program has closed.
+/// Treats the input as three-byte steps: an action of the peer or the application, a channel, and a byte
+/// count. The state machine must obey every rule that qtalk-go enforces, and must not leak channels that the
+/// application has closed.
 ///
 /// # Panics
-/// If the machine is wrong.
+/// If the state machine has a bug.
 pub fn qtalk_qmux_machine(bytes: &[u8]) {
     let config =
         Config { window_bytes_max: 64, channels_max: CHANNELS, accept_queue_max: 2, ..Config::default() };
@@ -85,7 +85,7 @@ struct Trial {
 /// The peer's view of the machine's output.
 #[derive(Default)]
 struct Judge {
-    /// By the peer's id, which is never reused.
+    /// Indexed by the peer's channel id, which is never reused.
     channels: Vec<Judged>,
     /// The sum of WINDOW_ADJUST, by the machine's id.
     adjusted: BTreeMap<u32, u32>,
@@ -128,7 +128,7 @@ impl Trial {
         self.machine.receive(&bytes);
     }
 
-    /// Errors are no failures here: the program tries everything in every state.
+    /// Errors are expected here, because the application tries every operation in every state.
     fn program_acts(&mut self, step: u8, which: usize, amount: u8) {
         let machine = &mut self.machine;
         let index = which.checked_rem(self.held.len());

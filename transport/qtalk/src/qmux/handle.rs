@@ -1,4 +1,4 @@
-//! What the program holds of a session and of its channels, and what happens when it drops them.
+//! The application's handles to a session and its channels, and their drop behavior.
 
 use std::{
     future::poll_fn,
@@ -31,7 +31,7 @@ pub(crate) struct Reader(Half);
 #[derive(Debug)]
 pub(crate) struct Writer {
     half: Half,
-    /// A `write` has not returned with success, so nobody counts on the rest of its data.
+    /// A `write` has not returned successfully, so the caller cannot rely on the rest of its data being sent.
     is_unfinished: bool,
 }
 
@@ -100,7 +100,7 @@ impl Drop for Owner {
     }
 }
 
-/// The buffers of a session are the program's data, and do not belong in a log.
+/// Omits the session's buffers, which hold application data and must not be logged.
 impl std::fmt::Debug for Owner {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Owner").finish_non_exhaustive()
@@ -210,7 +210,7 @@ impl Half {
         })
     }
 
-    /// Ends one direction. The second half also closes the channel.
+    /// Closes one direction. Releasing the second half also closes the channel.
     fn release(&self, end_direction: fn(&mut Machine, ChannelId)) {
         let waiters = self.handle.shared().change(|state| {
             end_direction(&mut state.machine, self.id);

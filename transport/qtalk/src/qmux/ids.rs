@@ -1,25 +1,25 @@
-//! Numbers this side's channels.
+//! Allocates local channel ids.
 
 use std::{
     collections::HashMap,
     hash::{BuildHasherDefault, Hasher},
 };
 
-/// The number of a channel on this side.
+/// The local id of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ChannelId(pub u32);
 
-/// Gives out ids in a circle. So a freed id is in quarantine until 2^32 channels have been opened,
-/// and the quarantine needs no memory.
+/// Allocates ids sequentially, wrapping around. A freed id is therefore quarantined until 2^32 channels have
+/// been opened, without using any memory.
 #[derive(Debug, Default)]
 pub(super) struct Ids {
-    /// How many ids were given out or skipped.
+    /// The number of ids allocated or skipped so far.
     passed: u64,
 }
 
 pub(super) type IdMap<T> = HashMap<ChannelId, T, BuildHasherDefault<IdHasher>>;
 
-/// A multiplication is enough, because this side chooses the ids.
+/// A multiplicative hash is enough, because the peer does not choose the ids.
 #[derive(Debug, Default)]
 pub(super) struct IdHasher(u64);
 

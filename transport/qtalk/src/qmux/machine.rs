@@ -1,4 +1,5 @@
-//! One side of a session as a pure state machine: its state, and the life of sessions and channels.
+//! The sans-I/O state machine for one side of a session: its state, and the lifecycle of sessions and
+//! channels.
 
 mod entry;
 mod input;
@@ -20,12 +21,12 @@ use super::{
 };
 use crate::Config;
 
-/// One side of a session of qtalk's qmux, without I/O and without a clock.
+/// A sans-I/O state machine for one side of a qmux session.
 ///
-/// Its owner passes the peer's bytes to [`receive`](Self::receive), sends what
-/// [`take_output`](Self::take_output) returns, and reports time with [`elapse`](Self::elapse). After
-/// each method, the owner takes all [events](Self::next_event). A method that returns
-/// [`Poll::Pending`] is worth another try after an event for its channel.
+/// The caller passes incoming bytes to [`receive`](Self::receive), sends the bytes from
+/// [`take_output`](Self::take_output), and advances time with [`elapse`](Self::elapse). After each method
+/// call, it should drain the [events](Self::next_event). If a method returns [`Poll::Pending`], retry it
+/// after an event for its channel.
 ///
 /// ```
 /// use std::task::Poll;
@@ -47,7 +48,7 @@ use crate::Config;
 pub struct Machine {
     config: Config,
     decoder: Decoder,
-    /// The payload that is arriving was counted in the window of a channel.
+    /// Whether the incoming payload was charged to a channel's window.
     is_payload_counted: bool,
     output: Output,
     events: VecDeque<Event>,
@@ -56,41 +57,42 @@ pub struct Machine {
     channels: IdMap<Entry>,
     /// How many of `channels` this side opened.
     opened_here: usize,
-    /// The channels for which the peer still owes a CLOSE.
+    /// The number of channels for which the peer has yet to send CLOSE.
     unclosed: u64,
     unaccepted: VecDeque<ChannelId>,
-    /// The channels that wait for room in the output, in the order of their turns.
+    /// Channels waiting for space in the output, in round-robin order.
     turns: VecDeque<ChannelId>,
-    /// Something waits that `elapse` has to look at.
+    /// Whether a timer is pending, so that `elapse` has work to do.
     has_waits: bool,
-    /// How long channels have waited since the program last asked for one.
+    /// How long channels have been queued since the application last called `accept`.
     unaccepted_for: Duration,
-    /// How long the output has had no room for replies.
+    /// How long the output has been too full for replies.
     unread_for: Duration,
     reason: Option<SessionError>,
-    /// No more messages are received or made. A session that is only shut down still sends its data.
+    /// Whether the session has stopped receiving and generating messages. After a mere shutdown, it still
+    /// sends its data.
     is_over: bool,
 }
 
-/// A change that the program may be waiting for.
+/// A state change that the application may be waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// [`Machine::accept`] has a channel.
+    /// [`Machine::accept`] is ready.
     Incoming,
-    /// [`Machine::read`] has data or the end.
+    /// [`Machine::read`] can return data or EOF.
     Readable(ChannelId),
-    /// [`Machine::opened`] or [`Machine::flushed`] has an answer, or window has come for a write.
+    /// [`Machine::opened`] or [`Machine::flushed`] is ready, or the send window has grown.
     Writable(ChannelId),
-    /// The peer closed the channel. Nothing waits on it any longer.
+    /// The peer closed the channel. Operations on it no longer block.
     Closed(ChannelId),
-    /// The session ended. Nothing waits any longer.
+    /// The session ended. No operation blocks after this.
     Ended,
 }
 
 // === impl Machine ===
 
 impl Machine {
-    /// Begins a session. The protocol has no handshake, and both sides are alike.
+    /// Creates a session. The protocol is symmetric and has no handshake.
     pub fn new(config: Config) -> Self {
         Self {
             decoder: Decoder::default(),
@@ -113,12 +115,12 @@ impl Machine {
         }
     }
 
-    /// Takes the oldest event.
+    /// Pops the oldest event.
     pub fn next_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Sends OPEN. The program has to [`close`](Self::close) the channel, even if the peer refuses it.
+    /// Sends OPEN. The caller must [`close`](Self::close) the channel, even if the peer rejects it.
     ///
     /// # Errors
     /// [`SessionError::TooManyChannels`], or the session has ended.
@@ -136,10 +138,10 @@ impl Machine {
         Ok(id)
     }
 
-    /// Says whether the peer has confirmed a channel.
+    /// Polls for the peer's confirmation of a channel.
     ///
     /// # Errors
-    /// [`SessionError::Refused`], or the session ended before the answer.
+    /// [`SessionError::Refused`], or the session ended before the peer responded.
     pub fn opened(&self, id: ChannelId) -> Poll<Result<(), SessionError>> {
         match self.channels.get(&id).map(|entry| entry.stage) {
             Some(Stage::Open { .. } | Stage::Closed) => Poll::Ready(Ok(())),
@@ -148,7 +150,7 @@ impl Machine {
         }
     }
 
-    /// Takes the oldest channel that the peer opened. The program has to [`close`](Self::close) it.
+    /// Accepts the oldest incoming channel. The caller must [`close`](Self::close) it.
     ///
     /// # Errors
     /// The session has ended, and no channel is left.
@@ -157,8 +159,8 @@ impl Machine {
         self.unaccepted.pop_front().map_or_else(|| self.pending(), |id| Poll::Ready(Ok(id)))
     }
 
-    /// Sends the rest of the last write, EOF and CLOSE, and then forgets the channel. The machine
-    /// waits neither for the peer's CLOSE nor for an answer to OPEN.
+    /// Sends the rest of the last write, EOF and CLOSE, and then frees the channel. It does not wait for the
+    /// peer's CLOSE or for a response to OPEN.
     pub fn close(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         if self.is_over || !matches!(entry.stage, Stage::Open { .. }) {
@@ -175,9 +177,9 @@ impl Machine {
             || self.channels.get(&id).is_none_or(|entry| entry.is_released || !entry.listens())
     }
 
-    /// Ends the session for the program, but goes on sending what was written. Channels that are
-    /// still open get no EOF, so that the peer does not take them for complete. The owner closes the
-    /// byte stream when the machine [`is_flushed`](Self::is_flushed).
+    /// Shuts the session down, but continues to send data that was already written. Open channels get no EOF,
+    /// so that the peer does not mistake them for complete. The caller should close the byte stream once the
+    /// machine [`is_flushed`](Self::is_flushed).
     pub fn shut_down(&mut self) {
         self.close_unaccepted();
         if self.reason.is_none() {
@@ -186,8 +188,8 @@ impl Machine {
         }
     }
 
-    /// Ends the session, because the byte stream ended or failed. What has arrived can still be
-    /// accepted and read.
+    /// Ends the session after the byte stream has ended or failed. Channels and data already received can
+    /// still be accepted and read.
     pub fn end(&mut self, reason: SessionError) {
         if mem::replace(&mut self.is_over, true) {
             return;
@@ -197,7 +199,7 @@ impl Machine {
             loses_data |= !mem::take(&mut self.output).is_empty();
             self.close_unaccepted();
         }
-        // A shutdown that loses data did not succeed.
+        // A shutdown that loses data is reported as a failure.
         if self.reason.is_none() || loses_data {
             self.reason = Some(reason);
         }
@@ -206,7 +208,7 @@ impl Machine {
         self.events.push_back(Event::Ended);
     }
 
-    /// Why the session ended, if it did.
+    /// Returns the reason why the session ended, or `None` while it is open.
     pub const fn reason(&self) -> Option<&SessionError> {
         self.reason.as_ref()
     }
@@ -220,7 +222,7 @@ impl Machine {
         self.reason.clone().map_or(Ok(()), Err)
     }
 
-    /// Nothing waits on a session that has ended.
+    /// Returns `Pending`, or an error if the session has ended.
     fn pending<T, E: From<SessionError>>(&self) -> Poll<Result<T, E>> {
         self.check_running()?;
         Poll::Pending

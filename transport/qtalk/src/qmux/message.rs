@@ -1,4 +1,4 @@
-//! The seven messages, and their bytes.
+//! The seven message types and their wire encoding.
 
 use bytes::{Buf, BufMut};
 
@@ -14,22 +14,22 @@ const CLOSE: u8 = 106;
 
 /// A message without its payload: one byte for the type, then the fields as big-endian numbers.
 ///
-/// Each side numbers its own end of a channel. `sender` is the number on the side that sends the
-/// message, and `recipient` is the number on the side that receives it.
+/// Each side has its own id for a channel. `sender` is the id on the side that sends the message, and
+/// `recipient` is the id on the side that receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the type and the variants explain the fields")]
 pub enum Message {
-    /// 100: asks for a channel. The sender takes `window` bytes, at most `packet_max` in one DATA.
+    /// 100: requests a channel. The sender accepts `window` bytes, at most `packet_max` per DATA message.
     Open { sender: u32, window: u32, packet_max: u32 },
-    /// 101: grants a channel, with the same two sizes for the other direction.
+    /// 101: confirms a channel, with the same two limits for the other direction.
     OpenConfirmation { recipient: u32, sender: u32, window: u32, packet_max: u32 },
-    /// 102: refuses a channel.
+    /// 102: rejects a channel.
     OpenFailure { recipient: u32 },
-    /// 103: the sender takes `bytes` more.
+    /// 103: the sender accepts `bytes` more bytes.
     WindowAdjust { recipient: u32, bytes: u32 },
     /// 104: `length` bytes of payload follow.
     Data { recipient: u32, length: u32 },
-    /// 105: the sender writes no more. The other direction goes on.
+    /// 105: the sender has finished writing. The other direction stays open.
     Eof { recipient: u32 },
     /// 106: the sender sends nothing more for this channel. The recipient answers with CLOSE.
     Close { recipient: u32 },
@@ -41,7 +41,7 @@ impl Message {
     /// Reads the message at the start of `bytes`. Returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The first byte is no type of a message.
+    /// The first byte is not a known message type.
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, Violation> {
         let Some((&kind, mut fields)) = bytes.split_first() else { return Ok(None) };
         let mut next = || fields.try_get_u32().ok();

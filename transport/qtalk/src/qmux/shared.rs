@@ -1,4 +1,4 @@
-//! The machine behind one lock, and the tasks that wait for its events.
+//! The state machine behind a lock, and the wakers of the tasks that wait for its events.
 
 use std::task::Waker;
 
@@ -9,23 +9,23 @@ use tokio_util::sync::CancellationToken;
 use super::{ChannelId, Event, Machine, SessionError, ids::IdMap};
 use crate::Config;
 
-/// What the driver and the handles of a session share.
+/// State shared by the driver and the handles of a session.
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<State>,
-    /// A channel waits for `accept`, or the session has ended.
+    /// Notified when a channel is ready for `accept`, or the session ends.
     pub(super) incoming: Notify,
-    /// The driver has dropped the byte stream.
+    /// Cancelled once the driver has dropped the byte stream.
     pub(super) finished: CancellationToken,
 }
 
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) machine: Machine,
-    /// One for each channel that the program holds.
+    /// One entry per channel that the application holds.
     pub(super) waiters: IdMap<Waiters>,
     pub(super) driver: Option<ParkedDriver>,
-    /// Set before `finished` is.
+    /// Set before `finished` is cancelled.
     pub(super) outcome: Option<SessionError>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Waiters {
     pub(super) is_half_dropped: bool,
 }
 
-/// A driver that sleeps, and what it need not be woken for.
+/// A parked driver, and the conditions that need not wake it.
 #[derive(Debug)]
 pub(super) struct ParkedDriver {
     pub(super) waker: Waker,
@@ -46,7 +46,7 @@ pub(super) struct ParkedDriver {
     pub(super) is_ticking: bool,
 }
 
-/// What is woken once the lock is free.
+/// Wakeups deferred until the lock is released.
 #[derive(Default)]
 struct Woken {
     tasks: Vec<Waker>,
@@ -68,7 +68,7 @@ impl Shared {
         look(&self.state.lock())
     }
 
-    /// Changes the state, and wakes the tasks that the change concerns.
+    /// Mutates the state, and wakes the affected tasks.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -87,8 +87,8 @@ impl Shared {
         result
     }
 
-    /// Lets the driver sleep until a handle has work for it. `decide` sees the machine under the
-    /// same lock, so no change is missed.
+    /// Parks the driver until a handle has work for it. `decide` runs under the same lock, so no wakeup is
+    /// lost.
     pub(super) fn park<T>(&self, waker: &Waker, is_ticking: bool, decide: impl FnOnce(&Machine) -> T) -> T {
         let mut state = self.state.lock();
         let knows_of_output = state.machine.has_output();

@@ -1,4 +1,4 @@
-//! A machine whose peer is the test, which speaks in hexadecimal.
+//! Test harness: the test acts as the state machine's peer, with messages written in hexadecimal.
 
 mod bounds;
 mod endings;
@@ -69,7 +69,7 @@ impl Machine {
         self
     }
 
-    /// The output is exactly this, and the session lives.
+    /// Asserts that the output is exactly `text`, and that the session is still open.
     #[track_caller]
     fn says(&mut self, text: &str) -> &mut Self {
         assert!(self.reason().is_none(), "{:?}", self.reason());
@@ -83,7 +83,7 @@ impl Machine {
         self
     }
 
-    /// The session has ended without a message.
+    /// Asserts that the session has ended without sending a message.
     #[track_caller]
     fn ends_with(&mut self, expected: Violation) {
         let reason = self.reason();

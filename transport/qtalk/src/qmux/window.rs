@@ -7,14 +7,14 @@ use crate::Config;
 
 /// The packet sizes that a peer may advertise.
 pub(super) const PACKET_SIZES: RangeInclusive<u32> = 9..=1 << 31;
-/// The longest DATA in either direction, whatever is advertised. Longer writes are split.
+/// Maximum DATA size in either direction, regardless of what is advertised. Longer writes are split.
 const PACKET_BYTES_MAX: u32 = 16 << 20;
-/// The window that a channel has without the shared bytes.
+/// The window that each channel has in addition to its share of the pool.
 const OWN_WINDOW_BYTES: u32 = 8 << 10;
-/// How long a write waits for a window that holds all of it. The write is then split, unless the peer's first
-/// window was [`JS_WINDOW_BYTES`].
+/// How long a write waits for a window large enough for all of it. The write is then split, unless the peer's
+/// initial window was [`JS_WINDOW_BYTES`].
 const WHOLE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The first window of qtalk-js, which cannot read a frame that was split.
+/// The initial window of qtalk-js, which cannot read a split frame.
 const JS_WINDOW_BYTES: u32 = 1 << 30;
 
 /// The bytes that the receive windows of a session share.
@@ -27,8 +27,8 @@ pub(super) struct Pool {
     packet_max: u32,
 }
 
-/// What the peer may send on one channel. `size` is the sum of `open`, `unread` and the bytes that
-/// were read but not yet given back to the peer.
+/// The receive window of one channel. `size` is the sum of `open`, `unread`, and the bytes that were read but
+/// not yet credited to the peer.
 #[derive(Debug)]
 pub(super) struct ReceiveWindow {
     size: u32,
@@ -36,18 +36,17 @@ pub(super) struct ReceiveWindow {
     open: u32,
     /// Announced by DATA, whether it has arrived or not.
     unread: u32,
-    /// The peer may have cut a write short. qtalk-js then waits for WINDOW_ADJUST, even if it has
-    /// window left.
+    /// The peer may have split a write. qtalk-js then waits for WINDOW_ADJUST, even if it has window left.
     is_awaited: bool,
 }
 
-/// What this side may send on one channel.
+/// The send window of one channel.
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
     first: u32,
     packet_max: u32,
     open: u32,
-    /// The peer once kept a write waiting too long, so writes no longer wait to stay whole.
+    /// Set once a write has been blocked too long. Later writes are split instead of waiting.
     splits: bool,
 }
 
@@ -69,14 +68,14 @@ impl Pool {
         self.packet_max
     }
 
-    /// The window of a new channel beside `others`. A window cannot be taken back, so the nth
-    /// channel gets an nth of the share of the first, and idle channels never empty the pool.
+    /// Allocates the window of a new channel, given the number of `others`. A granted window cannot be
+    /// revoked, so the nth channel gets 1/n of the first one's share, and idle channels never drain the pool.
     pub(super) fn lend(&mut self, others: usize) -> ReceiveWindow {
         let rank = u32::try_from(others + 1).unwrap_or(u32::MAX);
         let wanted = (self.total / 16 / rank).clamp(self.own, self.window_max);
         let size = self.own + self.take(wanted - self.own);
-        // Less than half of a window is ever held back. So a peer that waits until a whole packet
-        // fits does not wait in vain.
+        // Less than half a window is ever withheld, so a peer that waits until a full packet fits cannot
+        // deadlock.
         let packet_max = self.packet_max.min(size / 2);
         ReceiveWindow { size, packet_max, open: size, unread: 0, is_awaited: false }
     }
@@ -121,7 +120,7 @@ impl ReceiveWindow {
         self.unread -= u32::try_from(bytes).expect("only announced bytes are read");
     }
 
-    /// The bytes that were read, and that the peer has not got back.
+    /// Returns the bytes that were read but not yet credited to the peer.
     pub(super) const fn owed(&self) -> u32 {
         self.size - self.open - self.unread
     }
@@ -131,7 +130,7 @@ impl ReceiveWindow {
         self.owed() >= self.size / 2 || (self.is_awaited && self.unread == 0 && self.owed() > 0)
     }
 
-    /// Returns the number for WINDOW_ADJUST. A window that was in the peer's way grows.
+    /// Returns the increment for WINDOW_ADJUST, and grows the window if it was limiting the peer.
     pub(super) fn refill(&mut self, pool: &mut Pool) -> u32 {
         if self.is_due() {
             let wanted = (pool.free / 8).min(pool.window_max);
@@ -147,7 +146,7 @@ impl ReceiveWindow {
 // === impl SendWindow ===
 
 impl SendWindow {
-    /// Takes the sizes of the peer's OPEN or OPEN_CONFIRMATION.
+    /// Applies the sizes from the peer's OPEN or OPEN_CONFIRMATION.
     pub(super) fn begin(&mut self, window: u32, packet_max: u32) -> Result<(), Violation> {
         self.first = window;
         self.packet_max = packet_max.min(PACKET_BYTES_MAX);
@@ -159,19 +158,19 @@ impl SendWindow {
         Ok(())
     }
 
-    /// Whether a write should wait until it can be one DATA.
+    /// Whether a write should wait until it fits in one DATA message.
     pub(super) fn keeps_whole(&self, bytes: usize) -> bool {
         !self.splits && bytes <= self.packet_max.min(self.first) as usize
     }
 
-    /// The length of the next DATA for `bytes` that are unsent. It is 0 if they have to wait.
+    /// Returns the length of the next DATA message for `bytes` of unsent data, or 0 if it must wait.
     pub(super) fn allows(&self, bytes: usize, is_whole: bool) -> u32 {
         let length = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.packet_max);
         if is_whole && !self.splits && length > self.open { 0 } else { length.min(self.open) }
     }
 
-    /// The length of the next DATA for a writer that keeps the rest itself. Only qtalk-js is worth
-    /// a wait for more window.
+    /// Returns the length of the next DATA message for a writer that buffers the rest itself. It waits for
+    /// more window only if the peer is qtalk-js.
     pub(super) fn allows_now(&self, bytes: usize) -> usize {
         self.allows(bytes, self.first >= JS_WINDOW_BYTES && self.keeps_whole(bytes)) as usize
     }
@@ -180,8 +179,8 @@ impl SendWindow {
         self.open -= length;
     }
 
-    /// A write has waited for window. A peer may give back nothing until its window is used up, so
-    /// the write is split in the end. The window of qtalk-js holds 64 packets and needs no such help.
+    /// Records how long a write has been blocked. A peer may withhold credit until its window is exhausted,
+    /// so the write is eventually split. The qtalk-js window holds 64 packets, so it never needs this.
     pub(super) fn has_waited(&mut self, time: Duration) {
         self.splits |= time >= WHOLE_WAIT_MAX && self.open > 0 && self.first < JS_WINDOW_BYTES;
     }

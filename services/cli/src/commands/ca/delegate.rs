@@ -1,4 +1,4 @@
-//! `qmesh ca delegate`: gives a host an authority of its own, below the mesh's.
+//! `qmesh ca delegate`: creates an intermediate CA for a host.
 
 use std::path::PathBuf;
 
@@ -14,23 +14,23 @@ use crate::{
     text,
 };
 
-/// Whose host.
+/// Arguments of `qmesh ca delegate`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The name of the node on that host.
     #[arg(value_parser = names::parse_exact)]
     name: Name,
-    /// The directory for the files (default: a new directory, NAME-authority).
+    /// Output directory (default: a new directory named NAME-authority).
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     #[command(flatten)]
     authority: AuthorityArgs,
 }
 
-/// Makes the authority.
+/// Creates the intermediate CA.
 ///
 /// # Errors
-/// The files cannot be read or written, or the authority is itself below another one.
+/// The files cannot be read or written, or the issuing CA is itself an intermediate.
 pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     let (name, dir) = (names::get(&args.name, output), args.authority.dir());
     let out = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{name}-authority")));

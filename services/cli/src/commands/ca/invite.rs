@@ -1,4 +1,4 @@
-//! `qmesh ca invite`: prints a token with which a new host gets its certificate.
+//! `qmesh ca invite`: prints a token that a new host exchanges for a certificate.
 
 use qmesh::{Address, Issuer, Role};
 use serde_json::json;
@@ -14,26 +14,26 @@ use crate::{
     },
 };
 
-/// Whom to invite.
+/// Arguments of `qmesh ca invite`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The name of the new node or client: 1 to 63 of a-z, 0-9, `-`, `_` and `.`.
     #[arg(value_parser = names::parse_exact)]
     name: Name,
-    /// Invite a client, such as this command line, instead of a node.
+    /// Invite a client, such as this CLI, instead of a node.
     #[arg(long)]
     client: bool,
-    /// The nodes that the new host asks, by HOST:PORT (default: those that run here).
+    /// Nodes for the new host to contact, as HOST:PORT (default: the nodes on this host).
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
     node: Option<List<Address>>,
     #[command(flatten)]
     authority: AuthorityArgs,
 }
 
-/// Makes an invitation, and prints its token.
+/// Creates an invitation, and prints its token.
 ///
 /// # Errors
-/// There is no authority here, or no node that the new host could ask.
+/// This host has no CA, or there is no node for the new host to contact.
 pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     let (name, dir) = (names::get(&args.name, output), args.authority.dir());
     let issuer = Issuer::open(&dir).map_err(|error| identity::name_authority_file(error, &dir))?;

@@ -1,4 +1,4 @@
-//! `qmesh ca revoke` and `qmesh ca list`: takes certificates back, and lists what was taken back.
+//! `qmesh ca revoke` and `qmesh ca list`: revoke certificates, and list revocations.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -15,44 +15,44 @@ use crate::{
     text,
 };
 
-/// Whose certificates to revoke, and which node to tell.
+/// Arguments of `qmesh ca revoke`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The name of the node or client, as `ca issue` was given it (default: revoke nothing more, and
-    /// give the list to the mesh again).
+    /// The node or client name that was passed to `ca issue` (default: only resend the revocation list to the
+    /// mesh).
     #[arg(value_parser = names::parse_exact)]
     name: Option<Name>,
     /// Revoke the certificates of a client of that name, instead of a node.
     #[arg(long, requires = "name")]
     client: bool,
-    /// A node of the mesh, by name or HOST:PORT. It tells the others (default: any node on this
-    /// host, or else in the local network).
+    /// The node that distributes the list, by name or HOST:PORT (default: any node on this host, or else in
+    /// the local network).
     #[arg(long, env = "QMESH_NODE", hide_env_values = true, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]
     authority: AuthorityArgs,
 }
 
-/// The name of this command in the mesh.
+/// The client name that this command connects with.
 const GUEST: &str = "ca";
 /// Time to wait until all nodes have the revocation list. After it, the command lists the nodes that lack it.
 const SPREAD_MAX: Duration = Duration::from_secs(5);
-/// How often the nodes are asked whether they have it.
+/// Interval between polls for whether the nodes have the list.
 const PACE: Duration = Duration::from_millis(100);
 
-/// Which nodes refuse the revoked certificates.
+/// How far the revocation list has propagated.
 #[derive(Debug, Default)]
 struct Spread {
     refuse: Vec<String>,
-    /// The nodes that do not, and why.
+    /// The nodes that do not enforce the list yet, with the reason.
     behind: Vec<(String, String)>,
 }
 
-/// What was revoked, and how far the mesh knows.
+/// The result of a revocation, including its propagation.
 struct Revocation<'a> {
-    /// None if only the list was given to the mesh.
+    /// `None` if the list was only resent.
     name: Option<String>,
-    /// The nodes whose certificates end as well: the authority of the revoked host has issued them.
+    /// Nodes that are revoked too, because the revoked host's intermediate CA issued their certificates.
     others: Vec<String>,
     role: Role,
     mesh: &'a str,
@@ -60,10 +60,10 @@ struct Revocation<'a> {
     spread: &'a Spread,
 }
 
-/// Revokes the certificates, and tells the mesh.
+/// Revokes the certificates, and distributes the list to the mesh.
 ///
 /// # Errors
-/// The list cannot be written, or no node of the mesh answers. The message says what holds then.
+/// The list cannot be written, or no node responds. The message states what has taken effect.
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let authority = args.authority.open()?;
     let target = Target::by_data_dir(args.node.clone(), args.authority.data_dir);
@@ -98,8 +98,8 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(if spread.behind.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
 
-/// Takes over the list of the mesh, which another copy of the authority may have made. The next list
-/// would drop its revocations otherwise.
+/// Adopts the mesh's list if it is newer, as when another copy of the CA issued it. Otherwise the next list
+/// would drop its revocations.
 async fn take_newer(
     authority: &Authority,
     node: &mut ControlClient,
@@ -117,8 +117,8 @@ async fn take_newer(
     Ok(())
 }
 
-/// The nodes whose certificates end with those of the node `name`. They are asked before, since nobody
-/// reaches them afterwards.
+/// Returns the nodes that revoking `name` also revokes. Query them first, since they are unreachable
+/// afterwards.
 async fn depending_on(node: &mut ControlClient, name: &str) -> Result<Vec<String>, ControlError> {
     let abouts = node.abouts().await?.into_iter();
     let depends =
@@ -126,7 +126,7 @@ async fn depending_on(node: &mut ControlClient, name: &str) -> Result<Vec<String
     Ok(abouts.filter(|(_, about)| about.as_ref().is_ok_and(depends)).map(|(node, _)| node).collect())
 }
 
-/// Waits until all nodes refuse the certificates, for a limited time.
+/// Waits, with a timeout, until all nodes enforce the list.
 async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow::Result<Spread> {
     let (end, authority) = (Instant::now() + SPREAD_MAX, list.authority().to_string());
     loop {
@@ -217,7 +217,7 @@ pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::R
     Ok(())
 }
 
-/// The problem that the mesh does not know of a revocation.
+/// The error for a revocation that did not reach the mesh.
 fn not_told(error: &anyhow::Error, name: Option<&str>) -> Problem {
     let what = match name {
         Some(name) => format!("{name} is revoked here, but no node knows it yet: {error}"),

@@ -23,9 +23,9 @@ use crate::{
     peer,
 };
 
-/// How long the end of the session may take, which writes what waits for the peer.
+/// Timeout for closing the session, which flushes the data queued for the peer.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// The bytes of standard input that are read at a time.
+/// Size of each read from standard input, in bytes.
 const RAW_CHUNK_BYTES: usize = 32 << 10;
 
 const MAY_HAVE_RUN: &str = "it may have run: retry only if running it twice does no harm";
@@ -33,7 +33,7 @@ const MAY_HAVE_RUN: &str = "it may have run: retry only if running it twice does
 /// Calls the function, and prints its values and its stream.
 ///
 /// # Errors
-/// A [`Problem`] with the exit code of what became of the call.
+/// A [`Problem`] whose exit code reflects the outcome of the call.
 pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     if args.by_key.is_some() {
         return Err(Problem::usage("a qtalk peer has no keys, so --by-key has no meaning").into());
@@ -100,7 +100,7 @@ async fn relay(
 ) -> anyhow::Result<()> {
     let ended = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
     if ended.is_err() && !args.raw {
-        // The half-close would look like the end of a complete stream. This fails if the stream was complete.
+        // A plain half-close would look like a complete stream. This fails if the stream already completed.
         let _complete = timeout(FAREWELL, writer.fail("the caller has given up")).await;
     }
     ended
@@ -139,7 +139,7 @@ async fn exchange(
     }
 }
 
-/// Prints a line for each frame, or the raw bytes. Returns the reader, unless the reader of the output went away.
+/// Prints one line per frame, or the raw bytes. Returns the reader, unless standard output was closed.
 async fn print(
     first: Option<Json>,
     mut reader: FrameReader,
@@ -169,7 +169,7 @@ async fn print(
     Ok(None)
 }
 
-/// Sends a frame for each JSON value of standard input, and then the half-close.
+/// Sends each JSON value on standard input as a frame, then half-closes.
 async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<()> {
     let ((sender, mut items), is_list) = (stream(1), Cell::new(false));
     let forwarding = async move {
@@ -191,7 +191,7 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
                 break sent;
             }
         };
-        // A peer may take no more items. The reader learns if the session has broken.
+        // The peer may stop accepting items. The reader reports a broken session.
         sent.inspect(|()| writer.close_write()).or(Ok(()))
     };
     let (read, forwarded) = tokio::join!(input::send(sender, &is_list), forwarding);
@@ -199,12 +199,12 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
     Ok(forwarded?)
 }
 
-/// Sends standard input as it is, and then the half-close.
+/// Sends standard input unchanged, then half-closes.
 async fn send_bytes(writer: &mut FrameWriter) -> anyhow::Result<()> {
     let mut input = tokio::io::stdin();
     loop {
         let mut chunk = BytesMut::with_capacity(RAW_CHUNK_BYTES);
-        // A peer may take no more bytes. The reader learns if the session has broken.
+        // The peer may stop accepting bytes. The reader reports a broken session.
         if input.read_buf(&mut chunk).await? == 0 || writer.write_raw(chunk.freeze()).await.is_err() {
             writer.close_write();
             return Ok(());

@@ -33,7 +33,7 @@ pub(super) enum Arguments {
     Object(Json),
 }
 
-/// Where the text of the arguments comes from.
+/// The source of the arguments.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     CommandLine,
@@ -41,19 +41,19 @@ enum Origin {
     FileOrPipe,
 }
 
-/// How to write arguments on a command line.
+/// Hint for arguments given on the command line.
 const QUOTES_HINT: &str =
     r#"put the JSON in single quotes, with a field for each parameter: '{"text":"hello"}'"#;
-/// What to do about JSON that a shell has changed.
+/// Hint for JSON that a shell has mangled.
 const FILE_HINT: &str =
     "to avoid shell quoting, put the JSON in a file and write @FILE, or pipe it in and write -";
-/// How to write arguments in a file or a pipe.
+/// Hint for arguments given in a file or a pipe.
 const OBJECT_HINT: &str = r#"write an object with a field for each parameter: {"text":"hello"}"#;
 
 // === impl Origin ===
 
 impl Origin {
-    /// The text after `lead`, if it may be shown.
+    /// Returns `lead` followed by the text, if the text is safe to show.
     fn quote(self, lead: &str, text: &str) -> String {
         match self {
             Self::CommandLine => format!("{lead}{}", shorten(text)),
@@ -61,7 +61,7 @@ impl Origin {
         }
     }
 
-    /// How to write the arguments.
+    /// Returns a hint on how to write the arguments.
     fn hint(self) -> String {
         match self {
             Self::CommandLine => format!("{QUOTES_HINT}\n{FILE_HINT}"),
@@ -160,7 +160,7 @@ async fn read_piped(method: Option<&MethodInfo>) -> Result<Json, Problem> {
     parse_object(if text.trim().is_empty() { "{}" } else { &text }, Origin::FileOrPipe)
 }
 
-/// All of standard input.
+/// Reads standard input to the end.
 async fn read_input() -> Result<String, Problem> {
     let mut bytes = Vec::new();
     let input = tokio::io::stdin().take(2 * VALUE_MAX as u64).read_to_end(&mut bytes).await;
@@ -190,7 +190,7 @@ fn parse_object(text: &str, origin: Origin) -> Result<Json, Problem> {
     }
 }
 
-/// The problem that the arguments are not JSON, with what may have changed them on their way.
+/// The error for invalid JSON, with a guess at what mangled it.
 fn not_json(error: &NotJson, text: &str, origin: Origin) -> Problem {
     let hint = if text.contains(['“', '”', '„', '‘', '’']) || text.starts_with("{'") {
         format!("JSON uses \" as quotes, not “, ” or '\n{}", origin.hint())
@@ -212,8 +212,7 @@ fn names(arguments: &Json) -> BTreeMap<String, IgnoredAny> {
     serde_json::from_str(arguments.as_str()).unwrap_or_default()
 }
 
-/// Says which arguments are missing, or that the method takes none. Returns `None` if neither is the
-/// case.
+/// Reports missing arguments, or that the method takes none. Returns `None` if neither applies.
 pub(super) fn explain(arguments: &Json, method: &MethodInfo) -> Option<String> {
     let given = names(arguments);
     let mut all = parameters(&method.signature);
@@ -237,7 +236,7 @@ pub(super) fn explain(arguments: &Json, method: &MethodInfo) -> Option<String> {
     Some(format!("{name} needs {missing}: `{qmesh} call {service}/{name} '{{{fields}}}'`"))
 }
 
-/// Refuses arguments that contain a stream.
+/// Rejects arguments that include a stream parameter.
 fn refuse_streams(arguments: &Json, method: &MethodInfo) -> Result<(), Problem> {
     let given = names(arguments);
     let streams = parameters(&method.signature).into_iter().filter(|parameter| parameter.is_stream());
@@ -249,10 +248,10 @@ fn refuse_streams(arguments: &Json, method: &MethodInfo) -> Result<(), Problem> 
     Err(Problem::usage(what).hint(hint))
 }
 
-/// Reads the values of standard input one by one, as fast as they are taken.
+/// Reads values from standard input one at a time, with backpressure.
 fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
     let (sender, receiver) = mpsc::channel(1);
-    // A blocked read cannot be cancelled: if no more input comes, the thread ends with the process.
+    // A blocking read cannot be cancelled. If no more input arrives, the thread exits with the process.
     thread::spawn(move || {
         for value in Values::new(stdin().lock()) {
             if sender.blocking_send(value).is_err() {
@@ -263,11 +262,11 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
     receiver
 }
 
-/// Sends each value of standard input as an item, then the end. Sets `is_list` if the first value
-/// is an array.
+/// Sends each value on standard input as an item, then ends the stream. Sets `is_list` if the first value is
+/// an array.
 ///
 /// # Errors
-/// The input is not JSON, or cannot be read. The stream then breaks, and the service learns why.
+/// The input is not JSON, or cannot be read. The stream is then aborted, and the service receives the reason.
 pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::Result<()> {
     if stdin().is_terminal() {
         output::error_line("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
@@ -282,7 +281,7 @@ pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::R
                     is_list.set(item.as_str().starts_with('['));
                 }
                 if items.send(item).await.is_err() {
-                    // The service takes no more items, and says why in its answer.
+                    // The service has stopped accepting items. Its response gives the reason.
                     return Ok(());
                 }
             }
@@ -335,7 +334,7 @@ mod tests {
         assert!(told.ends_with(r#" call a.B/put '{"key":"…","times":1,"at":…}'`"#), "{told}");
         assert_eq!(explained("now() -> Reading", "{\"a\":1}").unwrap(), "`now` takes no arguments");
         assert_eq!(explained("now() -> Reading", "{}"), None);
-        // The service's own words are better.
+        // The service's own error is more helpful here.
         assert_eq!(explained(put, r#"{"kee":"x"}"#), None);
         assert_eq!(explained(put, r#"{"key":1,"times":"x","at":0}"#), None);
     }

@@ -1,5 +1,5 @@
-//! Finds the parameters of a method in its signature, as its service describes it: `count(texts:
-//! Receiver<String>, most: Option<u64>) -> u64`.
+//! Parses the parameters from a method signature such as `count(texts: Receiver<String>, most: Option<u64>)
+//! -> u64`.
 
 /// A parameter of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl<'a> Parameter<'a> {
         self.kind.split('<').next().is_some_and(|outer| outer.trim_end().ends_with("Receiver"))
     }
 
-    /// A value to type, as JSON.
+    /// Returns an example value, as JSON.
     pub(super) fn example(self) -> &'static str {
         match self.kind {
             "String" => "\"…\"",
@@ -53,7 +53,7 @@ impl<'a> Parameter<'a> {
         }
     }
 
-    /// Whether a call has to give it.
+    /// Whether the parameter is required.
     pub(super) fn is_needed(self) -> bool {
         // A published peer may take any number of arguments.
         !self.is_stream()

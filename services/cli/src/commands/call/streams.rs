@@ -1,5 +1,4 @@
-//! Makes a call with streams: sends the values of standard input, and prints the items that come
-//! back.
+//! Makes a streaming call: sends the values on standard input, and prints the items received.
 
 use std::{cell::Cell, time::Duration};
 
@@ -17,10 +16,10 @@ use crate::{
 /// Time for the service to reply after standard input failed. After it, the call is cancelled.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// What to do if the items came as one array.
+/// Hint for items that were passed as one array.
 const ARRAY_HINT: &str = "an array is a single item; `jq -c '.[]'` makes an item of each element";
 
-/// Calls the method, and prints its answer or its items.
+/// Calls the method, and prints its response or its items.
 ///
 /// # Errors
 /// A [`Problem`] with the exit code for the outcome of the call. Items that came before it are
@@ -57,7 +56,7 @@ pub(super) async fn run(
         read = &mut reading => match read {
             Ok(()) => calling.await,
             Err(broken) => {
-                // The answer is printed if it comes in time, and the error is that of the input.
+                // Print the response if it arrives in time, but return the input error.
                 drop(timeout(ANSWER_MAX, calling).await);
                 Err(broken)
             }
@@ -65,8 +64,8 @@ pub(super) async fn run(
     }
 }
 
-/// Prints a stream in either format, one line of JSON for each item. If the reader of the output
-/// goes away, the call is cancelled without an error.
+/// Prints one line of JSON per item, in either output format. If standard output is closed, the call is
+/// cancelled without an error.
 async fn print(mut items: Receiver<Json>, is_list: &Cell<bool>) -> anyhow::Result<()> {
     let (mut printer, mut count) = (Printer::new(), 0_u64);
     while let Some(item) = items.recv().await.map_err(|failure| {

@@ -1,4 +1,4 @@
-//! `qmesh contract check`: says which changes of contracts break which callers.
+//! `qmesh contract check`: reports which contract changes break which callers.
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -19,13 +19,13 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The exit code is 1 if a change breaks old callers.")]
 pub(super) struct Args {
-    /// The lock file that callers were made from.
+    /// The lock file that existing callers were built against.
     #[arg(value_name = "OLD", default_value = lock_file::USUAL_NAME)]
     old: PathBuf,
     /// The lock file with the changes (default: the running mesh).
     #[arg(value_name = "NEW")]
     new: Option<PathBuf>,
-    /// Check only this service. Can be given several times.
+    /// Check only this service. May be repeated.
     #[arg(long = "service", value_name = "SERVICE")]
     services: Vec<String>,
     /// Also fail if new callers break when they call the old service.
@@ -51,7 +51,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let mut new = if let Some(path) = &args.new {
         lock_file::read(path)?
     } else {
-        // The services get the numbers that an export would give them.
+        // Assign the field numbers that an export would assign.
         let (mut new, running) =
             (old.clone(), running::ask(&args.target, Wanted::IfRunning(&checked), output).await?);
         new.retain(|_| false);
@@ -70,7 +70,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(if fails { ExitCode::from(Exit::Failed as u8) } else { ExitCode::SUCCESS })
 }
 
-/// A change in one line, with the old callers that it breaks.
+/// Describes a change, and the old callers that it breaks, in one line.
 pub(super) fn sentence(found: &Break) -> String {
     format!("{} {} ({})", place(found), found.change, clients(&found.old_callers))
 }

@@ -18,21 +18,21 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The services to export, for example shop.Cart (default: all that run). Other contracts stay
-    /// in the file.
+    /// The services to export, for example shop.Cart (default: all running services). Other contracts stay in
+    /// the file.
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
     /// The file to create or update.
     #[arg(long, value_name = "FILE", default_value = lock_file::USUAL_NAME)]
     lock: PathBuf,
-    /// Remove the contracts that no node serves from the file. Their numbers stay.
+    /// Remove contracts that no node serves. Their field numbers stay reserved.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
     target: Target,
 }
 
-/// What has become of one contract.
+/// The export result for one contract.
 #[derive(Serialize)]
 struct Exported {
     service: String,

@@ -1,4 +1,4 @@
-//! A contract for people: its methods and types, about as Rust would write them.
+//! A human-readable listing of a contract's methods and types, in Rust-like syntax.
 
 use qmesh_schema::{
     Contract,

@@ -10,14 +10,14 @@ use qmesh_schema::Lock;
 
 use crate::exit::{Exit, Problem};
 
-/// The file that is meant if none is named.
+/// The default file name.
 pub(super) const USUAL_NAME: &str = "contracts.lock";
 /// Maximum size of `contracts.lock`. A larger file is not read.
 const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A lock file that no other `qmesh` replaces for as long as this value lives.
+/// Exclusive access to a lock file. No other `qmesh` process replaces the file while this value exists.
 pub(super) struct Held {
-    /// Behind all links.
+    /// The path with all symlinks resolved.
     path: PathBuf,
     _directory: Option<File>,
 }
@@ -47,7 +47,7 @@ pub(super) fn read_if_present(path: &Path) -> Result<Option<Lock>, Problem> {
     Lock::parse(&text).map(Some).map_err(|error| unreadable(&error))
 }
 
-/// UTF-8, or UTF-16 with a byte order mark, which is what `git show … > FILE` gives in PowerShell.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which `git show … > FILE` produces in PowerShell.
 fn text(bytes: Vec<u8>) -> Option<String> {
     let unit = match bytes[..] {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -59,19 +59,20 @@ fn text(bytes: Vec<u8>) -> Option<String> {
 }
 
 impl Held {
-    /// Waits while another command holds a file of the same directory.
+    /// Blocks while another command holds a lock file in the same directory.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
         let path = match fs::canonicalize(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(path)?,
             resolved => resolved?,
         };
-        // The file itself is replaced, and a lock on it with the file. Only Unix opens directories.
+        // Lock the directory, because replacing the file would discard a lock on it. Only Unix can open
+        // directories.
         let directory = path.parent().filter(|_| cfg!(unix)).map(File::open).transpose()?;
         directory.as_ref().map(File::lock).transpose()?;
         Ok(Self { path, _directory: directory })
     }
 
-    /// Others see the old file or the new one, never a part. The file keeps its permissions.
+    /// Replaces the file atomically, preserving its permissions.
     pub(super) fn replace(&self, lock: &Lock) -> io::Result<()> {
         let directory = self.path.parent().unwrap_or(&self.path);
         let mut draft = tempfile::Builder::new()

@@ -1,4 +1,4 @@
-//! Asks the mesh for the descriptions of its services.
+//! Fetches the descriptions of running services.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ use crate::{
 /// How long to wait for an endpoint of a service.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What the mesh has said.
+/// The services found in the mesh.
 pub(super) struct Running {
     pub(super) descriptions: Vec<Description>,
-    /// The names of all services that run, also of those that were not asked or gave no description.
+    /// The names of all running services, including those that were not queried or returned no description.
     pub(super) services: Vec<String>,
 }
 
-/// Which services to ask.
+/// The services to query.
 #[derive(Clone, Copy)]
 pub(super) enum Wanted<'a> {
-    /// Those with these typed names, or all if there are no names.
+    /// The services that the user named, or all if the list is empty.
     Typed(&'a [String]),
-    /// Those among these that run.
+    /// Each of these services, if it is running.
     IfRunning(&'a [String]),
 }
 
@@ -58,7 +58,7 @@ async fn ask_through(
                     Err(missing) if missing.near.is_some() => {
                         return Err(missing.mistyped(typed, Exit::NotSent).into());
                     }
-                    // The node may hear of it in a moment.
+                    // The node may discover the service shortly.
                     Err(_) => typed.clone(),
                 });
             }

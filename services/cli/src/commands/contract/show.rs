@@ -28,17 +28,17 @@ pub(super) struct Args {
     /// The services to show, for example shop.Cart (default: all).
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
-    /// The language (default: a listing for people).
+    /// The output language (default: a human-readable listing).
     #[arg(long = "as", value_enum, value_name = "LANGUAGE", ignore_case = true)]
     language: Option<Language>,
-    /// Take the contracts from this lock file, and ask no node.
+    /// Read the contracts from this lock file instead of the mesh.
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// Take Protobuf's numbers for running services from this file (default: contracts.lock, if
-    /// there is one).
+    /// Read Protobuf field numbers for running services from this file (default: contracts.lock, if it
+    /// exists).
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     lock: Option<PathBuf>,
-    /// With `--as proto`: write the files into this directory, each with those that it imports.
+    /// With `--as proto`: write the files and their imports to this directory.
     #[arg(long, value_name = "DIR")]
     out_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -52,12 +52,12 @@ enum Language {
     Proto,
     /// OpenAPI 3.1, for HTTP with JSON.
     Openapi,
-    /// The schema of GraphQL.
+    /// A GraphQL schema.
     Graphql,
-    /// TypeScript, for the browser's client.
+    /// TypeScript, for the browser client.
     #[value(alias = "typescript")]
     Ts,
-    /// JSON Schema 2020-12 of all types, arguments and answers.
+    /// JSON Schema 2020-12 for all types, arguments and responses.
     JsonSchema,
 }
 
@@ -116,7 +116,7 @@ async fn contracts(args: &Args, output: OutputFormat) -> anyhow::Result<Vec<Cont
     descriptions.into_iter().map(resolve).collect()
 }
 
-/// The descriptions with the typed names in a lock, or all of them.
+/// Returns the named descriptions from a lock file, or all of them if none is named.
 fn stored(lock: &Lock, path: &Path, all_typed: &[String]) -> Result<Vec<Description>, Problem> {
     let known = || lock.descriptions().map(|description| description.service.as_str());
     let mut wanted = Vec::new();

@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 
 use qmesh::{EventsAnswer, Failure, Happened};
 
-/// How many events one question asks of all nodes together.
+/// Maximum events requested per query, summed over all nodes.
 const ASKED_MAX: usize = 8192;
 /// Minimum events requested from one node per query.
 const SHARE_MIN: usize = 16;
 /// Maximum events requested from one node per query.
 const SHARE_MAX: usize = 1024;
 
-/// How far each node was read.
+/// The read position in each node's event log.
 #[derive(Debug, Default)]
 pub(super) struct Merge {
-    /// The number of the last event, by node.
+    /// The sequence number of the last event read, by node.
     read: BTreeMap<String, u64>,
     missed: BTreeMap<String, u64>,
     silent: BTreeMap<String, String>,
     nodes: usize,
 }
 
-/// Sorts events by time; those of one node keep their order.
+/// Sorts events by time, preserving the order of each node's events.
 pub(super) fn by_time(events: &mut [Happened]) {
     events.sort_by(|one, other| {
         (one.unix_ms, &one.node, one.seq).cmp(&(other.unix_ms, &other.node, other.seq))
@@ -33,18 +33,18 @@ impl Merge {
         Self::default()
     }
 
-    /// The number of the last event that was read, by node.
+    /// The sequence number of the last event read, by node.
     pub(super) const fn read(&self) -> &BTreeMap<String, u64> {
         &self.read
     }
 
-    /// How many events to ask of each node, so that all answers together are not too long.
+    /// Returns how many events to request from each node, so that the combined response stays small.
     pub(super) fn share(&self) -> u32 {
         let share = (ASKED_MAX / self.nodes.max(64)).clamp(SHARE_MIN, SHARE_MAX);
         u32::try_from(share).unwrap_or(u32::MAX)
     }
 
-    /// Takes the answers of all nodes, and returns their events.
+    /// Processes the responses of all nodes, and returns their events.
     pub(super) fn take(&mut self, answers: BTreeMap<String, Result<EventsAnswer, Failure>>) -> Vec<Happened> {
         self.nodes = answers.len();
         let mut news = Vec::new();
@@ -73,7 +73,7 @@ impl Merge {
         std::mem::take(&mut self.missed)
     }
 
-    /// The nodes that gave no answer to the last question, and why.
+    /// The nodes that did not respond to the last query, with the reason.
     pub(super) const fn silent(&self) -> &BTreeMap<String, String> {
         &self.silent
     }

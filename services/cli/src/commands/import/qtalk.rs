@@ -1,4 +1,4 @@
-//! Publishes the functions of a qtalk program, and begins a new session whenever one has ended.
+//! Publishes the functions of a qtalk program, and reconnects whenever its session ends.
 
 use std::{ffi::OsString, fmt, future::pending, io, process::ExitCode, time::Duration};
 
@@ -19,12 +19,12 @@ use crate::{
     process::Process,
 };
 
-/// The pause before a new session. It doubles while sessions fail, or end sooner than the longest pause.
+/// Initial backoff before reconnecting. It doubles while sessions fail or last less than the maximum backoff.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause.
+/// Maximum backoff before reconnecting.
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Where the sessions come from.
+/// How to reach the program.
 pub(super) enum Program {
     Listening(Address),
     /// The command of a child, with its arguments.
@@ -40,10 +40,10 @@ struct Imported {
     methods: Vec<PeerMethod>,
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 ///
 /// # Errors
-/// The first session does not begin, the methods cannot be published, or the node does not start.
+/// The first connection fails, the methods cannot be published, or the node does not start.
 pub(super) async fn run(
     program: Program,
     args: Args,
@@ -92,7 +92,7 @@ impl Imported {
             Program::Child(program, arguments) => {
                 let mut command = Command::new(program);
                 command.args(arguments);
-                // Ctrl-C must not end the child before its last calls have ended.
+                // Ctrl-C must not kill the child before its calls in flight have finished.
                 #[cfg(unix)]
                 command.process_group(0);
                 self.dialer.spawn(command)?
@@ -105,7 +105,7 @@ impl Imported {
         publisher.publish(&self.name, self.methods.iter().cloned(), peer.clone()).await
     }
 
-    /// Publishes the program again after the end of each session, until the node stops.
+    /// Reconnects and republishes the program whenever its session ends, until the node stops.
     async fn keep(
         &self,
         publisher: &Publisher,
@@ -140,7 +140,7 @@ impl Imported {
 
 // === impl Program ===
 
-/// Without the arguments of a child, which may hold secrets.
+/// Omits a child's arguments, which may hold secrets.
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,5 @@
-//! What `qmesh mailbox export` and `import` share: connections to all instances, the progress bar, and errors.
+//! Code shared by `qmesh mailbox export` and `import`: connections to all instances, the progress bar, and
+//! errors.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -26,20 +27,20 @@ use crate::{
     text,
 };
 
-/// How long an instance may take to answer.
+/// Response timeout for an instance.
 const TIMES: StreamTimes = StreamTimes { answer: Duration::from_secs(60), idle: None };
 
-/// How to reach the instances.
+/// Flags for connecting to the instances.
 #[derive(Debug, clap::Args)]
 pub(super) struct Instances {
-    /// How long to wait for a node that is away, or for a hand-over that stands still (default: 30s).
+    /// How long to wait for an unavailable node or a stalled handover (default: 30s).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     wait: Option<Duration>,
     #[command(flatten)]
     target: MailboxTarget,
 }
 
-/// A connection to each instance, since an instance only believes a caller that is connected to its node.
+/// One connection per instance, since an instance trusts only callers connected directly to its node.
 pub(super) struct Connections {
     target: Target,
     guest: NamedIdentity,
@@ -142,7 +143,7 @@ fn own_error(error: DynamicError) -> MailboxError {
     }
 }
 
-/// The error for the user. `left` says what the command leaves behind.
+/// Builds the error for the user. `left` describes the state that the command leaves behind.
 pub(super) fn explain(error: &BackupError, left: &str) -> Problem {
     let (exit, hint) = match error {
         BackupError::Away(_) => {
@@ -171,7 +172,7 @@ pub(super) fn count(count: u64, one: &str) -> String {
     text::count(usize::try_from(count).unwrap_or(usize::MAX), one)
 }
 
-/// What a backup holds, for people.
+/// Summarizes the contents of a backup.
 pub(super) fn sentence(contents: &Contents) -> String {
     let Contents { mailboxes, settings, messages, dead_letters, .. } = *contents;
     let (messages, dead_letters) = (count(messages, "message"), count(dead_letters, "dead letter"));
@@ -179,7 +180,7 @@ pub(super) fn sentence(contents: &Contents) -> String {
     format!("{messages} and {dead_letters} of {mailboxes} {noun}, {settings} with settings")
 }
 
-/// Says that a backup lacks messages.
+/// Describes the messages missing from a backup.
 pub(super) fn lacks(damaged: u64) -> String {
     format!("the backup lacks {} that the store had damaged", count(damaged, "message"))
 }
@@ -210,7 +211,7 @@ impl Transport for Connections {
 
     async fn export(&mut self, node: &str, wanted: Wanted) -> Result<Receiver<String>, MailboxError> {
         match self.call_with_streams(node, "export", json!({ "node": node, "wanted": wanted }), None).await? {
-            // What is no text leaves a gap, and the page is refused.
+            // A non-string item leaves a gap, so the page is rejected.
             StreamAnswer::Items(pieces) => Ok(pieces.map(|piece| match piece {
                 Value::String(text) => text,
                 _ => "\0".to_owned(),

@@ -1,4 +1,5 @@
-//! The connection to the node that has a mailbox. A mailbox only believes a caller that is connected to its node.
+//! A connection to the node that hosts a mailbox. A mailbox trusts only callers connected directly to its
+//! node.
 
 use std::time::Duration;
 
@@ -21,15 +22,15 @@ use crate::{
 
 /// The command that runs a node with mailboxes.
 const START: &str = "qmesh mailbox serve";
-/// How long a command follows a mailbox that moves.
+/// Timeout for following a mailbox that is moving between nodes.
 pub(super) const PATIENCE: Duration = Duration::from_secs(15);
 /// Delay before a mailbox that is moving is queried again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Which node to ask first, and as whom.
+/// Flags that select the first node to contact, and the client identity.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MailboxTarget {
-    /// Act as client/NAME, with a certificate from the authority in the data directory (default: cli).
+    /// Act as client/NAME, using a certificate from the CA in the data directory (default: cli).
     #[arg(long = "as", value_name = "NAME", conflicts_with = "cert")]
     client: Option<String>,
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub(super) struct Counter {
     target: Target,
     guest: NamedIdentity,
     client: ControlClient,
-    /// Whether a mailbox has refused a call. Other errors come from the way there.
+    /// Whether the mailbox itself rejected a call, as opposed to a failure in reaching it.
     pub(super) was_refused: bool,
 }
 
@@ -59,7 +60,7 @@ impl Counter {
         Ok(Self { target, guest, client, was_refused: false })
     }
 
-    /// Connects anew, after the node was lost.
+    /// Reconnects after the connection to the node was lost.
     pub(super) async fn reopen(&mut self) -> anyhow::Result<()> {
         self.client = Box::pin(connect(&self.target, &self.guest)).await?;
         Ok(())
@@ -120,7 +121,7 @@ impl Counter {
         }
     }
 
-    /// Goes to where the mailbox is. Returns every other error.
+    /// Follows a redirect to the mailbox's node. Any other error is returned.
     async fn follow(&mut self, error: DynamicError, until: Instant) -> anyhow::Result<()> {
         let error = match error {
             CallError::Failed(failure) => MailboxError::Failed(failure),

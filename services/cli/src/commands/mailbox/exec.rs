@@ -1,7 +1,8 @@
-//! `qmesh mailbox receive --exec`: runs a command for a message, and reads the message's ending from its exit code.
+//! `qmesh mailbox receive --exec`: runs a command for a message, and settles the message according to the
+//! exit code.
 //!
-//! Nothing of a message becomes part of the command line: the payload is the command's input, and the rest is in its
-//! environment.
+//! No part of a message is interpolated into the command line. The payload goes to standard input, and the
+//! metadata into the environment.
 
 use std::{
     io::ErrorKind,
@@ -23,12 +24,13 @@ use crate::exit::Problem;
 const REJECT: i32 = 65;
 /// The exit codes of a shell that cannot run a command, or does not find it.
 const NOT_RUN: [i32; 2] = [126, 127];
-/// How long a command has between SIGTERM and SIGKILL.
+/// Grace period between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
-/// How long a failure waits for a signal: a service manager sends its SIGTERM to the command too, and maybe first.
+/// Delay before a failure is recorded, in case a signal follows. A service manager sends SIGTERM to the
+/// command too, possibly first.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
-/// A command of the shell.
+/// A shell command.
 pub(super) struct Exec {
     command: String,
     running: Option<Child>,
@@ -41,13 +43,13 @@ impl Exec {
         Self { command, running: None, was_not_run: false }
     }
 
-    /// Runs the command to its end.
+    /// Runs the command to completion.
     ///
     /// # Errors
     /// The command cannot be run, so that all further messages would fail too.
     ///
     /// # Cancel safety
-    /// The command goes on until [`stop`](Self::stop).
+    /// If cancelled, the command keeps running until [`stop`](Self::stop).
     pub(super) async fn run(
         &mut self,
         envelope: &Envelope,
@@ -56,7 +58,7 @@ impl Exec {
         let mut command = shell(&self.command);
         for (name, value) in variables(envelope, signer)? {
             match value {
-                // No variable can hold a zero byte.
+                // Environment variables cannot contain NUL.
                 Some(value) => command.env(name, value.replace('\0', "\u{fffd}")),
                 None => command.env_remove(name),
             };
@@ -81,7 +83,8 @@ impl Exec {
         if !status.success() {
             sleep(SIGNAL_DELAY).await;
         }
-        // One message may cause this by its payload. It has to use up its attempts, or it would stop every worker.
+        // A single message's payload can cause this. Such a message must use up its attempts, or it would
+        // stop every worker.
         let is_not_run = status.code().is_some_and(|code| NOT_RUN.contains(&code));
         if std::mem::replace(&mut self.was_not_run, is_not_run) && is_not_run {
             let problem = Problem::usage(format!("the shell cannot run the command of --exec: {status}"));
@@ -92,12 +95,12 @@ impl Exec {
         Ok(ending(status))
     }
 
-    /// Ends the command that runs, and the processes that it has started.
+    /// Terminates the running command and its descendants.
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
         let Some(mut child) = self.running.take() else { return Ok(()) };
         if let Some(group) = child.id().filter(|_| cfg!(unix)) {
             signal(group, "TERM").await?;
-            // The shell may end before its commands do.
+            // The shell may exit before its children do.
             let ended = async {
                 child.wait().await?;
                 while signal(group, "0").await? {
@@ -119,7 +122,8 @@ pub(super) fn parse_command(typed: &str) -> Result<String, &'static str> {
     if typed.trim().is_empty() { Err("write a command, for example ./worker") } else { Ok(typed.to_owned()) }
 }
 
-/// The command in a process group of its own, so that Ctrl-C reaches only this process, which then ends the group.
+/// Builds the command in its own process group, so that Ctrl-C reaches only this process, which then
+/// terminates the group.
 #[cfg(unix)]
 fn shell(text: &str) -> Command {
     let mut command = Command::new("/bin/sh");

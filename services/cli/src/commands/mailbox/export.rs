@@ -13,13 +13,14 @@ use crate::{
     text,
 };
 
-/// Where the backup goes.
+/// Arguments of `qmesh mailbox export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh mailbox export mail.jsonl
   qmesh mailbox export - | gzip > mail.jsonl.gz")]
 pub(crate) struct Args {
-    /// The file, or - for standard output. Only you can read it, and it gets its name when it is complete.
+    /// The output file, or - for standard output. The file is readable only by you, and appears only once
+    /// complete.
     #[arg(value_parser = paths::parser())]
     file: PathBuf,
     /// Replace the file if it exists.
@@ -62,7 +63,7 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
     Ok(())
 }
 
-/// Makes a private file beside `file`. It is removed when it is dropped.
+/// Creates a private temporary file next to `file`. It is removed on drop.
 fn create(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
     let name = text::path(file);
     match file.symlink_metadata() {
@@ -77,11 +78,11 @@ fn create(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
     }
 }
 
-/// Syncs a file, and gives it its name.
+/// Syncs the temporary file, and renames it to `file`.
 fn persist(partial: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
     partial.as_file().sync_all()?;
     if force { partial.persist(file) } else { partial.persist_noclobber(file) }?;
-    // Other systems cannot open a folder.
+    // Only Unix can open a directory.
     if cfg!(unix) { std::fs::File::open(folder(file))?.sync_all() } else { Ok(()) }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     text,
 };
 
-/// Where the backup comes from.
+/// Arguments of `qmesh mailbox import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   qmesh mailbox import mail.jsonl
@@ -24,20 +24,20 @@ use crate::{
 
 It is safe to repeat an import: no message is stored twice.")]
 pub(crate) struct Args {
-    /// The file, or - for standard input. A file is checked whole before anything is stored.
+    /// The backup file, or - for standard input. A file is fully verified before anything is stored.
     #[arg(value_parser = paths::parser())]
     file: PathBuf,
-    /// Only check the backup, and print what it holds. This needs no node.
+    /// Only verify the backup and print a summary. No node is needed.
     #[arg(long, conflicts_with = "again")]
     check: bool,
-    /// Also bring back messages that an earlier import of this backup has stored, and that are deleted since.
+    /// Also restore messages that were deleted after an earlier import of this backup.
     #[arg(long)]
     again: bool,
     #[command(flatten)]
     instances: Instances,
 }
 
-/// Imports the backup, and prints what became of it.
+/// Imports the backup, and prints the result.
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> {
     let mut total = None;
     let input: Box<dyn AsyncRead + Unpin> = if args.file == Path::new("-") {

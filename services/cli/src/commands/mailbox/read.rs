@@ -26,13 +26,13 @@ use crate::{
     signals::{Signals, exit_code},
 };
 
-/// How long one call waits for messages.
+/// Long-poll timeout of one fetch.
 const WAIT: Duration = Duration::from_secs(30);
-/// How many messages `receive` holds at a time, if it prints them.
+/// Default prefetch of `receive` when it prints messages.
 const PREFETCH: u32 = 16;
-/// The pause before `receive` asks again for a mailbox that is away.
+/// Delay before `receive` retries an unavailable mailbox.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long a command that ends waits for the mailbox to take its messages back.
+/// Timeout for returning leased messages to the mailbox on exit.
 const GIVE_BACK_TIME: Duration = Duration::from_secs(3);
 
 /// A mailbox, and how to print its messages.
@@ -52,17 +52,17 @@ struct Reading {
 The command gets the payload as its input, and the variables MESSAGE_ID, MESSAGE_MAILBOX, MESSAGE_SENDER, \
 MESSAGE_SIGNER, MESSAGE_ATTEMPTS, MESSAGE_KEY, MESSAGE_CONTENT_TYPE, MESSAGE_HEADERS, TRACEPARENT and TRACESTATE.")]
 pub(crate) struct ReceiveArgs {
-    /// End after this many messages.
+    /// Exit after this many messages.
     #[arg(long, value_name = "NUMBER")]
     count: Option<u32>,
-    /// Run this command of the shell for each message. Exit code 0 acknowledges the message, 65 makes it a dead
-    /// letter, and after another code it comes again.
+    /// Run this shell command for each message. Exit code 0 acknowledges the message, 65 dead-letters it, and
+    /// any other code redelivers it.
     #[arg(long, value_name = "COMMAND", conflicts_with = "raw", value_parser = parse_command)]
     exec: Option<String>,
-    /// How many messages to take at a time (default: 16, and 1 with --exec).
+    /// Number of messages to lease at a time (default: 16, or 1 with --exec).
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=4096))]
     prefetch: Option<u32>,
-    /// If this process is killed, its messages come again after this time.
+    /// Lease duration. If this process is killed, its messages are redelivered after this time.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = durations::parse_nonzero_seconds)]
     lease: Duration,
     #[command(flatten)]
@@ -71,13 +71,13 @@ pub(crate) struct ReceiveArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FetchArgs {
-    /// The most messages.
+    /// Maximum number of messages.
     #[arg(long, value_name = "NUMBER", default_value = "16", value_parser = clap::value_parser!(u32).range(1..=4096))]
     max: u32,
     /// How long to wait for the first message.
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = durations::parse_seconds)]
     wait: Duration,
-    /// What becomes of the messages after they are printed.
+    /// What to do with the messages after printing them.
     #[arg(long, value_enum, default_value = "ack", value_name = "ENDING", ignore_case = true)]
     then: Then,
     #[command(flatten)]
@@ -86,7 +86,7 @@ pub(crate) struct FetchArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PeekArgs {
-    /// The most messages.
+    /// Maximum number of messages.
     #[arg(long, value_name = "NUMBER", default_value = "100")]
     max: u32,
     #[command(flatten)]
@@ -95,13 +95,13 @@ pub(crate) struct PeekArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Then {
-    /// They are deleted.
+    /// Acknowledge and delete them.
     Ack,
-    /// They come again, and the attempt does not count.
+    /// Redeliver them without counting the attempt.
     Release,
-    /// They come again after a pause, and the attempt counts.
+    /// Redeliver them after a backoff, and count the attempt.
     Fail,
-    /// They are dead letters.
+    /// Move them to the dead letters.
     Reject,
 }
 
@@ -119,7 +119,7 @@ struct Shown<'a> {
     content_type: Option<&'a str>,
     headers: &'a BTreeMap<String, String>,
     payload: Content,
-    /// Who has signed the message, as this command has verified it.
+    /// The signer of the message, as verified by this command.
     signer: Option<String>,
     dead: Option<&'a Dead>,
 }
@@ -129,24 +129,24 @@ struct Reader {
     counter: Counter,
     mailbox: String,
     screen: Screen,
-    /// The command that takes the messages in the place of the screen.
+    /// The command that handles the messages, if they are not printed.
     exec: Option<Exec>,
     held: Held,
-    /// Whether the mailbox has taken a fetch. From then on, a receiver outlasts its outages.
+    /// Whether the mailbox has accepted a fetch. After that, a receiver retries through outages.
     has_begun: bool,
 }
 
-/// The batch under way.
+/// The batch in progress.
 #[derive(Default)]
 struct Held {
-    /// The number of the fetch, until all its leases have ended.
+    /// The receiver id of the fetch, until all its leases are settled.
     receiver: Option<u64>,
     leases: Vec<Lease>,
-    /// What becomes of the first leases, whose messages are finished.
+    /// The outcomes of the messages finished so far, in lease order.
     endings: Vec<Ending>,
 }
 
-/// What has become of a message.
+/// The result of handling a message.
 struct Verdict {
     ending: Ending,
     /// Whether it was printed, or its command has run.
@@ -159,13 +159,13 @@ struct Screen {
     printer: Printer,
     output: OutputFormat,
     is_raw: bool,
-    /// Whether nobody reads the output any more.
+    /// Whether standard output was closed.
     is_closed: bool,
 }
 
 pub(super) async fn receive(args: ReceiveArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let ReceiveArgs { count, exec, prefetch, lease, reading } = args;
-    // A command may take long, and other workers may be idle meanwhile.
+    // A command may be slow, so leave the other messages to idle workers.
     let prefetch = prefetch.unwrap_or_else(|| if exec.is_some() { 1 } else { PREFETCH });
     let request = Receive::of(&reading.named.mailbox).lease(lease);
     let receive = async |reader: &mut Reader| {
@@ -187,7 +187,7 @@ pub(super) async fn fetch(args: FetchArgs, output: OutputFormat) -> anyhow::Resu
     let fetch = async |reader: &mut Reader| {
         let until = Instant::now() + args.wait;
         let wait = || until.saturating_duration_since(Instant::now()).min(WAIT);
-        // A call also ends when its mailbox moves.
+        // A fetch also returns early when its mailbox moves.
         while reader.batch(&request, wait(), &ending).await? == 0 {
             if Instant::now() >= until || reader.screen.is_closed {
                 output::notice_on_terminal("no message is ready", output);
@@ -240,7 +240,7 @@ impl Reader {
         })
     }
 
-    /// Does `work` until it ends or a signal comes. Then gives back what it has not finished.
+    /// Runs `work` until it completes or a signal arrives, then releases the unfinished messages.
     async fn run(
         reading: Reading,
         output: OutputFormat,
@@ -295,9 +295,9 @@ impl Reader {
         Ok(())
     }
 
-    /// Leases a batch, handles it, and ends its leases. Returns how many messages it has handled.
+    /// Leases a batch, handles it, and settles its leases. Returns the number of messages handled.
     ///
-    /// After an error or a cancellation, [`give_back`](Self::give_back) ends the rest.
+    /// After an error or a cancellation, [`give_back`](Self::give_back) settles the remaining leases.
     async fn batch(&mut self, request: &Receive, wait: Duration, printed: &Ending) -> anyhow::Result<u32> {
         let Self { counter, mailbox, screen, exec, held, has_begun } = self;
         let receiver = *held.receiver.insert(rand::random());
@@ -315,7 +315,7 @@ impl Reader {
             let (verdict, renewed) = {
                 let mut handling = pin!(handle(screen, exec.as_mut(), mailbox, envelope, printed));
                 let mut renewed = Ok(());
-                // A message that was begun is finished, also if its lease is lost.
+                // Finish handling a started message even if its lease is lost.
                 loop {
                     match timeout_at(renew_at, &mut handling).await {
                         Ok(verdict) => break (verdict?, renewed),
@@ -336,7 +336,7 @@ impl Reader {
         Ok(count)
     }
 
-    /// Stops the command, ends the leases of the finished messages, and releases the others.
+    /// Stops the command, settles the finished messages, and releases the rest.
     async fn give_back(&mut self) {
         let Self { counter, mailbox, screen, exec, held, .. } = self;
         if let Some(exec) = exec
@@ -349,7 +349,7 @@ impl Reader {
         let had_leases = !held.leases.is_empty();
         let tell = async {
             let settled = held.settle(counter, mailbox).await;
-            // This also releases messages that were on their way.
+            // This also releases messages that were still in flight.
             counter
                 .call::<()>("close", &json!({ "mailbox": mailbox, "receiver": receiver, "kept": [] }))
                 .await?;
@@ -403,7 +403,7 @@ impl Held {
         settle(counter, mailbox, self.leases.iter().zip(std::iter::repeat(&Ending::Renew))).await
     }
 
-    /// Ends the leases of the finished messages.
+    /// Settles the leases of the finished messages.
     async fn settle(&mut self, counter: &mut Counter, mailbox: &str) -> anyhow::Result<()> {
         settle(counter, mailbox, self.leases.iter().zip(&self.endings)).await?;
         self.leases.drain(..self.endings.len());
@@ -429,7 +429,7 @@ async fn settle(
 }
 
 impl Screen {
-    /// Prints a message. Returns whether somebody still reads.
+    /// Prints a message. Returns false if standard output was closed.
     async fn print(&mut self, envelope: &Envelope) -> std::io::Result<bool> {
         let signer = envelope
             .verify(&self.credentials)
@@ -464,7 +464,7 @@ impl Screen {
     }
 }
 
-/// All but the payload, on one line.
+/// Formats a message's metadata on one line.
 fn heading(shown: &Shown<'_>) -> String {
     let mut facts = vec![format!("{} from {}", shown.id, shown.sender)];
     facts.extend(shown.signer.as_ref().map(|_| "signed".to_owned()));

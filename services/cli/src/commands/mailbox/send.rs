@@ -15,26 +15,26 @@ use crate::{
     payload::PayloadArgs,
 };
 
-/// What to send.
+/// Arguments of `qmesh mailbox send`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The name of the mailbox.
     mailbox: String,
     #[command(flatten)]
     payload: PayloadArgs,
-    /// The id of the message (default: a random one). The same id is accepted once within ten minutes.
+    /// The message id (default: random). Sends with the same id are deduplicated for ten minutes.
     #[arg(long)]
     id: Option<String>,
-    /// After this time the message is a dead letter (default: 14 days).
+    /// Time to live, after which the message becomes a dead letter (default: 14 days).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_nonzero_seconds)]
     ttl: Option<Duration>,
-    /// Hold the message back for this time.
+    /// Delay delivery by this duration.
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     delay: Option<Duration>,
     /// Messages with the same key are delivered one at a time, in order.
     #[arg(long, value_name = "KEY")]
     by_key: Option<String>,
-    /// What the payload is, for example application/json.
+    /// The payload's media type, for example application/json.
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
     /// Sign the message with the key of this client.
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     /// Do not wait until the message is on disk.
     #[arg(long)]
     buffered: bool,
-    /// If the node of the mailbox is away, let a second node keep the message.
+    /// Store the message on a second node if the mailbox's node is unavailable.
     #[arg(long)]
     or_second_node: bool,
     #[command(flatten)]
@@ -88,7 +88,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Sends a message. With `--or-second-node`, it goes on at another node if the first one falls silent.
+/// Sends a message. With `--or-second-node`, fails over to another node if the first is unresponsive.
 async fn upload(
     counter: &mut Counter,
     message: &Message,
@@ -107,7 +107,7 @@ async fn upload(
             || is(Problem::is_lasting)
             || Instant::now() >= until
         {
-            // An attempt that may have run outweighs all later ones.
+            // An earlier unknown outcome takes precedence over later errors.
             return Err(unknown.unwrap_or(error));
         }
         if is(Problem::may_have_run) {

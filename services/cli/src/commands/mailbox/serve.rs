@@ -1,4 +1,4 @@
-//! `qmesh mailbox serve`: runs a node that keeps mailboxes.
+//! `qmesh mailbox serve`: runs a node that stores mailboxes.
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -21,77 +21,77 @@ use crate::{
     process::Process,
 };
 
-/// Where the mailboxes are, and their bounds.
+/// Arguments of `qmesh mailbox serve`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The file of the mailboxes (default: mailboxes.db in the node's folder of the data directory).
+    /// The mailbox file (default: mailboxes.db in the node's subdirectory of the data directory).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     file: Option<PathBuf>,
-    /// Keep the mailboxes in this PostgreSQL database, which all such nodes share, for example
+    /// Store the mailboxes in a PostgreSQL database shared by all mailbox nodes, for example
     /// postgres://mail@db.example/mail?sslmode=verify-full. Parameters and PG* variables work as in psql.
     #[arg(long, value_name = "URL", env = "QMESH_POSTGRES", hide_env_values = true, conflicts_with = "file")]
     postgres: Option<String>,
-    /// Make callers owners of mailboxes that do not have their name, for example 'client/ops=*'. May be repeated.
+    /// Grant callers ownership of other mailboxes than their own, for example 'client/ops=*'. May be
+    /// repeated.
     #[arg(long, value_name = "CALLERS=MAILBOXES", value_parser = parse_owners)]
     owner: Vec<Owners>,
     /// Share mailboxes only with these nodes, for example 'node/post-*' (default: every node that serves
     /// mailboxes). May be repeated.
     #[arg(long, value_name = "NODES")]
     instance: Vec<String>,
-    /// Believe these nodes when their gateway or NATS port names a caller, for example 'node/front-*' (default: only
-    /// the nodes that serve mailboxes). They can act as any client. May be repeated.
+    /// Trust the caller identities forwarded by the gateway or NATS port of these nodes, for example
+    /// 'node/front-*' (default: only mailbox nodes). They can act as any client. May be repeated.
     #[arg(long, value_name = "NODES")]
     trust_gateway: Vec<String>,
-    /// After how many failed attempts a message is a dead letter (default: 5).
+    /// Number of failed attempts before a message becomes a dead letter (default: 5).
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     attempts: Option<u32>,
-    /// The pause after the first failed attempt (default: 1s). It doubles with each attempt, up to 5 minutes.
+    /// Backoff after the first failed attempt (default: 1s). It doubles with each attempt, up to 5 minutes.
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     first_pause: Option<Duration>,
-    /// How many messages a mailbox holds (default: 1000000). One sender may fill half of it.
+    /// Maximum number of messages per mailbox (default: 1000000). One sender may use half of it.
     #[arg(long, value_name = "NUMBER")]
     messages_max: Option<u64>,
-    /// How many MiB a mailbox holds (default: 1024).
+    /// Maximum size of a mailbox in MiB (default: 1024).
     #[arg(long, value_name = "MIB")]
     mib_max: Option<u32>,
-    /// How many dead letters a mailbox holds (default: 1000000).
+    /// Maximum number of dead letters per mailbox (default: 1000000).
     #[arg(long, value_name = "NUMBER")]
     dead_max: Option<u64>,
-    /// Refuse sends while the disk has fewer MiB free (default: 64).
+    /// Reject sends when free disk space is below this many MiB (default: 64).
     #[arg(long, value_name = "MIB")]
     disk_reserve: Option<u32>,
-    /// How many messages and remembered ids the node holds (default: 10000000).
+    /// Maximum number of messages and deduplication ids on this node (default: 10000000).
     #[arg(long, value_name = "NUMBER")]
     rows_max: Option<usize>,
-    /// How long a mailbox remembers the id of a message, so that a repeated send stores nothing (default: 10m).
+    /// Deduplication window: a repeated message id within this time is not stored again (default: 10m).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     deduplication: Option<Duration>,
-    /// What becomes of the mailboxes in the file when the node shuts down.
+    /// What to do with the mailboxes in the file on shutdown.
     #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
     on_stop: OnStop,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     listeners: ListenerArgs,
-    /// Open a port for clients of Qight: PORT on 127.0.0.1, or IP:PORT.
+    /// Listen for Qight clients: PORT on 127.0.0.1, or IP:PORT.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     qight: Option<SocketAddr>,
-    /// Let every client of that port take the messages of these mailboxes: a name, or the beginning of names
-    /// and a *. May be repeated.
+    /// Let any Qight client consume these mailboxes: a name, or a prefix followed by *. May be repeated.
     #[arg(long, value_name = "MAILBOXES", requires = "qight")]
     qight_reads: Vec<String>,
-    /// The directory with server_cert, which clients of Qight trust, and server_key. Both are made if they
-    /// are missing.
+    /// The directory with server_cert, which Qight clients trust, and server_key. Both are generated if
+    /// missing.
     #[arg(long, value_name = "DIR", default_value = ".", value_parser = paths::parser())]
     qight_dir: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum OnStop {
-    /// They move to the other nodes. The exit code is 1 if some stay.
+    /// Move them to the other nodes. Exits with code 1 if any remain.
     #[default]
     HandOver,
-    /// They stay, and are away until the node is back: for restarts.
+    /// Keep them, unavailable until the node returns. Use this for restarts.
     Keep,
 }
 
@@ -107,7 +107,7 @@ fn parse_owners(typed: &str) -> Result<Owners, String> {
     Ok(Owners { callers: callers.trim().to_owned(), mailboxes: mailboxes.trim().to_owned() })
 }
 
-/// Runs the node until a signal comes.
+/// Runs the node until a signal arrives.
 pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let (callers, topics) = (args.listeners.callers(args.qight.is_some())?, Topics::new());
     let service = args.service()?.topics(&topics);

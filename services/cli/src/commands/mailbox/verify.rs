@@ -1,4 +1,4 @@
-//! `qmesh mailbox verify`: checks the file of a node that is stopped, and salvages what is sound.
+//! `qmesh mailbox verify`: checks a stopped node's mailbox file, and salvages the intact data.
 
 use std::path::{Path, PathBuf};
 
@@ -14,12 +14,12 @@ use crate::{
 };
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Stop the node first. The file never changes. The exit code is 1 if it is damaged.")]
+#[command(after_help = "Stop the node first. The file is not modified. The exit code is 1 if it is damaged.")]
 pub(crate) struct Args {
-    /// The file of the mailboxes (default: the only one in the data directory).
+    /// The mailbox file (default: the only one in the data directory).
     #[arg(value_parser = paths::parser())]
     file: Option<PathBuf>,
-    /// Write all that is sound to this new file.
+    /// Write all intact data to this new file.
     #[arg(long, value_name = "NEW_FILE", value_parser = paths::parser())]
     salvage: Option<PathBuf>,
     #[command(flatten)]

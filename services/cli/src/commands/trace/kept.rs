@@ -1,4 +1,4 @@
-//! Asks all nodes of the mesh for the traces that they keep.
+//! Fetches retained traces from all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use crate::{
     output::{OutputFormat, notice},
 };
 
-/// How many digits of an id have to be typed.
+/// Minimum length of a trace id prefix.
 const TYPED_MIN: usize = 6;
-/// The digits of a whole id.
+/// Length of a full trace id.
 const DIGITS: usize = 32;
 
 /// Parses the id of a trace, or its first digits.
@@ -28,10 +28,10 @@ pub(crate) fn parse_id(text: &str) -> Result<String, String> {
     }
 }
 
-/// Asks for the calls that nodes keep.
+/// Fetches the retained calls.
 ///
 /// # Errors
-/// The node that is asked gives no answer.
+/// The connected node does not respond.
 pub(crate) async fn traces(
     client: &mut ControlClient,
     filter: &TraceFilter,
@@ -40,7 +40,7 @@ pub(crate) async fn traces(
     Ok(join_answers(client.traces(filter).await?, output))
 }
 
-/// Asks for the spans of the trace whose id begins with `id`.
+/// Fetches the spans of the trace whose id starts with `id`.
 ///
 /// # Errors
 /// No node keeps such a trace, or there are several.
@@ -66,7 +66,7 @@ pub(crate) async fn spans(
     }
 }
 
-/// Joins the answers of all nodes, and reports the nodes that did not answer.
+/// Merges the responses of all nodes, and reports the nodes that did not respond.
 fn join_answers<T>(answers: BTreeMap<String, Result<Vec<T>, Failure>>, output: OutputFormat) -> Vec<T> {
     let answers = answers.into_iter().filter_map(|(node, answer)| {
         answer.inspect_err(|failure| notice(&format!("no answer from {node}: {failure}"), output)).ok()

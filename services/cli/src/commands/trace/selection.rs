@@ -8,7 +8,7 @@ use qmesh::TraceRow;
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) traces: Vec<TraceRow>,
-    /// Whether there are more traces than the list takes.
+    /// Whether the list was truncated.
     pub(super) has_more: bool,
 }
 

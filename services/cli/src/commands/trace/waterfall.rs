@@ -1,4 +1,4 @@
-//! Draws a trace as a tree with bars: who did what for how long, over all nodes.
+//! Draws a trace as a waterfall: a tree of spans from all nodes, with timing bars.
 
 use std::collections::BTreeSet;
 
@@ -10,9 +10,9 @@ use crate::{
     text,
 };
 
-/// The width of a terminal of old, for one that does not know its own.
+/// Fallback width for a terminal that does not report its size.
 const WIDTH: usize = 80;
-/// Narrower ones show neither bars nor nodes.
+/// Below this width, the bars and node names are omitted.
 const NARROW: usize = 60;
 /// Maximum width of the span tree, in columns.
 const LABEL_MAX: usize = 34;
@@ -21,10 +21,10 @@ const NODE_MAX: usize = 12;
 /// Minimum width of the bars, in columns.
 const BARS_MIN: usize = 12;
 
-/// A span in its place.
+/// A span laid out as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Line {
-    /// The branch that leads to it, and what it is.
+    /// The tree connector and the span's label.
     label: String,
     node: String,
     /// Microseconds from the beginning of the trace.
@@ -79,7 +79,7 @@ fn lines(waterfall: &Waterfall) -> Vec<Line> {
     lines.collect()
 }
 
-/// What a span is, beside what is known of the one above it.
+/// Labels a span, omitting what its parent already shows.
 fn label(span: &SpanInfo, above: Option<&SpanInfo>) -> String {
     let attempt = span.attributes.get("qmesh.attempt").and_then(serde_json::Value::as_u64);
     let peer = span.attributes.get("qmesh.peer").and_then(serde_json::Value::as_str);
@@ -122,7 +122,7 @@ fn rendered(lines: &[Line], width: usize) -> Vec<String> {
     lines.iter().map(row).collect()
 }
 
-/// A part of a line of that width, at least a mark.
+/// Draws a span's bar within `width` columns. The bar is never empty.
 fn bar(from: u64, took: u64, whole: u64, width: usize) -> String {
     let place = |time: u64| {
         let place = u128::from(time) * width as u128 / u128::from(whole.max(1));
@@ -135,7 +135,7 @@ fn bar(from: u64, took: u64, whole: u64, width: usize) -> String {
     format!("{}{bar}{}", " ".repeat(start), " ".repeat(after))
 }
 
-/// A text of exactly that many letters.
+/// Pads or truncates a string to exactly `width` characters.
 fn fitted(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return format!("{text:width$}");
@@ -144,7 +144,7 @@ fn fitted(text: &str, width: usize) -> String {
     format!("{kept}…")
 }
 
-/// When the last of it ends.
+/// Returns the end time of the last span.
 fn whole(lines: &[Line]) -> u64 {
     lines.iter().map(|line| line.from.saturating_add(line.took)).max().unwrap_or_default()
 }

@@ -1,27 +1,27 @@
-//! Finds the calls of a trace and their attempts in its spans. Pure.
+//! Reconstructs calls and their attempts from the spans of a trace. Pure.
 
 use qmesh::SpanInfo;
 use serde::Serialize;
 use serde_json::Value;
 
-/// A call, as its caller's node reports it, or else the node that served it.
+/// A call, as reported by the calling node or, failing that, by the serving node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Call {
     pub(super) method: String,
-    /// The node that called, if it has kept the call.
+    /// The calling node, if it retained the call.
     pub(super) node: Option<String>,
-    /// The node that called, if only the serving node has kept the call.
+    /// The calling node, if only the serving node retained the call.
     pub(super) caller: Option<String>,
-    /// The command line that asked the node to call, as `client/NAME`.
+    /// The CLI client on whose behalf the node called, as `client/NAME`.
     pub(super) guest: Option<String>,
     pub(super) status: String,
     pub(super) detail: String,
     pub(super) duration_us: u64,
     pub(super) is_one_way: bool,
-    /// It was not sampled, and was kept only because it failed.
+    /// Whether the call was unsampled, and retained only because it failed.
     pub(super) is_alone: bool,
     pub(super) attempts: Vec<Attempt>,
-    /// What the serving node reports, if there are no attempts.
+    /// The serving node's report, used if there are no attempts.
     pub(super) served: Served,
 }
 
@@ -37,19 +37,19 @@ pub(super) struct Attempt {
     pub(super) status: String,
     pub(super) detail: String,
     pub(super) duration_us: u64,
-    /// The time since the end of the attempt before, or since the beginning of the call.
+    /// The time since the previous attempt ended, or since the call started.
     pub(super) after_us: u64,
     pub(super) candidates: Vec<Candidate>,
     pub(super) candidates_left_out: u64,
     pub(super) tried: Vec<String>,
     pub(super) pinned: bool,
-    /// The step of the balancer that chose the endpoint. Older nodes do not say.
+    /// The load balancer step that chose the endpoint. Older nodes do not report it.
     pub(super) choice: Option<String>,
     pub(super) retries_left: Option<u64>,
     pub(super) served: Served,
 }
 
-/// An endpoint to which it could have gone.
+/// An endpoint that the load balancer considered.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Candidate {
     pub(super) node: String,
@@ -59,7 +59,7 @@ pub(super) struct Candidate {
     pub(super) chosen: bool,
 }
 
-/// What the serving node reports.
+/// The serving node's report of a call.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Served {
     pub(super) is_known: bool,
@@ -67,15 +67,15 @@ pub(super) struct Served {
     pub(super) handler_us: Option<u64>,
 }
 
-/// The calls, in the order in which they began.
+/// Returns the calls in order of start time.
 pub(super) fn calls(spans: &[SpanInfo]) -> Vec<Call> {
     let mut tops: Vec<_> = spans.iter().filter(|span| is_call(spans, span)).collect();
     tops.sort_by_key(|span| span.unix_us);
     tops.into_iter().map(|top| call(spans, top)).collect()
 }
 
-/// Whether a span is that of a whole call: no attempt, no part of a call, and not a call that its
-/// caller reports as well.
+/// Whether a span represents a whole call, rather than an attempt, a phase, or a duplicate of the caller's
+/// report.
 fn is_call(spans: &[SpanInfo], span: &SpanInfo) -> bool {
     let is_attempt = span.attributes.contains_key("qmesh.attempt");
     let has_parent = || spans.iter().any(|above| Some(&above.span) == span.parent.as_ref());
@@ -140,7 +140,7 @@ fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
     }
 }
 
-/// What the serving node reports of an attempt or a one-way call.
+/// Returns the serving node's report of an attempt or a one-way call.
 fn served(spans: &[SpanInfo], span: &SpanInfo) -> Served {
     let mut far = below(spans, span).filter(|far| matches!(&*far.kind, "server" | "consumer"));
     far.next().map_or_else(Served::default, |far| parts(spans, far))

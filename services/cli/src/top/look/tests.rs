@@ -1,4 +1,4 @@
-//! What keys do to what is looked at.
+//! Tests of how key presses change the view state.
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ fn with(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// Two nodes: `a` calls `shop.Cart` on `b`, which calls `shop.Stock` there, in vain now and then.
+/// Two nodes: `a` calls `shop.Cart` on `b`, which calls `shop.Stock` locally, with occasional failures.
 pub(crate) fn shop() -> MeshRates {
     let (cart, stock) = (|us| calls(400.0, 0.0, us), |us| calls(1200.0, 400.0, us));
     let service = |name: &str,

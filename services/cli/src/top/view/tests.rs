@@ -1,4 +1,4 @@
-//! The screen, as a terminal shows it.
+//! Tests of the rendered screen.
 
 use qmesh::Deadlock;
 use ratatui::{Terminal, backend::TestBackend};
@@ -25,7 +25,7 @@ fn holds(screen: &[String], text: &str) -> bool {
     screen.iter().any(|line| line.contains(text))
 }
 
-/// Whether words stand in a line in that order.
+/// Whether the words appear in the line in this order.
 fn has(line: &str, words: &[&str]) -> bool {
     let mut rest = line;
     words.iter().all(|word| match rest.split_once(word) {

@@ -1,4 +1,4 @@
-//! Bad and endless input costs bounded time and memory, and other calls go on.
+//! Malformed and endless input uses bounded time and memory, and does not affect other calls.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,19 +8,19 @@ use super::*;
 
 const HEADER: &[u8] = br#"{"Selector":"svc.Upper"}"#;
 
-/// The error that a channel is answered with.
+/// Reads the error response from a channel.
 async fn refusal(channel: Channel) -> String {
     let answer = read_to_end(channel).await;
     let header = answer[4..].strip_suffix(&framed(b"null\n")[..]).unwrap();
     Codec::Json.decode::<header::AnswerHeader>(header).unwrap().error.unwrap()
 }
 
-/// A call whose arguments claim 1 MiB, of which `bytes` come.
+/// A call whose arguments claim 1 MiB, of which only `bytes` are sent.
 fn unfinished(bytes: usize) -> Vec<u8> {
     [framed(HEADER), vec![0, 0x10, 0, 0], vec![b' '; bytes]].concat()
 }
 
-/// Waits until all tasks wait. The clock must be paused.
+/// Waits until all tasks are idle. The clock must be paused.
 async fn settle() {
     tokio::time::sleep(Duration::from_millis(1)).await;
 }
@@ -63,16 +63,16 @@ async fn a_call_that_trickles_in_ends_at_the_timeout() {
 async fn unfinished_frames_fill_their_room_and_no_more() {
     let config = PeerConfig { held_bytes_max: 100_000, ..PeerConfig::default() };
     let (session, _responder) = serving(config, upper());
-    // What is only claimed takes no room.
+    // A claimed length alone uses no budget.
     let _claim = opened(&session, &unfinished(0)).await;
     let first = opened(&session, &unfinished(60_000)).await;
     settle().await;
     let refusal = refusal(opened(&session, &unfinished(60_000)).await).await;
-    assert!(refusal.contains("other calls hold the 100000 bytes"), "{refusal}");
+    assert!(refusal.contains("other calls are using the frame budget of 100000 bytes"), "{refusal}");
 
     let (caller, large) = (Peer::new(session, PeerConfig::default(), Handlers::new()), ["a".repeat(60_000)]);
     assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
-    assert!(remote_error(caller.call::<String>("svc.Upper", &large).await).contains("other calls hold"));
+    assert!(remote_error(caller.call::<String>("svc.Upper", &large).await).contains("other calls are using the frame budget"));
     drop(first);
     settle().await;
     assert_eq!(caller.call::<String>("svc.Upper", &large).await.unwrap().len(), 60_000);
@@ -120,7 +120,7 @@ async fn calls_within_the_reserve_pass_when_another_session_has_filled_the_share
     assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
     assert_eq!(caller.call::<String>("svc.Upper", &["a".repeat(20_000)]).await.unwrap().len(), 20_000);
     let large = caller.call::<String>("svc.Upper", &["a".repeat(120_000)]).await;
-    assert!(remote_error(large).contains("other calls hold the 60004 bytes"));
+    assert!(remote_error(large).contains("other calls are using the frame budget of 60004 bytes"));
     greedy.close();
     settle().await;
     assert_eq!(room.held(), 0);

@@ -1,4 +1,4 @@
-//! Calls, answers, streams and callbacks between two peers.
+//! Calls, responses, streams and callbacks between two peers.
 
 use std::future::pending;
 
@@ -162,7 +162,7 @@ async fn a_peer_calls_in_the_dialect_that_it_heard_unless_it_has_its_own() {
     }
 }
 
-/// A function that never ends. It sends a receiver, which ends when the function is dropped.
+/// A function that never returns. It sends out a receiver that closes when the function is dropped.
 fn endless() -> (Handlers, mpsc::Receiver<mpsc::Receiver<()>>) {
     let (started, starts) = mpsc::channel(1);
     let handlers = Handlers::new().function::<(), (), _>("Wait", move |_, ()| {

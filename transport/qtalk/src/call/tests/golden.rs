@@ -1,10 +1,10 @@
-//! The bytes that qtalk-go, qtalk-js and duplex were seen to send. We write those of Go, and read all of them.
+//! Bytes captured from qtalk-go, qtalk-js and duplex. This crate writes Go's encoding, and reads all three.
 
 use qmesh_test_support::golden::{bytes_of, hex};
 
 use super::*;
 
-/// The frames of one call of `svc.Upper` with `["hi"]`, and of its possible answers.
+/// The frames of a call to `svc.Upper` with `["hi"]`, and of its possible responses.
 struct Spelling {
     codec: Codec,
     dialect: Dialect,
@@ -66,7 +66,7 @@ const JS_JSON: Spelling = Spelling {
     null: "00000000",
     ..GO_JSON
 };
-/// Maps have a length of 16 bits, and no error is `undefined`.
+/// Map lengths are 16 bits wide, and the absence of an error is `undefined`.
 const JS_CBOR: Spelling = Spelling {
     header: "00000016 b90001 6853656c6563746f72697376632e5570706572",
     ok: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f4",
@@ -75,7 +75,7 @@ const JS_CBOR: Spelling = Spelling {
     null: "00000001 f7",
     ..GO_CBOR
 };
-/// What another peer writes, and what we write in its place.
+/// Pairs of another implementation's encoding and our equivalent.
 const SPELLINGS: [[Spelling; 2]; 6] = [
     [GO_JSON, GO_JSON],
     [GO_CBOR, GO_CBOR],

@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use super::{CLOSE_CODE, Link};
 use crate::ChannelError;
 
-/// The most that one read returns.
+/// Maximum number of bytes returned by one read.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// What both halves share. The peer takes the end of our reading for the close of the channel, so reading ends
-/// only when both halves are dropped.
+/// State shared by both halves. The peer treats a stopped receive stream as the close of the channel, so it
+/// is stopped only when both halves are dropped.
 #[derive(Debug)]
 struct Stream {
     reader: Mutex<QuicReader>,
@@ -39,15 +39,15 @@ pub(crate) struct Reader {
 #[derive(Debug)]
 pub(crate) struct Writer {
     half: QuicWriter,
-    /// What a cancelled write has left.
+    /// The unsent remainder of a cancelled write.
     rest: Bytes,
     is_finished: bool,
-    /// Whether the stream was broken off.
+    /// Whether the stream was reset.
     is_cut: bool,
     stream: Arc<Stream>,
 }
 
-/// Makes a channel of a stream. A stream that this side has opened has a `place`.
+/// Wraps a stream as a channel. `place` is the permit of a locally opened stream.
 pub(super) fn split(
     link: &Arc<Link>,
     reader: QuicReader,
@@ -69,7 +69,7 @@ pub(super) fn split(
 // === impl Stream ===
 
 impl Stream {
-    /// Why a read or a write has failed.
+    /// Returns the cause of a failed read or write.
     fn failure(&self) -> ChannelError {
         if self.link.is_closed() { self.link.end().into() } else { ChannelError::Closed }
     }
@@ -108,7 +108,8 @@ impl Reader {
 }
 
 impl Drop for Reader {
-    /// Throws the peer's data away while the writer lives, since unread data would use up the connection's window.
+    /// Discards the peer's data while the writer exists, since unread data would use up the connection's
+    /// window.
     fn drop(&mut self) {
         let (stream, dropped) = (Arc::downgrade(&self.stream), self.stream.dropped.clone());
         let discard = poll_fn(move |cx| {
@@ -155,7 +156,7 @@ impl Writer {
         Poll::Ready(Ok(()))
     }
 
-    /// After a cancelled write the stream breaks off, so that it does not look whole.
+    /// Resets the stream after a cancelled write, so that truncated data does not look complete.
     pub(crate) fn close_write(&mut self) {
         self.is_finished = true;
         if std::mem::take(&mut self.rest).is_empty() {
@@ -171,7 +172,8 @@ impl Writer {
         let (connection, dropped) = (self.stream.link.connection.clone(), self.stream.dropped.clone());
         async move {
             let closed = async {
-                // After the peer has all of our half, QUIC tells nothing more of its reading.
+                // Once the peer has received all of our data, QUIC no longer reports whether it stops
+                // reading.
                 if !stopped.await {
                     connection.closed().await;
                 }
@@ -195,7 +197,8 @@ impl Drop for Writer {
     fn drop(&mut self) {
         self.close_write();
         if !self.is_cut {
-            // The connection stays open until the peer has these bytes. A timer needs the runtime of the task.
+            // Keep the connection open until the peer has these bytes. The timer needs a runtime, so create
+            // it inside the task.
             let (link, received) = (&self.stream.link, self.half.stopped());
             let limit = link.stall_timeout;
             link.finishing.spawn_on(async move { timeout(limit, received).await }, &link.runtime);

@@ -1,4 +1,4 @@
-//! What the machine knows of one channel.
+//! Per-channel state.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -10,25 +10,25 @@ use crate::qmux::window::{ReceiveWindow, SendWindow};
 pub(super) struct Entry {
     pub(super) stage: Stage,
     pub(super) is_opened_here: bool,
-    /// The program has closed the channel. The entry stays only until `unsent` is empty.
+    /// The application has closed the channel. The entry is kept only until `unsent` is empty.
     pub(super) is_released: bool,
 
     pub(super) receive_window: ReceiveWindow,
     pub(super) unread: VecDeque<u8>,
-    /// The program reads no more, so input is thrown away.
+    /// The application has stopped reading, so input is discarded.
     pub(super) discards: bool,
     pub(super) has_peer_ended: bool,
 
     pub(super) send_window: SendWindow,
     /// The rest of the last write.
     pub(super) unsent: Bytes,
-    /// `unsent` waits until it can be one DATA.
+    /// `unsent` is held back until it fits in one DATA message.
     pub(super) is_whole: bool,
-    /// A write was not taken for lack of window.
+    /// A write is blocked on flow control.
     pub(super) wants_window: bool,
     /// A write will never be sent completely.
     pub(super) has_lost_data: bool,
-    /// The channel waits in the queue for room in the output.
+    /// The channel is queued for space in the output.
     pub(super) is_queued: bool,
     /// How long `unsent` has waited for window since the last DATA.
     pub(super) waited: Duration,
@@ -37,7 +37,7 @@ pub(super) struct Entry {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// OPEN has no answer yet. Go can send everything before that answer, even CLOSE.
+    /// OPEN has no response yet. Go may send any message before that response, even CLOSE.
     Opening {
         has_peer_closed: bool,
     },
@@ -49,7 +49,7 @@ pub(super) enum Stage {
     Closed,
 }
 
-/// This side's end-of-file.
+/// Progress of the outgoing EOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Eof {
     Unasked,
@@ -80,13 +80,13 @@ impl Entry {
         }
     }
 
-    /// Whether DATA, WINDOW_ADJUST, EOF and CLOSE still mean something.
+    /// Whether the channel still processes DATA, WINDOW_ADJUST, EOF and CLOSE.
     pub(super) const fn listens(&self) -> bool {
         matches!(self.stage, Stage::Open { .. } | Stage::Opening { has_peer_closed: false })
     }
 
-    /// Appends to one buffer that is never larger than the window, so that tiny messages cost no
-    /// more than their payload.
+    /// Appends to a single buffer that never exceeds the window, so that tiny messages add no memory
+    /// overhead.
     pub(super) fn store(&mut self, bytes: &[u8]) {
         let needed = self.unread.len() + bytes.len();
         if needed > self.unread.capacity() {

@@ -1,4 +1,4 @@
-//! What the machine does with each message of the peer.
+//! Handles incoming messages.
 
 use std::mem;
 
@@ -9,7 +9,7 @@ use super::{
 use crate::qmux::{ChannelId, Message, Piece, Violation, window::PACKET_SIZES};
 
 impl Machine {
-    /// Takes bytes of the peer, cut anywhere. A [`Violation`] ends the session.
+    /// Processes bytes from the peer, which need not align with messages. A [`Violation`] ends the session.
     pub fn receive(&mut self, bytes: &[u8]) {
         if !self.is_over
             && let Err(violation) = self.receive_pieces(bytes)
@@ -18,8 +18,8 @@ impl Machine {
         }
     }
 
-    /// Whether the owner should read from the byte stream. The answer is no while the peer leaves
-    /// too many replies unread. It never depends on what the program reads or accepts.
+    /// Whether the caller should read from the byte stream. Returns false while the peer leaves too many
+    /// replies unread. It never depends on what the application reads or accepts.
     pub const fn wants_input(&self) -> bool {
         !self.is_over && self.output.has_room_for_control()
     }
@@ -89,7 +89,8 @@ impl Machine {
             return Err(Violation::PacketSize(packet_max));
         }
         let Some(entry) = self.find(id)? else {
-            // The program gave up waiting. Only this message tells which channel to close.
+            // The application abandoned the open. The peer's id, needed to close the channel, arrives only in
+            // this message.
             self.output.control(Message::Eof { recipient: remote });
             self.output.control(Message::Close { recipient: remote });
             self.unclosed += 1;
@@ -141,7 +142,7 @@ impl Machine {
     }
 
     fn on_payload(&mut self, id: ChannelId, bytes: &[u8]) {
-        // Once the ids have gone round, a new channel can get the id in the middle of a payload.
+        // After the ids wrap around, the id can be reassigned in the middle of a payload.
         let is_wanted = |entry: &&mut Entry| self.is_payload_counted && entry.listens();
         let Some(entry) = self.channels.get_mut(&id).filter(is_wanted) else { return };
         if entry.discards {
@@ -169,7 +170,8 @@ impl Machine {
         match entry.stage {
             Stage::Opening { .. } => entry.stage = Stage::Opening { has_peer_closed: true },
             Stage::Refused | Stage::Closed => {}
-            // The answer does not wait for the program: a call of qtalk-js returns only after it.
+            // Respond without waiting for the application, because a qtalk-js call returns only after this
+            // CLOSE.
             Stage::Open { remote } => {
                 entry.stage = Stage::Closed;
                 entry.has_peer_ended = true;
@@ -185,7 +187,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns `None` for an id in quarantine. Honest peers send late messages for such ids.
+    /// Returns `None` for a quarantined id. Well-behaved peers send late messages for such ids.
     fn find(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
         if self.ids.was_given(id) {
             Ok(self.channels.get_mut(&id))

@@ -1,4 +1,4 @@
-//! The messages that wait for the byte stream.
+//! The buffer of outgoing messages.
 
 use std::mem;
 
@@ -6,14 +6,14 @@ use bytes::{Bytes, BytesMut};
 
 use crate::qmux::Message;
 
-/// Writers wait while the output has this many bytes. The last DATA may go past it.
+/// Writers block while the output holds this many bytes. The last DATA message may exceed the limit.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
-/// The session reads no input while the output has this many bytes of messages other than DATA.
+/// The session stops reading while the output holds this many bytes of control messages (all but DATA).
 const CONTROL_BYTES_MAX: usize = 1 << 20;
-/// A larger buffer is not kept for the next messages.
+/// Maximum buffer capacity retained for reuse.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// Whole messages, one after the other.
+/// A sequence of complete, encoded messages.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     bytes: BytesMut,

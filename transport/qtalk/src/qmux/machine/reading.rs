@@ -1,4 +1,4 @@
-//! How the program reads from a channel, and how the peer gets its window back.
+//! Reading from channels, and replenishing the peer's window.
 
 use std::{
     mem,
@@ -14,7 +14,7 @@ use super::{
 use crate::qmux::{ChannelError, ChannelId, Message};
 
 impl Machine {
-    /// Takes all data that has arrived. Returns `None` after the peer's EOF or CLOSE.
+    /// Returns all buffered data, or `None` after the peer's EOF or CLOSE.
     ///
     /// # Errors
     /// All data has been read, and the session ended before the channel did.
@@ -39,8 +39,8 @@ impl Machine {
         Poll::Ready(Ok(()))
     }
 
-    /// Throws away what has arrived and what will arrive. The peer is not told, and it keeps
-    /// getting window, so that it can finish its write and read the answer.
+    /// Discards buffered and future data. The peer is not notified and its window is still replenished, so it
+    /// can finish its write and read the response.
     pub fn close_read(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         entry.discards = true;
@@ -48,7 +48,7 @@ impl Machine {
         self.consumed(id, length);
     }
 
-    /// Returns the channel if it has data, and `None` at its end.
+    /// Returns the channel if it has data, or `None` at EOF.
     fn readable(&mut self, id: ChannelId) -> Poll<Result<Option<&mut Entry>, ChannelError>> {
         match self.channels.get_mut(&id) {
             Some(entry) if !entry.unread.is_empty() => Poll::Ready(Ok(Some(entry))),
@@ -61,8 +61,8 @@ impl Machine {
         }
     }
 
-    /// Gives window back if the peer may be waiting for it. Smaller amounts wait for `elapse`, so a
-    /// short call needs no WINDOW_ADJUST at all.
+    /// Replenishes the window if the peer may be blocked on it. Smaller amounts are deferred to `elapse`, so
+    /// a short call needs no WINDOW_ADJUST at all.
     pub(super) fn consumed(&mut self, id: ChannelId, bytes: usize) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         entry.receive_window.consume(bytes);

@@ -1,4 +1,4 @@
-//! What the machine does when time passes.
+//! The timers of the state machine.
 
 use std::time::Duration;
 
@@ -6,13 +6,12 @@ use super::Machine;
 use crate::qmux::{ChannelId, SessionError};
 
 impl Machine {
-    /// Whether something waits for [`elapse`](Self::elapse). An idle session needs no timer.
+    /// Whether [`elapse`](Self::elapse) needs to be called. An idle session needs no timer.
     pub const fn needs_time(&self) -> bool {
         !self.is_over && (self.has_waits || !self.output.has_room_for_control())
     }
 
-    /// Tells the machine that time has passed. The owner calls this a few times a second while the
-    /// machine [`needs_time`](Self::needs_time).
+    /// Advances time. Call this a few times per second while the machine [`needs_time`](Self::needs_time).
     pub fn elapse(&mut self, time: Duration) {
         if self.is_over {
             return;
@@ -37,7 +36,7 @@ impl Machine {
         }
     }
 
-    /// The session then refuses channels, until the program asks for one again.
+    /// Whether the accept queue has stalled. If so, the session rejects channels until the next `accept`.
     pub(super) fn is_accept_overdue(&self) -> bool {
         self.unaccepted_for > self.config.stall_timeout
     }

@@ -1,4 +1,4 @@
-//! How the program writes to a channel, and how channels take turns in the output.
+//! Writing to channels, and round-robin scheduling of their output.
 
 use std::{
     mem,
@@ -15,8 +15,8 @@ use super::{
 use crate::qmux::{ChannelError, ChannelId, Message};
 
 impl Machine {
-    /// Takes all of `data`, unless the last write is not [`flushed`](Self::flushed) yet. The data
-    /// becomes one DATA if the peer's packet size and first window allow that.
+    /// Takes all of `data`, unless the previous write is not [`flushed`](Self::flushed) yet. The data is sent
+    /// as one DATA message if it fits the peer's packet size and initial window.
     ///
     /// # Errors
     /// The channel is closed for writing, or the session has ended.
@@ -28,8 +28,8 @@ impl Machine {
         Poll::Ready(Ok(()))
     }
 
-    /// Copies as much of `data` as one DATA can hold now, and returns its length. It takes nothing
-    /// that would have to wait for window, so closing the channel loses none of it.
+    /// Copies as much of `data` as fits in one DATA message now, and returns the number of bytes. It accepts
+    /// nothing beyond the window, so closing the channel loses no accepted data.
     ///
     /// # Errors
     /// As for [`write`](Self::write).
@@ -45,7 +45,7 @@ impl Machine {
         Poll::Ready(Ok(length))
     }
 
-    /// Says whether all that was written to a channel is in the output.
+    /// Polls until everything written to a channel is in the output.
     ///
     /// # Errors
     /// The channel or the session ended first.
@@ -69,15 +69,15 @@ impl Machine {
         self.send(id);
     }
 
-    /// Throws away the rest of the last write, and sends EOF.
+    /// Discards the rest of the last write, and sends EOF.
     pub fn abort_write(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         entry.lose_unsent();
         self.close_write(id);
     }
 
-    /// Takes the bytes for the peer: whole messages, or nothing. The owner should take them only
-    /// when it has sent the last ones, because writers wait while the output is full.
+    /// Takes the outgoing bytes, which are always complete messages. Call this only after the previous batch
+    /// is sent, because a full output is what applies backpressure to writers.
     pub fn take_output(&mut self) -> Bytes {
         let bytes = self.output.take();
         self.unread_for = Duration::ZERO;
@@ -98,7 +98,7 @@ impl Machine {
         !self.output.is_empty()
     }
 
-    /// Whether the owner has taken everything that was written to any channel.
+    /// Whether everything written to any channel has been taken from the output.
     pub fn is_flushed(&self) -> bool {
         !self.has_output() && !self.has_unsent()
     }
@@ -131,7 +131,7 @@ impl Machine {
             }
             return;
         }
-        // A reader of qtalk-js waits for ever if CLOSE comes without EOF.
+        // A qtalk-js reader hangs if CLOSE arrives without EOF.
         if entry.eof == Eof::AfterUnsent {
             entry.eof = Eof::Sent;
             self.output.control(Message::Eof { recipient: remote });
@@ -144,7 +144,7 @@ impl Machine {
         }
     }
 
-    /// Sends one DATA if the window allows it. Returns whether it did, and more data is left.
+    /// Sends one DATA message if the window allows it. Returns true if it sent one and more data remains.
     fn send_packet(&mut self, id: ChannelId) -> bool {
         let Some(entry) = self.channels.get_mut(&id) else { return false };
         let Stage::Open { remote } = entry.stage else { return false };

@@ -1,4 +1,4 @@
-//! What a hostile peer can make a machine hold, as the allocator counts it.
+//! Limits on the memory that a hostile peer can make a state machine allocate.
 
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ fn a_peer_that_answers_neither_open_nor_close_costs_nothing() {
         }
     });
     assert!(held < 4096, "{held}");
-    // The shared window is whole again.
+    // The shared window has been fully returned.
     machine.hears(OPEN_7).says("65 00000007 00004e20 00200000 00100000");
 }
 

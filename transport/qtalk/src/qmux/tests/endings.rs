@@ -1,4 +1,4 @@
-//! How sessions end, and what is left for the program and for the peer.
+//! Session shutdown, as seen by the application and by the peer.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ async fn closed_waits_until_queued_data_has_got_its_window_and_is_written() {
     peer.write_all(&hex("67 00000000 00000002")).await.unwrap();
     expect(&mut peer, "68 00000007 00000002 7a7a 69 00000007").await;
     assert_eq!(peer.read(&mut [0]).await.unwrap(), 0);
-    // The peer's CLOSE saves the wait for the end of the peer's stream.
+    // After the peer's CLOSE, the session need not wait for the peer's stream to end.
     let start = Instant::now();
     peer.write_all(&hex("6a 00000000")).await.unwrap();
     assert!(matches!(session.closed().await, SessionError::Closed));
@@ -58,7 +58,7 @@ async fn a_slow_reader_gets_all_that_a_dropped_writer_has_taken() {
     assert_eq!(read, [7; 130]);
 }
 
-/// On TCP, a WINDOW_ADJUST that met a closed socket would destroy the data that is still under way.
+/// On TCP, a WINDOW_ADJUST arriving at a closed socket would cause a reset and lose the data in flight.
 #[tokio::test(start_paused = true)]
 async fn a_closed_session_keeps_its_stream_while_the_peer_still_reads_but_not_for_ever() {
     for (adjusts, expected) in [(0, 1000), (4, 3800), (20, 5000)] {
@@ -129,7 +129,7 @@ async fn a_failed_write_ends_the_session_after_the_last_input() {
     assert_eq!(channel.read().await.unwrap().unwrap(), "zz");
 }
 
-/// In Go, only one caller of `Accept` hears of the end, and a broken stream makes a server panic.
+/// In Go, only one caller of `Accept` is notified of the end, and a broken stream makes a server panic.
 #[tokio::test(start_paused = true)]
 async fn a_violation_closes_the_stream_without_a_message_and_everybody_hears_of_it() {
     let (session, channel, mut peer) = accepted("64 00000007 00000000 01000000").await;

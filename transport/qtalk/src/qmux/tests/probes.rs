@@ -1,5 +1,5 @@
-//! Probes that were sent to an echo peer of qtalk-go, one test for each. A comment says where this
-//! side differs on purpose. It also advertises 2 MiB and 1 MiB, where Go has 1 GiB and 16 MiB.
+//! One test for each probe that was sent to a qtalk-go echo peer. Comments note deliberate differences. This
+//! side also advertises 2 MiB and 1 MiB, where Go uses 1 GiB and 16 MiB.
 
 use std::{task::Poll, time::Duration};
 
@@ -7,7 +7,7 @@ use super::{CONFIRM_7, FIRST, OPEN_7, ready};
 use crate::qmux::{Machine, Violation};
 
 impl Machine {
-    /// Does what the echo peer does with its first channel, as far as it can now.
+    /// Echoes the available data on the first channel, like the echo peer.
     fn echoes(&mut self) -> &mut Self {
         while self.flushed(FIRST).is_ready()
             && let Poll::Ready(data) = self.read(FIRST)
@@ -33,7 +33,7 @@ fn open_is_confirmed() {
     Machine::fresh().hears(OPEN_7).says(CONFIRM_7);
 }
 
-/// Go adjusts the window after each read. This side gathers small amounts until time passes.
+/// Go adjusts the window after each read. This side batches small adjustments until the next tick.
 #[test]
 fn data_is_echoed_and_its_window_comes_back() {
     let mut machine = Machine::accepted(OPEN_7);
@@ -54,7 +54,7 @@ fn close_is_answered_with_close() {
     Machine::accepted(OPEN_7).hears("6a 00000000").echoes().says("6a 00000007");
 }
 
-/// Go gives out id 0 again. This side keeps it in quarantine.
+/// Go reuses id 0. This side quarantines it.
 #[test]
 fn the_channel_after_a_closed_one_has_a_new_id() {
     let mut machine = Machine::accepted(OPEN_7);

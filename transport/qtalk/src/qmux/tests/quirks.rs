@@ -1,5 +1,5 @@
-//! What the existing peers do, and what they cannot bear. The quirks of the byte stream and of
-//! `accept` after the end are in `sessions` and `endings`.
+//! Quirks of the existing implementations: what they send, and what they do not tolerate. Quirks of the byte
+//! stream and of `accept` after shutdown are tested in `sessions` and `endings`.
 
 use std::{task::Poll, time::Duration};
 
@@ -183,7 +183,7 @@ fn each_full_packet_is_followed_by_an_adjust_even_if_the_window_is_far_from_empt
     }
 }
 
-/// The clients of 2019 and 2020 are not supported, but they cost nothing.
+/// Clients from 2019 and 2020 are not supported, but must not use extra memory.
 #[test]
 fn a_client_that_never_adjusts_gets_its_window_and_one_that_ignores_ours_loses_the_session() {
     let mut machine = Machine::accepted("64 00000007 00200000 00008000");

@@ -1,4 +1,4 @@
-//! Sessions and channels with their driver, while both sides live.
+//! Sessions and channels with their driver, while both sides are connected.
 
 use std::{
     io,
@@ -183,7 +183,7 @@ async fn the_driver_gives_a_small_amount_of_window_back_after_a_while() {
     expect(&mut peer, "67 00000007 00000002").await;
 }
 
-/// Remembers each write.
+/// Records each write.
 struct Recorder(DuplexStream, Arc<Mutex<Vec<Vec<Message>>>>);
 
 impl AsyncWrite for Recorder {

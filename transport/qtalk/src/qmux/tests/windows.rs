@@ -22,7 +22,7 @@ fn configs() -> impl Strategy<Value = Config> {
     )
 }
 
-/// A writer and a reader, and the bytes that are under way between them.
+/// A writer, a reader, and the bytes in flight between them.
 struct Pair {
     writer: Machine,
     reader: Machine,
