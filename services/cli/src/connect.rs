@@ -231,7 +231,7 @@ fn silent_node(gone: &NodeInfo) -> Problem {
 
 /// The error for a node that ran on this host and exited without shutting down.
 fn killed_node(name: &str, address: &Address) -> Problem {
-    let what = format!("{name} ran here, at {address}, and does not answer any more");
+    let what = format!("{name} ran here, at {address}, and no longer answers");
     Problem::new(Exit::NoNode, what).hint(RESTART)
 }
 
@@ -242,7 +242,7 @@ fn unknown_node(name: &str, asked: &str, nodes: &[NodeInfo]) -> Problem {
     let what = format!("{asked} knows no node `{name}`{near}");
     let problem = Problem::new(Exit::NoNode, what).hint(format!("it knows {}", names::join(known())));
     let is_host = name == "localhost" || name.contains('.');
-    if is_host { problem.more(format!("an address has a port: --node {name}:4433")) } else { problem }
+    if is_host { problem.more(format!("an address needs a port: --node {name}:4433")) } else { problem }
 }
 
 /// Adds a line for each node that was tried.

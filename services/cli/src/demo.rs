@@ -11,7 +11,8 @@
 //! file. `processes` starts and kills workers, `run` is the main loop, and `ledger` tracks the calls.
 //! `progress` and `report` print. `background_load` keeps the mesh busy after the run, for `--stay`.
 
-mod encore;
+mod background_load;
+mod gray_failure;
 mod input;
 mod ledger;
 mod processes;
@@ -19,7 +20,6 @@ mod progress;
 mod record;
 mod report;
 mod run;
-mod sickness;
 mod words;
 mod worker;
 
@@ -108,7 +108,7 @@ struct CountedRun {
 fn parse_pace(text: &str) -> Result<u64, String> {
     let pace = durations::parse_milliseconds(text)?;
     let pace = u64::try_from(pace.as_millis()).ok().filter(|pace| *pace <= PACE_MAX);
-    pace.ok_or_else(|| "a call takes 4s at most".to_owned())
+    pace.ok_or_else(|| "the pace must be 4s at most".to_owned())
 }
 
 /// Runs the demo. The exit code is 1 if the result is wrong.
@@ -117,7 +117,10 @@ fn parse_pace(text: &str) -> Result<u64, String> {
 /// The text cannot be used, or the run did not finish.
 pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::listen()?;
-    let data = tempfile::Builder::new().prefix("qmesh-demo-").tempdir().context("cannot make a directory")?;
+    let data = tempfile::Builder::new()
+        .prefix("qmesh-demo-")
+        .tempdir()
+        .context("cannot create a temporary directory")?;
     let CountedRun { finished, expected } = tokio::select! {
         finished = Box::pin(run_mesh(&args, data.path(), telemetry)) => finished?,
         // The processes and their directory are removed when this function returns.
@@ -131,7 +134,7 @@ pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) 
     if let Some(console) = &finished.console {
         output::error_line(format!("\n{}", describe_mesh(console, data.path())));
         tokio::select! {
-            never = encore::keep_calling(&finished.setup.node, &finished.sample) => match never {},
+            never = background_load::keep_calling(&finished.setup.node, &finished.sample) => match never {},
             _signal = signals.next() => {}
         }
     } else if output == OutputFormat::Table {
@@ -149,7 +152,7 @@ pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) 
 async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Result<CountedRun> {
     let input = Input::read(args.file.as_deref(), args.batch.map(|lines| lines as usize))?;
     let (expected, calls) = (input.count(), input.batches.len());
-    let sample = input.batches.iter().take(encore::SAMPLE).cloned().collect();
+    let sample = input.batches.iter().take(background_load::SAMPLE).cloned().collect();
     let mut progress = Progress::new(calls, args.bars.clone());
     let lines = number(expected.lines);
     progress.event(Tone::Plain, "text", "read", &format!("{lines} lines of {}", input.title));
@@ -179,7 +182,7 @@ fn describe_mesh(console: &OpenConsole, data: &Path) -> String {
     let data_dir = DataDir { path: data.to_owned() };
     let commands = next_steps::format(&data_dir, room, &NEXT, output::has_colours(&io::stderr()));
     format!(
-        "The mesh runs on, until Ctrl-C. Look at it in a browser:\n\n  {}\n\nor in another terminal:\n\n{commands}\n",
+        "The mesh keeps running until Ctrl-C. Explore it in a browser:\n\n  {}\n\nor in another terminal:\n\n{commands}\n",
         console.url()
     )
 }

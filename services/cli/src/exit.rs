@@ -216,7 +216,7 @@ impl From<Failure> for Problem {
         };
         let hint = match failure.outcome() {
             _ if failure.reason() == Reason::Refused => {
-                "nothing was executed: the node that serves decides who may call"
+                "nothing was executed: the serving node's rules decide who may call"
             }
             Outcome::Unknown => "it may have run: retry only if running it twice does no harm",
             _ if wrong => "nothing was executed: correct the call, then retry",

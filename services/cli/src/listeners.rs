@@ -63,11 +63,11 @@ impl ListenerArgs {
         let callers = self.gateway.callers.read().map_err(|error| Problem::from(&error))?;
         let needs_certificates = self.gateway.callers.need_certificates();
         if needs_certificates && self.nats.is_some() && self.nats_cert.is_none() {
-            let hint = "name its clients: --tokens FILE or --jwt-keys FILE\nor let everybody in: --without-proof anonymous";
-            return Err(Problem::usage("no client could get in at the port for NATS").hint(hint));
+            let hint = "name its clients: --tokens FILE or --jwt-keys FILE\nor allow anonymous clients: --without-proof anonymous";
+            return Err(Problem::usage("no client could authenticate at the NATS port").hint(hint));
         }
         if needs_certificates && (has_port || self.nats.is_some()) {
-            tracing::warn!(target: "qmesh::cli", "only clients with a certificate of the mesh get in; see --without-proof");
+            tracing::warn!(target: "qmesh::cli", "only clients with a mesh certificate are accepted; see --without-proof");
         }
         Ok(callers)
     }

@@ -9,7 +9,7 @@ use crate::exit::{Exit, Problem};
 
 /// The peer's codec and dialect, which qtalk does not negotiate.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Speech {
+pub(crate) struct PeerFormat {
     /// The codec of a qtalk peer: json or cbor [default: json].
     #[arg(long, value_name = "CODEC")]
     codec: Option<Codec>,
@@ -18,7 +18,7 @@ pub(crate) struct Speech {
     dialect: Option<Dialect>,
 }
 
-impl Speech {
+impl PeerFormat {
     pub(crate) const fn is_given(self) -> bool {
         self.codec.is_some() || self.dialect.is_some()
     }
@@ -44,21 +44,17 @@ pub(crate) fn dialer(
         |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
     let mut dialer = Dialer::new();
     if *address == Address::Stdio {
-        return Err(Problem::usage("stdio: is no address to dial")
-            .hint("write tcp://HOST:PORT, for example")
-            .into());
+        return Err(Problem::usage("cannot dial stdio:").hint("write tcp://HOST:PORT, for example").into());
     }
     if let Some(path) = authorities {
         if !matches!(address, Address::Tls(_) | Address::Wss(..) | Address::Quic(_)) {
-            return Err(Problem::usage(format!("{address} has no TLS, so --server-ca has no meaning")).into());
+            return Err(Problem::usage(format!("{address} has no TLS, so --server-ca does not apply")).into());
         }
         dialer = dialer.authorities(read(path)?);
     }
     if let Some(path) = token {
         if !matches!(address, Address::Ws(..) | Address::Wss(..)) {
-            return Err(
-                Problem::usage("only ws:// and wss:// have a place for the token of --server-token").into()
-            );
+            return Err(Problem::usage("--server-token works only with ws:// and wss://").into());
         }
         dialer = dialer.token(read(path)?.trim());
     }

@@ -22,7 +22,7 @@ pub(crate) const HELP: &str = r#"An example for --authorize. A call is allowed i
   callers = ["node/billing-7"]
   calls = ["echo.Echo/fail"]
 
-A caller is node/NAME, client/NAME, id/ID or *, as its certificate says. A command line on this host is client/cli. `*` stands for any characters. The file is read when the node starts, and again on SIGHUP. `--check` tries the rules without starting a node; it knows names only, and ignores rules for id/ID.
+A caller is node/NAME, client/NAME, id/ID or *, according to its certificate. The CLI on this host is client/cli. `*` matches any characters. The file is read when the node starts, and again on SIGHUP. `--check` tries the rules without starting a node; it matches only names, and ignores rules for id/ID.
 
   qmesh serve echo.Echo --authorize FILE --check client/ops echo.Echo/fail"#;
 
@@ -52,7 +52,7 @@ pub(crate) fn check(
     // The node serves built-in services only.
     stock::parse(&method.service).map_err(Problem::usage)?.name().clone_into(&mut method.service);
     if rules.name_ids() {
-        notice("--check ignores the rules for id/ID in this file, since it knows names only", output);
+        notice("--check ignores the rules for id/ID in this file, since it matches only names", output);
     }
     let verdict = rules.explain_call(role, name, &method.service, &method.name);
     let may = verdict.decision() == Decision::Allow;

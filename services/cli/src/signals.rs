@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::exit::TERMINATED;
 
 /// Grace period for a cancelled command to notify the node.
-const GOODBYE: Duration = Duration::from_millis(50);
+const CANCEL_GRACE: Duration = Duration::from_millis(50);
 
 /// Runs a client command until it finishes or a signal arrives. A signal cancels its call.
 pub(crate) async fn run_until_interrupted(
@@ -20,7 +20,7 @@ pub(crate) async fn run_until_interrupted(
         signal = signals.next() => signal,
     };
     // Dropping the command queued a cancellation for the node. Allow time to send it.
-    sleep(GOODBYE).await;
+    sleep(CANCEL_GRACE).await;
     Ok(exit_code(signal))
 }
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::exit::{Exit, Problem};
 
 /// How long to wait for a service that the node does not know yet.
-const UNKNOWN_PATIENCE: Duration = Duration::from_secs(2);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Response timeout for streaming calls.
 pub(crate) const TIMES: StreamTimes = StreamTimes { answer: Duration::from_secs(15), idle: None };
 
@@ -28,7 +28,7 @@ pub(crate) async fn serving_nodes(
     service: &str,
     start: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let until = Instant::now() + UNKNOWN_PATIENCE;
+    let until = Instant::now() + DISCOVERY_TIMEOUT;
     loop {
         let known = client.services().await?.into_iter().find(|known| known.name == service);
         match known {
@@ -44,7 +44,7 @@ pub(crate) async fn serving_nodes(
                     .into());
             }
         }
-        sleep(UNKNOWN_PATIENCE / 20).await;
+        sleep(DISCOVERY_TIMEOUT / 20).await;
     }
 }
 

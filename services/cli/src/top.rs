@@ -5,5 +5,5 @@ mod findings;
 mod look;
 mod view;
 
-pub(crate) use look::{Look, Wish};
-pub(crate) use view::{bleach, draw};
+pub(crate) use look::{KeyAction, ViewState};
+pub(crate) use view::{draw, strip_colours};

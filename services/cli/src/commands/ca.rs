@@ -122,7 +122,7 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
         return Ok(output::json(&json!({"mesh": mesh, "dir": dir}))?);
     }
     output::line(format!("authority of mesh {} in {}", bold(mesh), text::path(&dir)))?;
-    output::line("Keep its key secret: anybody who has it can add members to the mesh.\n")?;
+    output::line("Keep its key secret: anyone who has it can add members to the mesh.\n")?;
     let (qmesh, flags) = (text::program(), authority.flags());
     if authority.dir.is_some() {
         // Nodes issue certificates only from a CA inside their data directory.
@@ -149,7 +149,7 @@ fn read_renewal(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Re
             let what = format!("cannot read {}: {error}", path.display());
             Problem::new(Exit::Failed, what).hint(
                 "name the directory with its files: --out DIR\n\
-                 nodes that use a data directory renew their certificates by themselves",
+                 nodes that use a data directory renew their certificates automatically",
             )
         })
     };

@@ -24,7 +24,7 @@ use crate::{
         method::Method,
         names::{self, Match},
     },
-    peer::Speech,
+    peer::PeerFormat,
     pretty,
 };
 
@@ -69,7 +69,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
-    speech: Speech,
+    speech: PeerFormat,
     /// Exchange raw bytes instead of frames with a qtalk peer after Continue.
     #[arg(long)]
     raw: bool,
@@ -108,7 +108,7 @@ async fn call_service(
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     if args.speech.is_given() || args.raw || args.server_ca.is_some() || args.server_token.is_some() {
-        let what = "--codec, --dialect, --raw, --server-ca and --server-token are for a qtalk peer";
+        let what = "--codec, --dialect, --raw, --server-ca and --server-token apply only to a qtalk peer";
         return Err(Problem::usage(what).hint("name the peer: tcp://HOST:PORT/SELECTOR").into());
     }
     let typed = Arguments::new(args.arguments.as_deref())?;
@@ -163,7 +163,8 @@ fn check_key(key: Option<&String>, method: &MethodInfo) -> anyhow::Result<()> {
     if key.is_none() {
         return Ok(());
     }
-    let what = format!("{}/{} has streams, and --by-key is for methods without", method.service, method.name);
+    let what =
+        format!("{}/{} is a streaming method, which --by-key does not support", method.service, method.name);
     Err(Problem::usage(what).hint("call it from a program, by `client.by_key(…)`").into())
 }
 
@@ -171,8 +172,8 @@ fn check_key(key: Option<&String>, method: &MethodInfo) -> anyhow::Result<()> {
 fn check_idle(idle: Option<Duration>, method: Option<&MethodInfo>) -> anyhow::Result<()> {
     match (idle, method) {
         (Some(_), Some(method)) => {
-            let what = format!("{}/{} has no streams, so --idle has no meaning", method.service, method.name);
-            Err(Problem::usage(what).hint("--timeout sets how long the answer may take").into())
+            let what = format!("{}/{} has no streams, so --idle does not apply", method.service, method.name);
+            Err(Problem::usage(what).hint("use --timeout to limit the wait for the response").into())
         }
         _ => Ok(()),
     }

@@ -87,7 +87,7 @@ async fn forget(mut client: ControlClient, name: &str, output: OutputFormat) -> 
         OutputFormat::Table => {
             output::line(format!("{} forgot {name}", text::count(by.len(), "node")))?;
             for (node, why) in silent {
-                output::prose(format!("{node} may still remember it: {why}"))?;
+                output::prose(format!("{node} may still list it: {why}"))?;
             }
         }
     }

@@ -44,7 +44,7 @@ pub(crate) struct Args {
 }
 
 /// Interval between polls for new events.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of consecutive queries while events keep arriving.
 const ROUNDS_MAX: usize = 64;
 /// Maximum number of unresponsive nodes to name. The rest are only counted.
@@ -64,12 +64,12 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     let skipped = args.count.map_or(0, |last| known.len().saturating_sub(last));
     print(&known[skipped..], output, &mut columns)?;
     if known.len() == skipped {
-        let none = if args.follow { "waiting for events; Ctrl-C ends" } else { "no event matches" };
+        let none = if args.follow { "waiting for events; press Ctrl-C to stop" } else { "no event matches" };
         output::notice_on_terminal(none, output);
     }
     if args.follow {
         loop {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             let mut news = match read_new(&mut client, &mut merge, output).await {
                 Ok(news) => news,
                 Err(lost) => {

@@ -92,7 +92,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 async fn open(node: &Node, forwarding: Forwarding, port: &Address) -> Result<Forwarder, Problem> {
     forwarding.listen(node, port).await.map_err(|error| {
         Problem::usage(format!("{port} cannot be opened: {error}"))
-            .hint("choose another port; 0 is any free one")
+            .hint("choose another port; 0 picks a free one")
     })
 }
 

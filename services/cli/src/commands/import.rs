@@ -19,7 +19,7 @@ use crate::{
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
     parse::durations,
-    peer::Speech,
+    peer::PeerFormat,
     process::Process,
 };
 
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long = "method", value_name = "METHOD")]
     methods: Vec<PeerMethod>,
     #[command(flatten)]
-    speech: Speech,
+    speech: PeerFormat,
     /// The service's name in the mesh [default: its name at the gRPC server].
     #[arg(long = "as", value_name = "NAME")]
     service: Option<String>,
@@ -92,9 +92,10 @@ async fn run_grpc(
 ) -> anyhow::Result<ExitCode> {
     let Args { service, methods, speech, server_ca, server_token, check_every, node, gateway, .. } = args;
     if !methods.is_empty() || speech.is_given() {
-        return Err(
-            Problem::usage("--method, --codec and --dialect are for a qtalk program, not for gRPC").into()
-        );
+        return Err(Problem::usage(
+            "--method, --codec and --dialect apply only to a qtalk program, not to gRPC",
+        )
+        .into());
     }
     let name = service.unwrap_or_else(|| target.service().to_owned());
     let mut import = Import::of(target.clone());

@@ -60,8 +60,8 @@ fn problem(error: JoinError) -> Problem {
     let what = error.to_string();
     match error {
         JoinError::Unreachable { .. } => Problem::new(Exit::NoNode, what).hint(
-            "check that UDP passes to these addresses; the same token works again until it ends\n\
-             or make one that names other nodes: qmesh ca invite NAME --node HOST:PORT",
+            "check that these addresses are reachable over UDP; you can retry with this token until it expires\n\
+             or create a token for other nodes: qmesh ca invite NAME --node HOST:PORT",
         ),
         JoinError::OtherMesh { .. } => Problem::new(Exit::Failed, what).hint("--data-dir DIR"),
         _ => Problem::new(Exit::Failed, what),

@@ -1,7 +1,7 @@
 //! `qmesh mailbox`: sends, receives and manages messages, and runs a mailbox node.
 
 mod backup;
-mod counter;
+mod connection;
 mod exec;
 mod export;
 mod import;
@@ -17,7 +17,7 @@ use clap::Subcommand;
 use qmesh_services::mailbox::Settings;
 use serde_json::json;
 
-use self::counter::{Counter, MailboxTarget};
+use self::connection::{MailboxConnection, MailboxTarget};
 use crate::{
     output::{self, OutputFormat},
     process::Process,
@@ -178,9 +178,9 @@ async fn once<T: serde::de::DeserializeOwned>(
     method: &str,
     arguments: serde_json::Value,
 ) -> anyhow::Result<T> {
-    let mut counter = Counter::open(target).await?;
-    let answer = counter.call(method, &arguments).await;
-    counter.close().await;
+    let mut connection = MailboxConnection::open(target).await?;
+    let answer = connection.call(method, &arguments).await;
+    connection.close().await;
     answer
 }
 
@@ -193,9 +193,9 @@ fn print_count(count: usize, done: &str, output: OutputFormat) -> anyhow::Result
 }
 
 async fn set(Set { receiver, sender, topic, named }: Set, output: OutputFormat) -> anyhow::Result<()> {
-    let mut counter = Counter::open(named.target).await?;
+    let mut connection = MailboxConnection::open(named.target).await?;
     let mut settings: Settings =
-        counter.call("configure", &json!({ "mailbox": named.mailbox, "settings": null })).await?;
+        connection.call("configure", &json!({ "mailbox": named.mailbox, "settings": null })).await?;
     let before = settings.clone();
     for (list, typed) in
         [(&mut settings.receivers, receiver), (&mut settings.senders, sender), (&mut settings.topics, topic)]
@@ -206,9 +206,9 @@ async fn set(Set { receiver, sender, topic, named }: Set, output: OutputFormat) 
     }
     if settings != before {
         settings =
-            counter.call("configure", &json!({ "mailbox": named.mailbox, "settings": settings })).await?;
+            connection.call("configure", &json!({ "mailbox": named.mailbox, "settings": settings })).await?;
     }
-    counter.close().await;
+    connection.close().await;
     if output == OutputFormat::Json {
         return Ok(output::json(&settings)?);
     }

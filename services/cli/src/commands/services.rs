@@ -23,9 +23,9 @@ pub(crate) struct Args {
 }
 
 /// How long to wait for the description of a service.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a service that the node does not know yet.
-const UNKNOWN_PATIENCE: Duration = Duration::from_secs(1);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lists the services, or the methods of one.
 ///
@@ -93,9 +93,9 @@ pub(crate) async fn find(
 
 async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -> anyhow::Result<()> {
     let (service, patience) = match find(&mut client, typed).await? {
-        Ok(name) => (name, PATIENCE),
+        Ok(name) => (name, DESCRIBE_TIMEOUT),
         Err(missing) if missing.near.is_some() => return Err(missing.mistyped(typed, Exit::NotSent).into()),
-        Err(_) => (typed.to_owned(), UNKNOWN_PATIENCE),
+        Err(_) => (typed.to_owned(), DISCOVERY_TIMEOUT),
     };
     let described = client.methods(&service, patience).await;
     client.close().await;

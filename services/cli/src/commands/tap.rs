@@ -39,9 +39,9 @@ pub(crate) struct Args {
 }
 
 /// Long-poll timeout of one query.
-const PATIENCE: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between queries. Calls within one interval are printed in chronological order.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The read position on each node.
 #[derive(Debug, Default)]
@@ -67,7 +67,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     }
     let (mut position, mut printer, mut left) = (Position::default(), Printer::new(), args.count);
     let mut columns = Columns::default();
-    let waits = format!("waiting for calls; Ctrl-C ends; to explain one: {} why TRACE", text::program());
+    let waits =
+        format!("waiting for calls; press Ctrl-C to stop; to explain one: {} why TRACE", text::program());
     output::notice_on_terminal(&waits, output);
     let mut has_headings = !io::stdout().is_terminal();
     loop {
@@ -120,7 +121,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             client.close().await;
             return Ok(ExitCode::SUCCESS);
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -137,7 +138,7 @@ struct Question<'a> {
 
 async fn ask(client: &mut ControlClient, question: Question<'_>) -> Result<Taps, ControlError> {
     let Question { service, after_of, payload } = question;
-    client.tap_everywhere(service, after_of, payload, PATIENCE).await
+    client.tap_everywhere(service, after_of, payload, POLL_TIMEOUT).await
 }
 
 /// Prints a line or a value. Returns `false` if standard output was closed.
@@ -196,7 +197,7 @@ impl Position {
         if let Some(refusal) = refusals.first().filter(|_| refusals.len() == all && is_refused) {
             return Err(Problem::new(Exit::NotExecuted, refusal.detail().to_owned())
                 .hint("to show arguments, start the nodes with --show-payloads")
-                .more("calls without their arguments can always be shown: leave out --payload"));
+                .more("calls without their arguments can always be shown: omit --payload"));
         }
         news.calls.sort_by_key(|call| call.unix_ms);
         Ok(news)
@@ -204,7 +205,7 @@ impl Position {
 }
 
 fn missed_line(node: &str, missed: u64) -> String {
-    output::shaded(&format!("{missed} more calls on {node} were too fast to be shown"), Shade::Faint)
+    output::shaded(&format!("{missed} more calls on {node} arrived too quickly to be shown"), Shade::Faint)
 }
 
 /// The cells of a call up to its duration, as in the list of `qmesh trace`.

@@ -25,7 +25,7 @@ use crate::{
     exit::Problem,
     output::{self, OutputFormat},
     text,
-    top::{self, Look, Wish},
+    top::{self, KeyAction, ViewState},
 };
 
 /// Refresh interval.
@@ -35,7 +35,7 @@ const DIAGNOSIS_PAUSE: Duration = Duration::from_secs(3);
 /// Capacity of the queue of key presses.
 const KEYS: usize = 64;
 /// Interval at which the keyboard thread checks whether it should exit.
-const LOOK: Duration = Duration::from_millis(100);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows the dashboard until the user quits, or prints one snapshot as JSON.
 ///
@@ -46,14 +46,12 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
         return print(&target).await;
     }
     if !output::is_drawn_on(&io::stdout()) || !io::stdin().is_terminal() {
-        let hint = format!("one second of it as JSON: {} top -o json", text::program());
-        return Err(Problem::usage("`qmesh top` draws on a terminal, and this is none".to_owned())
-            .hint(hint)
-            .into());
+        let hint = format!("for a one-second snapshot as JSON: {} top -o json", text::program());
+        return Err(Problem::usage("`qmesh top` needs a terminal".to_owned()).hint(hint).into());
     }
     if output::terminal_width().is_none() {
-        let what = "`qmesh top` draws on the whole terminal, and this one does not say its size";
-        return Err(Problem::usage(what).hint("tell it, for example by: stty cols 80 rows 24").into());
+        let what = "`qmesh top` needs the terminal size, but this terminal does not report it";
+        return Err(Problem::usage(what).hint("set the size, for example: stty cols 80 rows 24").into());
     }
     let mut client = target.connect().await?;
     let mut window = Window::new();
@@ -112,13 +110,13 @@ async fn show(
     thread::spawn(move || read_keys(&keys));
     let follow = follow(told);
     tokio::pin!(follow);
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     let has_colours = output::has_colours(&io::stdout());
     loop {
         terminal.draw(|frame| {
             top::draw(frame, &look, &rates);
             if !has_colours {
-                top::bleach(frame);
+                top::strip_colours(frame);
             }
         })?;
         let next = tokio::select! {
@@ -129,7 +127,7 @@ async fn show(
         match next {
             None => return Ok(()),
             Some(News::Key(Event::Key(key))) if key.kind != KeyEventKind::Release => {
-                if look.press(key, &rates) == Wish::Quit {
+                if look.press(key, &rates) == KeyAction::Quit {
                     return Ok(());
                 }
             }
@@ -186,7 +184,7 @@ async fn follow_findings(target: &Target, told: mpsc::Sender<News>) {
 /// Reads key presses until the receiver is dropped.
 fn read_keys(to: &mpsc::Sender<News>) {
     while !to.is_closed() {
-        let event = match event::poll(LOOK) {
+        let event = match event::poll(KEY_POLL_INTERVAL) {
             Ok(false) => continue,
             Ok(true) => event::read(),
             Err(error) => Err(error),

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Call timeout. It exceeds the ten seconds that a publisher waits for a slow subscriber.
-const PATIENCE: Duration = Duration::from_secs(25);
+const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Arguments of `qmesh topic`.
 #[derive(Debug, clap::Args)]
@@ -152,11 +152,13 @@ fn problem(error: DynamicError) -> Problem {
 async fn publish(args: Publish, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let payload = args.payload.read().await?;
     if payload.len() > 1 << 20 {
-        return Err(Problem::usage("the payload has more than 1 MiB").hint("a mailbox takes 4 MiB").into());
+        return Err(Problem::usage("the payload has more than 1 MiB")
+            .hint("a mailbox accepts up to 4 MiB")
+            .into());
     }
     let mut client = connect(&args.target).await?;
     let arguments = json!({ "topic": args.topic, "payload": Content::of(&payload), "headers": args.payload.headers, "retain": args.retain });
-    let answer = client.call(SERVICE, "publish", arguments, PATIENCE).await;
+    let answer = client.call(SERVICE, "publish", arguments, CALL_TIMEOUT).await;
     client.close().await;
     let published: Published = serde_json::from_value(answer?.map_err(problem)?)?;
     let count = |number: u32, one| text::count(number as usize, one);
@@ -216,9 +218,8 @@ async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> 
 }
 
 fn ended(failure: Failure) -> Problem {
-    Problem::new(Exit::Failed, format!("the subscription has ended: {}", failure.detail())).hint(
-        "subscribe again; a mailbox keeps what comes meanwhile: `qmesh mailbox set NAME --topic FILTER`",
-    )
+    Problem::new(Exit::Failed, format!("the subscription has ended: {}", failure.detail()))
+        .hint("subscribe again; to avoid gaps, subscribe a mailbox: `qmesh mailbox set NAME --topic FILTER`")
 }
 
 fn remark(event: &Event, filter: &str) -> String {
@@ -227,14 +228,14 @@ fn remark(event: &Event, filter: &str) -> String {
             format!("subscribed to {filter}; not confirmed by {}", unconfirmed.join(", "))
         }
         Event::Missed(count) => format!("missed {count}"),
-        Event::Interrupted(node) => format!("{node} was out of reach: messages of it may be missing"),
+        Event::Interrupted(node) => format!("{node} was unreachable: its messages may be missing"),
         Event::Subscribed { .. } | Event::Message { .. } => format!("subscribed to {filter}"),
     }
 }
 
 async fn list(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = connect(&target).await?;
-    let answer = client.call(SERVICE, "overview", json!({}), PATIENCE).await;
+    let answer = client.call(SERVICE, "overview", json!({}), CALL_TIMEOUT).await;
     client.close().await;
     let reports: Vec<NodeReport> = serde_json::from_value(answer?.map_err(problem)?)?;
     if output == OutputFormat::Json {
@@ -245,7 +246,7 @@ async fn list(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> 
         .iter()
         .all(|report| report.topics.is_empty() && report.subscribers.is_empty() && report.silent.is_none())
     {
-        output::line("nobody has published, and nobody subscribes")?;
+        output::line("no topics or subscribers")?;
         return Ok(ExitCode::SUCCESS);
     }
     let plain = |text: String| TableCell::new(text, Shade::Plain);

@@ -133,7 +133,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     table.print()?;
     if selection.has_more {
         let more = args.count.saturating_mul(5);
-        output::line(faint(&format!("\nthere are older ones: -n {more}")))?;
+        output::line(faint(&format!("\nto show older calls: -n {more}")))?;
     }
     output::prose(faint(&format!("\nshow a trace: {} trace ID; explain it: {0} why ID", text::program())))?;
     Ok(())

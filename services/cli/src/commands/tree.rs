@@ -99,7 +99,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 }
 
 fn unanswered(node: &str, failure: &Failure) -> Problem {
-    let hint = "see who is there: `qmesh nodes`";
+    let hint = "list the nodes: `qmesh nodes`";
     let silent = || Problem::new(Exit::NoNode, format!("{node} does not answer"));
     match failure.reason() {
         Reason::ConnectionLost | Reason::DeadlineExceeded => silent().hint(hint),

@@ -65,7 +65,7 @@ fn explain(call: &Call) -> anyhow::Result<()> {
         output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
     }
     if call.is_alone {
-        return Ok(output::prose(faint("  the call was not sampled: only its end is known"))?);
+        return Ok(output::prose(faint("  the call was not sampled: only its outcome is known"))?);
     }
     if call.attempts.is_empty() && call.node.is_some() && !call.is_one_way {
         output::prose("  no attempt was made: no node served it")?;

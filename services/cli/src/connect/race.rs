@@ -96,7 +96,7 @@ async fn attempt(
             Ok(Err(error)) => Why::of(error, address),
             Err(_late) => Why::Other("no answer".to_owned()),
         },
-        () = vacancy::confirm(address) => Why::Other("nobody listens there".to_owned()),
+        () = vacancy::confirm(address) => Why::Other("nothing is listening there".to_owned()),
     };
     Err(vec![Tried { candidate, why }])
 }

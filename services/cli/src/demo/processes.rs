@@ -24,7 +24,7 @@ use crate::demo::worker::Message;
 const MESSAGES_MAX: usize = 1024;
 
 /// Timeout for a worker to start or shut down.
-const PATIENCE: Duration = Duration::from_secs(15);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A message from a worker.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Processes {
     /// Starts the worker that is the seed of all others, and waits until it listens.
     pub(crate) async fn start_seed(&mut self, name: &str) -> anyhow::Result<Address> {
         self.start(name)?;
-        let received = timeout(PATIENCE, self.hear()).await;
+        let received = timeout(START_STOP_TIMEOUT, self.hear()).await;
         let received = received.with_context(|| {
             format!("{name} does not start; its log ends with: {}", self.last_log_lines(name))
         })?;
@@ -127,7 +127,7 @@ impl Processes {
             drop(child.stdin.take());
         }
         for (name, child) in &mut self.living {
-            let ended = timeout(PATIENCE, child.wait()).await;
+            let ended = timeout(START_STOP_TIMEOUT, child.wait()).await;
             if ended.is_err() {
                 child.kill().await.with_context(|| format!("cannot end {name}"))?;
             }

@@ -74,8 +74,8 @@ impl Report {
         };
         let rows: Vec<_> = names.iter().map(row).collect::<anyhow::Result<_>>()?;
         let problems = find_problems(outcome, &expected, &rows);
-        let Outcome { ledger, kill, sickness, .. } = outcome;
-        let ejected_after = sickness.ejected_after.unwrap_or_default().as_millis();
+        let Outcome { ledger, kill, gray_failure, .. } = outcome;
+        let ejected_after = gray_failure.ejected_after.unwrap_or_default().as_millis();
         let dead_in_directory = kill.gone_after.unwrap_or_default().as_millis();
         let figures = Figures {
             lines: expected.lines,
@@ -87,10 +87,10 @@ impl Report {
             answered_by_killed: ledger.answered_by(&kill.name).len(),
             dead_in_directory_ms: u64::try_from(dead_in_directory).unwrap_or(u64::MAX),
             verified: problems.is_empty(),
-            sick: sickness.name.clone(),
+            sick: gray_failure.name.clone(),
             ejected_after_ms: u64::try_from(ejected_after).unwrap_or(u64::MAX),
-            resent: sickness.resent,
-            empty_calls: sickness.empty_calls,
+            resent: gray_failure.resent,
+            empty_calls: gray_failure.empty_calls,
         };
         let (in_flight_at_kill, took) = (kill.in_flight, outcome.took);
         Ok(Self { figures, expected, in_flight_at_kill, took, rows, problems })

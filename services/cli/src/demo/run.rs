@@ -16,10 +16,10 @@ use tokio::{
 
 use crate::demo::{
     SERVICE,
+    gray_failure::GrayFailure,
     ledger::Ledger,
     processes::{Processes, Received},
     progress::{Progress, Tone, things},
-    sickness::Sickness,
     words::{CountError, Counted, CounterClient},
     worker::Message,
 };
@@ -31,7 +31,7 @@ const IN_FLIGHT_MAX: usize = 64;
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 
 /// After this time without any event, the run is stuck.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes and the input of a run.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct Setup {
 pub(crate) struct Outcome {
     pub(crate) ledger: Ledger,
     pub(crate) kill: Kill,
-    pub(crate) sickness: Sickness,
+    pub(crate) gray_failure: GrayFailure,
     /// From the first call to the last answer.
     pub(crate) took: Duration,
     /// Attempts beyond the first of each call.
@@ -112,7 +112,7 @@ pub(crate) struct Run<'a> {
     ledger: Ledger,
     phase: Phase,
     kill: Option<Kill>,
-    sickness: Option<Sickness>,
+    gray_failure: Option<GrayFailure>,
     began: Instant,
     took: Duration,
 }
@@ -132,7 +132,7 @@ impl<'a> Run<'a> {
             ledger: Ledger::default(),
             phase: Phase::Joining,
             kill: None,
-            sickness: None,
+            gray_failure: None,
             began: Instant::now(),
             took: Duration::ZERO,
         }
@@ -151,8 +151,8 @@ impl<'a> Run<'a> {
                 Event::Changed(changes) => changes.iter().for_each(|change| self.change(change)),
                 Event::Mesh(event) => self.note_ejection(&event),
                 Event::OutOfWork => {
-                    if let Some(sickness) = &mut self.sickness {
-                        sickness.call_empty(&self.client).await?;
+                    if let Some(gray_failure) = &mut self.gray_failure {
+                        gray_failure.call_empty(&self.client).await?;
                     }
                 }
                 Event::Stuck => bail!("the run is stuck: {}", self.waits_for()),
@@ -172,7 +172,7 @@ impl<'a> Run<'a> {
             changes = self.watch.next() => Event::Changed(changes),
             Some(happened) = self.events.next() => Event::Mesh(happened.event),
             () = sleep(EMPTY_PAUSE), if is_out_of_work => Event::OutOfWork,
-            () = sleep(PATIENCE) => Event::Stuck,
+            () = sleep(STALL_TIMEOUT) => Event::Stuck,
         }
     }
 
@@ -182,21 +182,21 @@ impl<'a> Run<'a> {
     }
 
     fn awaits_ejection(&self) -> bool {
-        self.sickness.as_ref().is_some_and(|sickness| sickness.ejected_after.is_none())
+        self.gray_failure.as_ref().is_some_and(|gray_failure| gray_failure.ejected_after.is_none())
     }
 
     // === what happens ===
 
     fn settle(&mut self, BatchAnswer { batch, lines, answer }: BatchAnswer) -> anyhow::Result<()> {
         self.took = self.began.elapsed();
-        match (answer, &mut self.sickness) {
+        match (answer, &mut self.gray_failure) {
             (Ok(counted), _) => {
                 self.progress.answered(&counted.by);
                 self.ledger.answers(batch, counted);
             }
             // The mesh does not retry application errors, so the program must.
-            (Err(CallError::Service(CountError::Unavailable { .. })), Some(sickness)) => {
-                sickness.count_failure()?;
+            (Err(CallError::Service(CountError::Unavailable { .. })), Some(gray_failure)) => {
+                gray_failure.count_failure()?;
                 self.waiting.push_front((batch, lines));
             }
             (Err(error), _) => {
@@ -208,10 +208,10 @@ impl<'a> Run<'a> {
     }
 
     fn note_ejection(&mut self, event: &MeshEvent) {
-        if let (MeshEvent::InstanceEjected { peer, .. }, Some(sickness)) = (event, &mut self.sickness)
-            && *peer == sickness.name
+        if let (MeshEvent::InstanceEjected { peer, .. }, Some(gray_failure)) = (event, &mut self.gray_failure)
+            && *peer == gray_failure.name
         {
-            sickness.ejected_after.get_or_insert_with(|| sickness.since.elapsed());
+            gray_failure.ejected_after.get_or_insert_with(|| gray_failure.since.elapsed());
             self.progress.event(Tone::Good, peer, "ejected", "by the caller, and gets only probes");
         }
     }
@@ -298,13 +298,13 @@ impl<'a> Run<'a> {
 
     /// Makes the third worker unhealthy once the replacement has responded.
     async fn make_sick(&mut self) -> anyhow::Result<()> {
-        if let (Some(kill), None) = (&self.kill, &self.sickness)
+        if let (Some(kill), None) = (&self.kill, &self.gray_failure)
             && self.ledger.answered_by(&self.setup.replacement).len() > 0
             && let Some(name) = self.setup.workers.iter().rfind(|name| **name != kill.name)
         {
             self.setup.processes.make_sick(name).await?;
             self.progress.event(Tone::Bad, name, "sick", "and answers each call with Unavailable");
-            self.sickness = Some(Sickness::new(name.clone()));
+            self.gray_failure = Some(GrayFailure::new(name.clone()));
         }
         Ok(())
     }
@@ -335,14 +335,14 @@ impl<'a> Run<'a> {
         kill.in_flight = self.ledger.in_flight_at(&kill.name);
         ensure!(
             kill.in_flight > 0,
-            "no call to {} was under way when it was killed: try a larger --pace",
+            "no call to {} was in flight when it was killed: try a larger --pace",
             kill.name
         );
         let replacement = &self.setup.replacement;
         ensure!(self.ledger.answered_by(replacement).len() > 0, "{replacement} joined, but got no call");
-        let Some(sickness) = self.sickness else { bail!("no process was made sick") };
+        let Some(gray_failure) = self.gray_failure else { bail!("no process was made sick") };
         let retried = self.setup.node.counts().retries;
-        Ok(Outcome { ledger: self.ledger, kill, sickness, took: self.took, retried })
+        Ok(Outcome { ledger: self.ledger, kill, gray_failure, took: self.took, retried })
     }
 
     fn has_begun_a_call(&self, name: &str) -> bool {

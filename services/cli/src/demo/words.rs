@@ -29,7 +29,7 @@ pub(crate) enum CountError {
     /// The worker answers only what it has recorded.
     #[error("{by} cannot record batch {batch}: {problem}")]
     NotRecorded { by: String, batch: u64, problem: String },
-    /// The worker is sick, as if it had lost its database. It has not begun the batch.
+    /// The worker is unhealthy, as if it had lost its database. It did not start the batch.
     #[error("{by} is unavailable")]
     Unavailable { by: String },
 }

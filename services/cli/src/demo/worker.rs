@@ -73,7 +73,7 @@ pub(crate) async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Resu
         builder = builder.seed(seed);
     }
     let node = builder.start().await?;
-    let address = node.addresses().into_iter().next().context("the node listens nowhere")?;
+    let address = node.addresses().into_iter().next().context("the node has no listen address")?;
     send(&Message::Listens(address));
     let mut input = tokio::io::stdin();
     while input.read_u8().await.is_ok() {

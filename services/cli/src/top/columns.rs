@@ -344,7 +344,7 @@ impl Listed for qmesh::SessionLoad {
 /// Describes the current activity of a service.
 fn at_work(row: &EndpointRow) -> String {
     match (&row.load.running, &row.load.held_up) {
-        _ if !row.load.ready => "takes no calls".to_owned(),
+        _ if !row.load.ready => "not ready".to_owned(),
         _ if !row.ejected_by.is_empty() => format!("ejected by {}", row.ejected_by.join(", ")),
         (Some(method), _) => format!("{method} for {}", text::duration_ms(row.load.running_ms)),
         (_, Some(method)) => format!("{method} waits for others"),

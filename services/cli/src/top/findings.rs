@@ -11,16 +11,16 @@ use ratatui::{
 
 use crate::{
     text,
-    top::look::{Inside, Look},
+    top::look::{Detail, ViewState},
 };
 
 /// Maximum number of findings in the banner above the tables.
 const BANNER_MAX: usize = 3;
 
 /// Returns the banner lines, which are empty if there are no findings.
-pub(super) fn banner(look: &Look) -> Vec<Line<'_>> {
+pub(super) fn banner(look: &ViewState) -> Vec<Line<'_>> {
     let found = look.findings.as_deref().unwrap_or_default();
-    if found.is_empty() || look.inside == Some(Inside::Findings) {
+    if found.is_empty() || look.inside == Some(Detail::Findings) {
         return Vec::new();
     }
     let all = format!(" {} with advice", text::count(found.len(), "finding"));
@@ -29,7 +29,7 @@ pub(super) fn banner(look: &Look) -> Vec<Line<'_>> {
 }
 
 /// Draws all findings with their advice.
-pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, look: &Look) {
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, look: &ViewState) {
     let advice = |finding: &Finding| Line::from(format!(" {}", finding.advice)).dim();
     let lines = match look.findings.as_deref() {
         Err(why) => vec![Line::from(format!(" not known: {why}")).yellow()],

@@ -34,7 +34,7 @@ pub(crate) enum Pane {
 
 /// A view that replaces the tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Inside {
+pub(super) enum Detail {
     Service(String),
     Node(String),
     Findings,
@@ -42,13 +42,13 @@ pub(super) enum Inside {
 
 /// The view state.
 #[derive(Clone, Debug)]
-pub(crate) struct Look {
+pub(crate) struct ViewState {
     pub(super) pane: Pane,
     pub(super) tables: [Table; 3],
     pub(super) filter: String,
     /// The filter is being typed.
     pub(super) types: bool,
-    pub(super) inside: Option<Inside>,
+    pub(super) inside: Option<Detail>,
     pub(super) shows_help: bool,
     pub(super) is_paused: bool,
     /// The last error, cleared by the next success.
@@ -61,7 +61,7 @@ pub(crate) struct Look {
 
 /// The action that a key press requests from the main loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum KeyAction {
     Stay,
     Quit,
 }
@@ -74,7 +74,7 @@ const NEWEST: f64 = 0.1;
 
 const PANES: [Pane; 3] = [Pane::Services, Pane::Nodes, Pane::Edges];
 
-impl Look {
+impl ViewState {
     /// Creates the initial state, with services and edges sorted by rate, and nodes by name.
     pub(crate) fn new() -> Self {
         let by = |sort| Table { sort, ..Table::default() };
@@ -87,7 +87,7 @@ impl Look {
             shows_help: false,
             is_paused: false,
             trouble: None,
-            findings: Err("the nodes are being asked".to_owned()),
+            findings: Err("querying the nodes".to_owned()),
             history: HashMap::new(),
         }
     }
@@ -124,21 +124,21 @@ impl Look {
     }
 
     /// Handles a key press.
-    pub(crate) fn press(&mut self, key: KeyEvent, snapshot: &MeshRates) -> Wish {
+    pub(crate) fn press(&mut self, key: KeyEvent, snapshot: &MeshRates) -> KeyAction {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
-            return Wish::Quit;
+            return KeyAction::Quit;
         }
         if self.types {
             self.type_filter(key.code);
-            return Wish::Stay;
+            return KeyAction::Stay;
         }
         if std::mem::take(&mut self.shows_help) {
-            return Wish::Stay;
+            return KeyAction::Stay;
         }
         match key.code {
-            KeyCode::Char('q') => return Wish::Quit,
+            KeyCode::Char('q') => return KeyAction::Quit,
             KeyCode::Char('?' | 'h') => self.shows_help = true,
-            KeyCode::Char('d') => self.inside = Some(Inside::Findings),
+            KeyCode::Char('d') => self.inside = Some(Detail::Findings),
             KeyCode::Char('/') => self.types = true,
             KeyCode::Char(' ' | 'p') => self.is_paused = !self.is_paused,
             KeyCode::Esc | KeyCode::Backspace if self.inside.is_some() => self.inside = None,
@@ -163,7 +163,7 @@ impl Look {
             KeyCode::End | KeyCode::Char('G') => self.select(snapshot, isize::MAX),
             _ => {}
         }
-        Wish::Stay
+        KeyAction::Stay
     }
 
     fn type_filter(&mut self, key: KeyCode) {
@@ -233,16 +233,16 @@ impl Look {
     }
 
     /// Returns the detail view of the selected row. For an edge, this is the called service.
-    fn row_inside(&self, snapshot: &MeshRates) -> Option<Inside> {
+    fn row_inside(&self, snapshot: &MeshRates) -> Option<Detail> {
         let keys = self.keys(snapshot);
         let selected = &self.table(self.pane).selected;
         let key = keys.iter().find(|key| *key == selected).or_else(|| keys.first())?;
         match self.pane {
-            Pane::Services => Some(Inside::Service(key.clone())),
-            Pane::Nodes => Some(Inside::Node(key.clone())),
+            Pane::Services => Some(Detail::Service(key.clone())),
+            Pane::Nodes => Some(Detail::Node(key.clone())),
             Pane::Edges => {
                 let edge = snapshot.edges.iter().find(|edge| edge.key() == *key)?;
-                Some(Inside::Service(edge.service.clone()))
+                Some(Detail::Service(edge.service.clone()))
             }
         }
     }

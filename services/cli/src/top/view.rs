@@ -14,7 +14,7 @@ use crate::{
     top::{
         columns::{Column, Listed, Tone},
         findings,
-        look::{self, HISTORY_MAX, Inside, Look, Pane, Table},
+        look::{self, Detail, HISTORY_MAX, Pane, Table, ViewState},
     },
 };
 
@@ -31,7 +31,7 @@ struct ShownColumn<R: 'static> {
 }
 
 /// Draws the screen.
-pub(crate) fn draw(frame: &mut Frame<'_>, look: &Look, snapshot: &MeshRates) {
+pub(crate) fn draw(frame: &mut Frame<'_>, look: &ViewState, snapshot: &MeshRates) {
     let deadlocks = u16::try_from(snapshot.deadlocks.len().min(3)).unwrap_or(0);
     let banner = findings::banner(look);
     let [head, alarm, found, body, foot] = Layout::vertical([
@@ -46,9 +46,9 @@ pub(crate) fn draw(frame: &mut Frame<'_>, look: &Look, snapshot: &MeshRates) {
     draw_deadlocks(frame, alarm, snapshot);
     frame.render_widget(Paragraph::new(banner), found);
     match &look.inside {
-        Some(Inside::Findings) => findings::draw(frame, body, look),
-        Some(Inside::Service(name)) => draw_service(frame, body, name, snapshot),
-        Some(Inside::Node(name)) => draw_node(frame, body, name, snapshot),
+        Some(Detail::Findings) => findings::draw(frame, body, look),
+        Some(Detail::Service(name)) => draw_service(frame, body, name, snapshot),
+        Some(Detail::Node(name)) => draw_node(frame, body, name, snapshot),
         None => draw_tables(frame, body, look, snapshot),
     }
     if look.trouble.is_some() {
@@ -62,13 +62,13 @@ pub(crate) fn draw(frame: &mut Frame<'_>, look: &Look, snapshot: &MeshRates) {
 
 /// Removes all colours. Some terminals drop inverse or bold attributes at a colour code in the middle of a
 /// line.
-pub(crate) fn bleach(frame: &mut Frame<'_>) {
+pub(crate) fn strip_colours(frame: &mut Frame<'_>) {
     for cell in &mut frame.buffer_mut().content {
         (cell.fg, cell.bg) = (Color::Reset, Color::Reset);
     }
 }
 
-fn draw_head(frame: &mut Frame<'_>, area: Rect, look: &Look, snapshot: &MeshRates) {
+fn draw_head(frame: &mut Frame<'_>, area: Rect, look: &ViewState, snapshot: &MeshRates) {
     let dot = || Span::from(" · ").dim();
     let mut line = vec![Span::from(" qmesh top ").bold().reversed(), Span::from(" ")];
     if look.is_paused {
@@ -115,7 +115,7 @@ fn draw_deadlocks(frame: &mut Frame<'_>, area: Rect, snapshot: &MeshRates) {
     frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), area);
 }
 
-fn draw_tables(frame: &mut Frame<'_>, area: Rect, look: &Look, snapshot: &MeshRates) {
+fn draw_tables(frame: &mut Frame<'_>, area: Rect, look: &ViewState, snapshot: &MeshRates) {
     if area.height < LINES_FOR_ALL {
         return draw_pane(frame, area, look, snapshot, look.pane, true);
     }
@@ -137,7 +137,7 @@ fn draw_tables(frame: &mut Frame<'_>, area: Rect, look: &Look, snapshot: &MeshRa
 fn draw_pane(
     frame: &mut Frame<'_>,
     area: Rect,
-    look: &Look,
+    look: &ViewState,
     snapshot: &MeshRates,
     pane: Pane,
     is_alone: bool,
@@ -290,7 +290,7 @@ fn trend<'a>(rates: impl IntoIterator<Item = &'a f64>) -> String {
 /// Draws the detail view of a service.
 fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
     let Some(row) = snapshot.services.iter().find(|row| row.service == name) else {
-        return draw_gone(frame, area, &format!("{name} is served nowhere, and nobody calls it"));
+        return draw_gone(frame, area, &format!("{name} has no instances and no callers"));
     };
     let lines =
         |count: usize| u16::try_from(count).unwrap_or(u16::MAX).saturating_add(3).min(area.height / 3);
@@ -308,11 +308,11 @@ fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRa
 /// Draws the detail view of a node.
 fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
     let Some(row) = snapshot.nodes.iter().find(|row| row.node == name) else {
-        return draw_gone(frame, area, &format!("there is no node {name} any more"));
+        return draw_gone(frame, area, &format!("node {name} is no longer in the mesh"));
     };
     let NodeRow { silent, sessions, .. } = row;
     if let Some(why) = silent {
-        return draw_gone(frame, area, &format!("{name} tells nothing of itself: {why}"));
+        return draw_gone(frame, area, &format!("{name} sent no report: {why}"));
     }
     let served = snapshot.services.iter().flat_map(|service| &service.endpoints);
     let served: Vec<EndpointRow> = served.filter(|endpoint| endpoint.node == name).cloned().collect();
@@ -335,7 +335,7 @@ fn draw_gone(frame: &mut Frame<'_>, area: Rect, why: &str) {
     frame.render_widget(Paragraph::new(why.to_owned()).style(tone(Tone::Odd)).block(block), area);
 }
 
-fn draw_foot(frame: &mut Frame<'_>, area: Rect, look: &Look) {
+fn draw_foot(frame: &mut Frame<'_>, area: Rect, look: &ViewState) {
     let key = |key: &'static str, what: &'static str| [Span::from(key).bold().cyan(), Span::from(what).dim()];
     let line = if look.types {
         vec![Span::from(" /").bold(), Span::from(look.filter.as_str()), Span::from("▏").bold()]
@@ -365,17 +365,17 @@ const HELP: [(&str, &str); 21] = [
     ("↑ ↓, j k", "select a row"),
     ("enter", "methods and callers of a service, sessions of a node"),
     ("esc", "back; clear the filter"),
-    ("s, r", "sort by the next column; the other way round"),
-    ("/", "show only rows that contain a text"),
+    ("s, r", "sort by the next column; reverse the order"),
+    ("/", "filter the rows"),
     ("d", "the findings of qmesh doctor, with advice"),
     ("space", "pause"),
     ("q", "quit"),
     ("", ""),
     ("CALLS/S", "calls per second, over the last five seconds"),
-    ("ERRORS", "the share of calls with a failure or service error"),
+    ("ERRORS", "percentage of calls with a failure or service error"),
     ("P50, P99", "the median and the 99th percentile of call latency"),
-    ("OPEN", "calls that wait or run"),
-    ("OLDEST", "how long the oldest call in a queue waits"),
+    ("OPEN", "calls that are queued or running"),
+    ("OLDEST", "the age of the oldest queued call"),
     ("RTT", "the slowest round trip to another node"),
     ("SERVES/S", "calls per second that the node answers"),
     ("MAKES/S", "calls per second that the node makes"),

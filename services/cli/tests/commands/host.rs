@@ -17,7 +17,7 @@ use tokio::{
 };
 
 /// Timeout for each step. It is generous, since the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// With this preset, sessions survive a short pause of the machine. A killed node is noticed after
 /// 5 to 6.5 seconds.
 const PATIENT: [&str; 2] = ["--preset", "lan"];
@@ -85,7 +85,7 @@ impl Host {
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         // A command that reads no input may be gone already.
         let _gone = child.stdin.take().unwrap().write_all(input).await;
-        let ended = timeout(PATIENCE, child.wait_with_output()).await;
+        let ended = timeout(STEP_TIMEOUT, child.wait_with_output()).await;
         let ended = ended.unwrap_or_else(|_| panic!("{command:?} does not end")).unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         Ran { code: code(ended.status), stdout: text(ended.stdout), stderr: text(ended.stderr) }
@@ -130,7 +130,7 @@ impl Host {
     async fn until_it_runs(mut command: Command) -> Running {
         let mut child = command.stdin(Stdio::null()).spawn().unwrap();
         let mut stdout = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = timeout(PATIENCE, stdout.next_line()).await.unwrap().unwrap();
+        let first = timeout(STEP_TIMEOUT, stdout.next_line()).await.unwrap().unwrap();
         let first = first.unwrap_or_else(|| panic!("{command:?} ended and printed nothing"));
         Running { child, stdout, about: serde_json::from_str(&first).unwrap() }
     }
@@ -149,7 +149,7 @@ impl Host {
 
     /// Repeats a command as `eventually` does. It may fail, and its exit code is returned as well.
     pub(crate) async fn ends_with(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> (i32, Value) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + STEP_TIMEOUT;
         loop {
             let ran = self.run(&[args, &["-o", "json"]].concat()).await;
             if ran.code != NO_NODE {
@@ -170,7 +170,7 @@ impl Host {
         let mut shell = self.environment(Command::new("script"));
         shell.args(["--quiet", "--return", "--command", line, "/dev/null"]);
         shell.env("qmesh", env!("CARGO_BIN_EXE_qmesh")).env("TERM", "xterm").env("SHELL", "/bin/sh");
-        let written = timeout(PATIENCE, shell.stdin(Stdio::null()).output()).await;
+        let written = timeout(STEP_TIMEOUT, shell.stdin(Stdio::null()).output()).await;
         written.unwrap_or_else(|_| panic!("{line} does not end")).unwrap().stdout
     }
 
@@ -218,7 +218,7 @@ impl Talk {
 
     /// Waits for the next line that it prints.
     pub(crate) async fn hear(&mut self) -> Option<String> {
-        timeout(PATIENCE, self.output.as_mut().unwrap().next_line()).await.unwrap().unwrap()
+        timeout(STEP_TIMEOUT, self.output.as_mut().unwrap().next_line()).await.unwrap().unwrap()
     }
 
     /// Closes its standard output.
@@ -251,7 +251,7 @@ impl Talk {
             }
         }
         let _input = self.input.take();
-        let ended = timeout(PATIENCE, self.child.wait_with_output()).await.expect("it ends").unwrap();
+        let ended = timeout(STEP_TIMEOUT, self.child.wait_with_output()).await.expect("it ends").unwrap();
         Ran { code: code(ended.status), stdout, stderr: String::from_utf8(ended.stderr).unwrap() }
     }
 }
@@ -287,7 +287,7 @@ impl Running {
 
     /// The next value that it prints.
     pub(crate) async fn next(&mut self) -> Value {
-        let line = timeout(PATIENCE, self.stdout.next_line()).await.unwrap().unwrap();
+        let line = timeout(STEP_TIMEOUT, self.stdout.next_line()).await.unwrap().unwrap();
         serde_json::from_str(&line.expect("it prints more")).unwrap()
     }
 
@@ -299,10 +299,10 @@ impl Running {
     /// Waits until it ends, and returns the exit code and what it printed.
     pub(crate) async fn ended_with_words(mut self) -> (i32, String) {
         let mut said = String::new();
-        while let Some(line) = timeout(PATIENCE, self.stdout.next_line()).await.unwrap().unwrap() {
+        while let Some(line) = timeout(STEP_TIMEOUT, self.stdout.next_line()).await.unwrap().unwrap() {
             said.extend([&line, "\n"]);
         }
-        (code(timeout(PATIENCE, self.child.wait()).await.unwrap().unwrap()), said)
+        (code(timeout(STEP_TIMEOUT, self.child.wait()).await.unwrap().unwrap()), said)
     }
 }
 

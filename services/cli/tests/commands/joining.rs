@@ -68,7 +68,7 @@ async fn a_token_that_is_of_no_use_says_what_to_do() {
     assert_eq!(cellar.ended().await, 0);
     let ran = Host::new().run(&["ca", "invite", "attic"]).await;
     check(ran, 1, "qmesh ca init");
-    check(office.run(&["ca", "invite", "attic"]).await, 3, "no node runs here");
+    check(office.run(&["ca", "invite", "attic"]).await, 3, "no node is running here");
     check(attic.run(&["ca", "invite", "attic"]).await, 1, "has no key of an authority");
 }
 

@@ -11,14 +11,14 @@ use crate::{
     identities::{issue, office},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn peer(session: Session, codec: &str) -> Peer {
     Peer::new(session, PeerConfig::new(codec.parse().unwrap()), Handlers::new())
 }
 
 async fn caller_of(peer: &Peer) -> Value {
-    let answer: Value = timeout(PATIENCE, peer.call("echo.Echo.WhoAmI", &())).await.unwrap().unwrap();
+    let answer: Value = timeout(STEP_TIMEOUT, peer.call("echo.Echo.WhoAmI", &())).await.unwrap().unwrap();
     answer["caller"].clone()
 }
 
@@ -60,7 +60,7 @@ async fn a_node_on_standard_input_prints_nothing_else_there_and_ends_with_its_in
         let peer = peer(Session::new(pipes, Config::default()), "json");
         assert_eq!(caller_of(&peer).await, caller);
         peer.session().close();
-        assert!(timeout(PATIENCE, node.wait()).await.unwrap().unwrap().success());
+        assert!(timeout(STEP_TIMEOUT, node.wait()).await.unwrap().unwrap().success());
     }
 }
 
@@ -79,7 +79,7 @@ async fn a_certificate_names_a_peer_until_it_is_revoked() {
     assert_eq!(caller_of(&peer).await, "tool");
     office.json(&["ca", "revoke", "tool", "--client", "--node", node.url()]).await;
     assert!(peer.call::<Value>("echo.Echo.WhoAmI", &()).await.is_err());
-    timeout(PATIENCE, peer.closed()).await.unwrap();
+    timeout(STEP_TIMEOUT, peer.closed()).await.unwrap();
 }
 
 #[tokio::test]

@@ -135,7 +135,7 @@ async fn the_exit_code_says_what_became_of_the_call() {
         (&[&program.address], 2, "names no function"),
         (&[&program.at("svc.Upper"), "--codec", "xml"], 2, "`json` or `cbor`"),
         (&[&program.at("svc.Upper"), "--server-ca", "ca.pem"], 2, "has no TLS"),
-        (&["echo.Echo/say", "--codec", "cbor"], 2, "are for a qtalk peer"),
+        (&["echo.Echo/say", "--codec", "cbor"], 2, "apply only to a qtalk peer"),
     ] {
         let ran = host.run(&[&["call"], words].concat()).await;
         assert!(ran.code == code && ran.stderr.contains(part), "{words:?}: {ran:?}");

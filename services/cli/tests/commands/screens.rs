@@ -88,7 +88,11 @@ async fn a_terminal_that_can_only_print_is_only_printed_on() {
     let written = host.on_a_terminal("TERM=dumb $qmesh nodes").await;
     assert!(!written.contains(&b'\x1b') && written.starts_with(b"NODE"), "{}", written.escape_ascii());
     let top = screen(&host, 0, "$qmesh top").await;
-    assert!(top[0].contains("does not say its size") && top[1].contains("stty cols 80"), "{:#?}", &top[..2]);
+    assert!(
+        top[0].contains("needs the terminal size") && top[1].contains("stty cols 80"),
+        "{:#?}",
+        &top[..2]
+    );
 }
 
 #[tokio::test]

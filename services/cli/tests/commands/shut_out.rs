@@ -130,7 +130,7 @@ async fn a_node_that_refuses_the_command_line_is_not_called_unknown() {
 async fn a_node_that_was_killed_before_the_others_came_is_not_called_unknown() {
     let host = Host::new();
     let killed = host.start(&["serve", "echo.Echo", "--name", "killed"]).await;
-    let said = format!("error: killed ran here, at {}, and does not answer any more\n", killed.url());
+    let said = format!("error: killed ran here, at {}, and no longer answers\n", killed.url());
     killed.signal("KILL").await;
     killed.ended().await;
     let _dev = host.dev().await;

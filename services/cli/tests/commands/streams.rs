@@ -161,7 +161,7 @@ async fn a_line_that_is_no_json_cuts_the_stream_and_says_where() {
     let ran = scene.host.run_with_input(&["call", "tests.Flow/take", "--node", "dev"], input).await;
     assert_eq!(ran.code, 2, "{ran:?}");
     for part in
-        ["line 4 of standard input is not JSON", "at column 2", "write JSON values", "the stream broke"]
+        ["line 4 of standard input is not JSON", "at column 2", "write JSON values", "the stream was aborted"]
     {
         assert!(ran.stderr.contains(part), "`{part}` is not in {}", ran.stderr);
     }

@@ -90,8 +90,5 @@ async fn arguments_are_shown_where_that_is_allowed_alone() {
     let _dev = host.dev().await;
     let ran = host.run(&["tap", "echo.Echo", "--payload"]).await;
     assert_ne!(ran.code, 0, "{ran:?}");
-    assert!(
-        ran.stderr.contains("shows no arguments") && ran.stderr.contains("leave out --payload"),
-        "{ran:?}"
-    );
+    assert!(ran.stderr.contains("shows no arguments") && ran.stderr.contains("omit --payload"), "{ran:?}");
 }

@@ -12,6 +12,7 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// A memory budget for incoming frames, in bytes. Clones share the same budget.
 #[derive(Clone, Debug)]
+#[doc(alias = "budget")]
 pub struct Room(Arc<Count>);
 
 #[derive(Debug)]

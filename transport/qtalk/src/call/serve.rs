@@ -15,7 +15,7 @@ use crate::{Channel, ChannelReader};
 
 /// Idle timeout while discarding the rest of a rejected frame, which lets a Go caller go on to read the
 /// error. The channel is closed after this timeout, or after `request_timeout`.
-const REST_PAUSE_MAX: Duration = Duration::from_secs(1);
+const DISCARD_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Maximum length of a handler's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
@@ -46,7 +46,7 @@ pub(super) async fn channel(peer: Peer, channel: Channel) {
 
 /// Discards the rest of a rejected frame. A Go caller reads the error only if its write succeeds.
 async fn skip(mut rest: ChannelReader) {
-    while let Ok(Ok(Some(_))) = timeout(REST_PAUSE_MAX, rest.read()).await {}
+    while let Ok(Ok(Some(_))) = timeout(DISCARD_IDLE_MAX, rest.read()).await {}
 }
 
 async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Failure> {

@@ -17,7 +17,7 @@ use super::{
 use crate::{Config, Session};
 
 /// Backoff after `accept` fails, usually for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The settings of a [`Listener`].
 #[derive(Clone, Default)]
@@ -52,6 +52,7 @@ enum Port {
 }
 
 /// An incoming connection before its handshake. Dropping it refuses the connection.
+#[doc(alias = "Incoming")]
 pub struct Arrival {
     connection: Connection,
     certificate: Option<PortCertificate>,
@@ -68,6 +69,7 @@ enum Connection {
 
 /// An accepted connection: the peer's session and the credentials it presented.
 #[non_exhaustive]
+#[doc(alias = "Accepted")]
 pub struct Visitor {
     /// The session.
     pub session: Session,
@@ -136,7 +138,7 @@ impl Listener {
                 }
                 Err(error) => {
                     tracing::debug!(target: "qmesh::qtalk", %error, "a connection could not be accepted");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

@@ -27,7 +27,7 @@ const CLOSE_CODE: u32 = 42;
 /// Go peers recognize a graceful close by this reason.
 const CLOSE_REASON: &str = "close connection";
 /// Grace period for sending the packet that closes the connection, before the program may exit.
-const FAREWELL: Duration = Duration::from_millis(10);
+const CLOSE_GRACE: Duration = Duration::from_millis(10);
 
 /// A session. It closes when the last handle and the last channel are dropped.
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ impl Handle {
     pub(crate) async fn closed(&self) -> SessionError {
         self.0.connection.closed().await;
         if self.0.closing.is_cancelled() {
-            sleep(FAREWELL).await;
+            sleep(CLOSE_GRACE).await;
         }
         self.0.end()
     }

@@ -11,7 +11,7 @@ use super::{Address, HostPort};
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The connection fails if a probe or data stays unacknowledged for this long.
 #[cfg(any(target_os = "android", target_os = "linux"))]
-const SILENCE: Duration = Duration::from_secs(30);
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Resolves `place`, the host and port of `address`. IPv4 comes first, as in Go's listeners.
 ///
@@ -47,7 +47,7 @@ pub(super) fn prepare(stream: &TcpStream, remote: SocketAddr) -> io::Result<()> 
         let socket = SockRef::from(stream);
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(KEEP_ALIVE))?;
         #[cfg(any(target_os = "android", target_os = "linux"))]
-        socket.set_tcp_user_timeout(Some(SILENCE))?;
+        socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
     }
     Ok(())
 }

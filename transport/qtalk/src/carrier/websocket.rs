@@ -54,7 +54,8 @@ pub(super) async fn connect(
     config: Config,
 ) -> io::Result<Session> {
     let value = |text: String| {
-        let wrong = |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token may contain only visible ASCII");
+        let wrong =
+            |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token may contain only visible ASCII");
         HeaderValue::try_from(text).map_err(wrong)
     };
     let mut headers = HeaderMap::new();

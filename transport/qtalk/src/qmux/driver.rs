@@ -18,7 +18,7 @@ use super::{Machine, SessionError, carrier::Carrier, shared::Shared};
 const TICK: Duration = Duration::from_millis(250);
 /// Linger time for one direction of the byte stream after the other has ended. After `close`, this extends to
 /// `close_timeout` while the peer is still sending.
-const PARTING_TIME_MAX: Duration = Duration::from_secs(1);
+const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The driver yields to other tasks after this many reads.
 const READS_PER_TURN: usize = 64;
 
@@ -82,7 +82,7 @@ impl<C: Carrier> Driver<C> {
         match self.reason() {
             SessionError::Closed => match timeout(close_timeout, self.flush()).await {
                 Ok(Ok(())) => {
-                    if timeout(close_timeout.max(PARTING_TIME_MAX), self.settle()).await.is_err() {
+                    if timeout(close_timeout.max(LINGER_MAX), self.settle()).await.is_err() {
                         tracing::trace!("a qmux peer kept sending to a closed session");
                     }
                     self.reason()
@@ -91,7 +91,7 @@ impl<C: Carrier> Driver<C> {
                 Err(_) => SessionError::Stalled,
             },
             SessionError::PeerClosed => {
-                if !matches!(timeout(PARTING_TIME_MAX, self.flush()).await, Ok(Ok(()))) {
+                if !matches!(timeout(LINGER_MAX, self.flush()).await, Ok(Ok(()))) {
                     tracing::trace!("a qmux peer disconnected without reading the last messages");
                 }
                 SessionError::PeerClosed
@@ -131,7 +131,7 @@ impl<C: Carrier> Driver<C> {
     }
 
     async fn linger(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
-        if timeout(PARTING_TIME_MAX, self.until(is_done)).await.is_err() {
+        if timeout(LINGER_MAX, self.until(is_done)).await.is_err() {
             tracing::trace!("a qmux peer did not close its write half in time");
         }
     }

@@ -55,7 +55,7 @@ pub fn qtalk_qmux_machine(bytes: &[u8]) {
     let config =
         Config { window_bytes_max: 64, channels_max: CHANNELS, accept_queue_max: 2, ..Config::default() };
     let stall = config.stall_timeout * 2;
-    let mut trial = Trial { machine: Machine::new(config), held: Vec::new(), peer: Judge::default() };
+    let mut trial = Trial { machine: Machine::new(config), held: Vec::new(), peer: PeerModel::default() };
     for &[step, which, amount] in bytes.as_chunks().0 {
         match step % 20 {
             step @ ..7 => trial.peer_acts(step, u32::from(which % 16), amount),
@@ -79,20 +79,20 @@ pub fn qtalk_qmux_machine(bytes: &[u8]) {
 struct Trial {
     machine: Machine,
     held: Vec<ChannelId>,
-    peer: Judge,
+    peer: PeerModel,
 }
 
 /// The peer's view of the machine's output.
 #[derive(Default)]
-struct Judge {
+struct PeerModel {
     /// Indexed by the peer's channel id, which is never reused.
-    channels: Vec<Judged>,
+    channels: Vec<ChannelModel>,
     /// The sum of WINDOW_ADJUST, by the machine's id.
     adjusted: BTreeMap<u32, u32>,
 }
 
 #[derive(Default)]
-struct Judged {
+struct ChannelModel {
     machines_id: Option<u32>,
     window: u32,
     packet_max: u32,
@@ -107,7 +107,12 @@ impl Trial {
     fn peer_acts(&mut self, step: u8, recipient: u32, amount: u8) {
         let (window, packet_max) = (u32::from(amount), 8 + u32::from(amount % 32));
         let mut add = |machines_id| {
-            self.peer.channels.push(Judged { machines_id, window, packet_max, ..Judged::default() });
+            self.peer.channels.push(ChannelModel {
+                machines_id,
+                window,
+                packet_max,
+                ..ChannelModel::default()
+            });
             u32::try_from(self.peer.channels.len() - 1).expect("an input is shorter than that")
         };
         let message = match step {
@@ -163,9 +168,9 @@ impl Trial {
     }
 }
 
-// === impl Judge ===
+// === impl PeerModel ===
 
-impl Judge {
+impl PeerModel {
     fn judge(&mut self, mut output: &[u8]) {
         while !output.is_empty() {
             let message = Message::decode(output).ok().flatten().expect("the output has whole messages");
@@ -184,9 +189,9 @@ impl Judge {
     }
 }
 
-// === impl Judged ===
+// === impl ChannelModel ===
 
-impl Judged {
+impl ChannelModel {
     fn judge(&mut self, message: Message, adjusted: &BTreeMap<u32, u32>) {
         assert!(!self.is_closed, "{message:?} comes after CLOSE");
         let is_answer = matches!(message, Message::OpenConfirmation { .. } | Message::OpenFailure { .. });

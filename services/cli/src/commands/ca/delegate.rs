@@ -50,8 +50,8 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
         text::path(&out)
     ))?;
     output::line(
-        "It issues certificates for a year, and cannot make further authorities.\nKeep its key secret.\n\n\
-         Next: copy the files into the folder `authority` of the data directory on that\n\
+        "It issues certificates for a year, and cannot create further CAs.\nKeep its key secret.\n\n\
+         Next: copy the files into the subdirectory `authority` of the data directory on that\n\
          host, over a secure channel, and restart its nodes. Then the key of the mesh's\n\
          authority may go offline.",
     )?;

@@ -42,14 +42,14 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
         None => connect::addresses_here(&args.authority.data_dir.path),
     };
     if addresses.is_empty() {
-        let what = "no node runs here that the new host could ask for its certificate";
+        let what = "no node is running here to issue the new host's certificate";
         return Err(Problem::new(Exit::NoNode, what)
             .hint("start one with `qmesh serve`, or name one of the mesh: --node HOST:PORT")
             .into());
     }
     if addresses.iter().all(Address::is_loopback) {
         notice(
-            "the nodes here listen on this host alone, so no other host can use this token: start one with \
+            "the nodes here listen only on this host, so no other host can use this token: start one with \
              --listen, or name one: --node HOST:PORT",
             output,
         );

@@ -34,11 +34,11 @@ pub(super) struct Args {
 }
 
 /// The client name that this command connects with.
-const GUEST: &str = "ca";
+const CLIENT_NAME: &str = "ca";
 /// Time to wait until all nodes have the revocation list. After it, the command lists the nodes that lack it.
 const SPREAD_MAX: Duration = Duration::from_secs(5);
 /// Interval between polls for whether the nodes have the list.
-const PACE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How far the revocation list has propagated.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ struct Revocation<'a> {
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let authority = args.authority.open()?;
     let target = Target::by_data_dir(args.node.clone(), args.authority.data_dir);
-    let guest = NamedIdentity { identity: Identity::issued_by(&authority), name: GUEST.to_owned() };
+    let guest = NamedIdentity { identity: Identity::issued_by(&authority), name: CLIENT_NAME.to_owned() };
     let mut node = target.connect_as(&guest).await;
     if let Ok(node) = &mut node {
         take_newer(&authority, node, output).await?;
@@ -77,7 +77,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let others = match (&mut node, &name) {
         (Ok(node), Some(name)) if role == Role::Node => {
             depending_on(node, name).await.unwrap_or_else(|error| {
-                notice(&format!("which other nodes this takes out is not known: {error}"), output);
+                notice(&format!("cannot determine which other nodes this revokes: {error}"), output);
                 Vec::new()
             })
         }
@@ -86,7 +86,8 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let list = match &name {
         Some(name) => authority.revoke(name, role)?,
         None => authority.revocations()?.ok_or_else(|| {
-            Problem::usage("nothing was revoked so far").hint("name a node or client: `qmesh ca revoke NAME`")
+            Problem::usage("no certificates have been revoked")
+                .hint("name a node or client: `qmesh ca revoke NAME`")
         })?,
     };
     let mut node = node.map_err(|error| not_told(&error, name.as_deref()))?;
@@ -112,7 +113,7 @@ async fn take_newer(
                 authority.take_revocations(&list)?;
             }
         }
-        Err(error) => notice(&format!("{error}: is it of an older version?"), output),
+        Err(error) => notice(&format!("{error}: the node may be running an older version"), output),
     }
     Ok(())
 }
@@ -138,7 +139,7 @@ async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow
                     continue;
                 }
                 Ok(Some(_)) => "it has an older list".to_owned(),
-                Ok(None) => "its version of qmesh refuses no revoked certificates: update it".to_owned(),
+                Ok(None) => "its version of qmesh does not enforce revocations: upgrade it".to_owned(),
                 Err(failure) => failure.to_string(),
             };
             spread.behind.push((name, why));
@@ -146,7 +147,7 @@ async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow
         if spread.behind.is_empty() || Instant::now() >= end {
             return Ok(spread);
         }
-        sleep(PACE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -201,7 +202,7 @@ pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::R
         return Ok(());
     }
     if revoked.is_empty() {
-        output::line(format!("mesh {} has revoked no certificate", bold(authority.mesh())))?;
+        output::line(format!("mesh {} has no revoked certificates", bold(authority.mesh())))?;
         return Ok(());
     }
     let mut table = Table::new(["NAME", "ROLE", "REVOKED"]);
@@ -224,7 +225,7 @@ fn not_told(error: &anyhow::Error, name: Option<&str>) -> Problem {
         None => format!("no node got the list: {error}"),
     };
     Problem::new(Exit::NoNode, what).hint(
-        "tell a node of the mesh, and it tells the others: qmesh ca revoke --node HOST:PORT\n\
+        "send the list to any node, which distributes it: qmesh ca revoke --node HOST:PORT\n\
          nodes that use this data directory read the list when they start",
     )
 }

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Timeout for closing the session, which flushes the data queued for the peer.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of each read from standard input, in bytes.
 const RAW_CHUNK_BYTES: usize = 32 << 10;
 
@@ -36,7 +36,7 @@ const MAY_HAVE_RUN: &str = "it may have run: retry only if running it twice does
 /// A [`Problem`] whose exit code reflects the outcome of the call.
 pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     if args.by_key.is_some() {
-        return Err(Problem::usage("a qtalk peer has no keys, so --by-key has no meaning").into());
+        return Err(Problem::usage("a qtalk peer has no keys, so --by-key does not apply").into());
     }
     let dialer = peer::dialer(&target.address, args.server_ca.as_deref(), args.server_token.as_deref())?;
     let arguments = input::positional(args.arguments.as_deref()).await?;
@@ -47,7 +47,7 @@ pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> a
         args.speech.peer(session.map_err(|error| peer::unreachable(&target.address, &error, Exit::NotSent))?);
     let called = call(&peer, target, &arguments, deadline, args, output).await;
     peer.session().close();
-    let _late = timeout(FAREWELL, peer.closed()).await;
+    let _late = timeout(CLOSE_TIMEOUT, peer.closed()).await;
     called
 }
 
@@ -67,7 +67,7 @@ async fn call(
     let arguments = frame(codec, arguments)?;
     let opened = timeout_at(deadline, peer.open(selector)).await;
     let opened =
-        opened.map_err(|_elapsed| not_sent(format!("the peer has taken no call within {waited}")))?;
+        opened.map_err(|_elapsed| not_sent(format!("the peer did not accept the call within {waited}")))?;
     let replied = async {
         let mut request = opened?;
         request.send(arguments).await?;
@@ -101,7 +101,7 @@ async fn relay(
     let ended = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
     if ended.is_err() && !args.raw {
         // A plain half-close would look like a complete stream. This fails if the stream already completed.
-        let _complete = timeout(FAREWELL, writer.fail("the caller has given up")).await;
+        let _complete = timeout(CLOSE_TIMEOUT, writer.fail("the caller has given up")).await;
     }
     ended
 }
@@ -217,7 +217,7 @@ fn frame(codec: Codec, value: &Json) -> Result<Bytes, Problem> {
 }
 
 fn json(codec: Codec, frame: &Bytes) -> Result<Json, Problem> {
-    json_of_frame(codec, frame).map_err(|why| broken(format!("a value of the peer cannot be read: {why}")))
+    json_of_frame(codec, frame).map_err(|why| broken(format!("cannot decode a value from the peer: {why}")))
 }
 
 fn failed(selector: &str, error: CallError) -> Problem {
@@ -232,7 +232,7 @@ fn failed(selector: &str, error: CallError) -> Problem {
             }
         }
         CallError::Unknown(why) => {
-            cut(&why).more("a peer with another --codec or --dialect fails like this, too")
+            cut(&why).more("this also happens if --codec or --dialect does not match the peer")
         }
     }
 }

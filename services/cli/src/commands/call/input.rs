@@ -288,8 +288,8 @@ pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::R
             Err(wrong) => {
                 let what = format!("line {} of standard input is {wrong}", wrong.line);
                 items.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, what.clone()));
-                let hint = "write JSON values, with texts in quotes: \"hello\"; `jq -R .` makes them from lines of text\n\
-                            the service knows that the stream broke; it may have handled the values before";
+                let hint = "write JSON values, with strings in quotes: \"hello\"; `jq -R .` converts lines of text\n\
+                            the stream was aborted; the service may have processed the earlier values";
                 return Err(Problem::usage(what).hint(hint).into());
             }
         }

@@ -17,7 +17,7 @@ use crate::{
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Hint for items that were passed as one array.
-const ARRAY_HINT: &str = "an array is a single item; `jq -c '.[]'` makes an item of each element";
+const ARRAY_HINT: &str = "an array is a single item; `jq -c '.[]'` turns each element into an item";
 
 /// Calls the method, and prints its response or its items.
 ///

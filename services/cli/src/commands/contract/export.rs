@@ -45,7 +45,7 @@ struct Exported {
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let running = running::ask(&args.target, Wanted::Typed(&args.services), output).await?;
     if running.descriptions.is_empty() {
-        let problem = Problem::new(Exit::NotSent, "no node serves anything that has a contract");
+        let problem = Problem::new(Exit::NotSent, "no running service has a contract");
         return Err(problem.hint("start the services, then export them").into());
     }
     let unwritable = || format!("cannot write {}", args.lock.display());

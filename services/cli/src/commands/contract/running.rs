@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How long to wait for an endpoint of a service.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The services found in the mesh.
 pub(super) struct Running {
@@ -68,12 +68,12 @@ async fn ask_through(
     names.dedup();
     let mut descriptions = Vec::new();
     for name in names {
-        match (client.describe(&name, PATIENCE).await?, wanted) {
+        match (client.describe(&name, DESCRIBE_TIMEOUT).await?, wanted) {
             (Ok(description), _) => descriptions.push(description),
             (Err(failure), Wanted::IfRunning(_))
                 if failure.reason() == Reason::NoEndpoint && !services.contains(&name) => {}
             (Err(failure), Wanted::Typed([])) if failure.reason() == Reason::Incompatible => {
-                notice(&format!("{name} is left out: {}", failure.detail()), output);
+                notice(&format!("skipping {name}: {}", failure.detail()), output);
             }
             (Err(failure), _) => return Err(Problem::from(failure).into()),
         }

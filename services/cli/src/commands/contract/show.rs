@@ -63,8 +63,8 @@ enum Language {
 
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     if args.out_dir.is_some() && args.language != Some(Language::Proto) {
-        return Err(Problem::usage("--out-dir is for --as proto")
-            .hint("other languages are one file: redirect the output")
+        return Err(Problem::usage("--out-dir requires --as proto")
+            .hint("other languages produce a single file: redirect the output")
             .into());
     }
     let contracts = Box::pin(contracts(&args, output)).await?;

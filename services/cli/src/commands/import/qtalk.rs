@@ -15,7 +15,7 @@ use crate::{
     exit::{Exit, Problem},
     hosted_node::{HostedNode, Offer},
     output::OutputFormat,
-    peer::{self, Speech},
+    peer::{self, PeerFormat},
     process::Process,
 };
 
@@ -35,7 +35,7 @@ pub(super) enum Program {
 struct Imported {
     program: Program,
     dialer: Dialer,
-    speech: Speech,
+    speech: PeerFormat,
     name: String,
     methods: Vec<PeerMethod>,
 }
@@ -58,13 +58,15 @@ pub(super) async fn run(
             .into());
     };
     if check_every.is_some() {
-        return Err(Problem::usage("--check-every is for a gRPC server; qtalk has no checks").into());
+        return Err(Problem::usage("--check-every applies only to gRPC; qtalk has no health checks").into());
     }
     let dialer = match &program {
         Program::Listening(address) => peer::dialer(address, server_ca.as_deref(), server_token.as_deref())?,
         Program::Child(..) if server_ca.is_none() && server_token.is_none() => Dialer::new(),
         Program::Child(..) => {
-            return Err(Problem::usage("a child needs no --server-ca and no --server-token").into());
+            return Err(
+                Problem::usage("--server-ca and --server-token do not apply to a child process").into()
+            );
         }
     };
     let imported = Imported { program, dialer, speech, name, methods };
@@ -117,7 +119,7 @@ impl Imported {
             let since = Instant::now();
             publication.ended().await;
             let why = peer.closed().await;
-            tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; trying to begin a new one");
+            tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; reconnecting");
             if since.elapsed() >= REDIAL_PAUSE_MAX {
                 pause = PAUSE;
             }
@@ -132,7 +134,7 @@ impl Imported {
                     },
                     Err(error) => error.to_string(),
                 };
-                tracing::info!(target: "qmesh::import", %program, why, "no session has begun");
+                tracing::info!(target: "qmesh::import", %program, why, "reconnecting failed");
             };
         }
     }

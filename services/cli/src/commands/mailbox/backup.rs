@@ -18,7 +18,7 @@ use qmesh_services::mailbox::{
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::counter::{Counter, MailboxTarget, problem};
+use super::connection::{MailboxConnection, MailboxTarget, problem};
 use crate::{
     connect::{self, Target, identity::NamedIdentity},
     exit::{Exit, Problem},
@@ -59,7 +59,7 @@ impl Instances {
         total: Option<u64>,
         output: OutputFormat,
     ) -> anyhow::Result<(Backups<Connections>, Bar)> {
-        let (target, guest, client) = Counter::open(self.target).await?.into_parts();
+        let (target, guest, client) = MailboxConnection::open(self.target).await?.into_parts();
         let open = BTreeMap::from([(client.node().to_owned(), client)]);
         let backups = Backups::over(Connections { target, guest, open, methods: Vec::new() });
         let is_drawn = output == OutputFormat::Table && output::is_drawn_on(&io::stderr());
@@ -128,7 +128,7 @@ fn unreachable(why: impl std::fmt::Display) -> MailboxError {
 }
 
 fn bad_reply() -> MailboxError {
-    let why = format!("{SERVICE} answers as this version does not expect; use the version of the node");
+    let why = format!("{SERVICE} sent an unexpected response; use the same qmesh version as the node");
     Failure::new(Outcome::Unknown, Reason::BadReply, why).into()
 }
 
@@ -152,11 +152,11 @@ pub(super) fn explain(error: &BackupError, left: &str) -> Problem {
         BackupError::Directory(error) => return problem(error.clone()).more(left),
         BackupError::Instance { error: MailboxError::Refused(_), .. } => (
             Exit::NotExecuted,
-            Some("each node names further operators by `qmesh mailbox serve --owner 'client/NAME=*'`"),
+            Some("grant access on each node with `qmesh mailbox serve --owner 'client/NAME=*'`"),
         ),
         BackupError::Instance { error: MailboxError::Full(_), .. } => (
             Exit::Failed,
-            Some("let receivers make room, free the disk, or raise the bounds of `qmesh mailbox serve`"),
+            Some("consume messages, free disk space, or raise the limits of `qmesh mailbox serve`"),
         ),
         BackupError::Divided(..) | BackupError::HandOver(_) | BackupError::Instance { .. } => {
             (Exit::Failed, Some("`qmesh doctor` says what is wrong"))
@@ -182,7 +182,7 @@ pub(super) fn sentence(contents: &Contents) -> String {
 
 /// Describes the messages missing from a backup.
 pub(super) fn lacks(damaged: u64) -> String {
-    format!("the backup lacks {} that the store had damaged", count(damaged, "message"))
+    format!("the backup lacks {} damaged in the store", count(damaged, "message"))
 }
 
 // === impl Connections, Bar ===

@@ -64,7 +64,7 @@ impl Exec {
             };
         }
         let child = command.stdin(Stdio::piped()).kill_on_drop(true).spawn();
-        let child = self.running.insert(child.context("the shell for --exec does not start")?);
+        let child = self.running.insert(child.context("cannot start the shell for --exec")?);
         let mut input = child.stdin.take().context("the command has no input")?;
         let feed = async move {
             match input.write_all(&envelope.payload).await {
@@ -76,7 +76,7 @@ impl Exec {
         };
         let status = tokio::select! {
             biased;
-            status = child.wait() => status.context("the end of the command is unknown")?,
+            status = child.wait() => status.context("cannot get the command's exit status")?,
             error = feed => return Err(error).context("the payload cannot be written to the command"),
         };
         self.running = None;

@@ -41,7 +41,7 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
         None => Box::pin(backups.export(tokio::io::stdout())).await,
     };
     drop(bar);
-    let left = if partial.is_some() { "no backup was written" } else { "the output is no whole backup" };
+    let left = if partial.is_some() { "no backup was written" } else { "the output is an incomplete backup" };
     let contents = exported.map_err(|error| explain(&error, left))?;
     let summary = match output {
         OutputFormat::Json => output::json_text(&contents)?,
@@ -56,7 +56,7 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
         None => output::error_line(summary),
     }
     if contents.damaged > 0 {
-        let hint = "it has all others, and can be imported; its lines that begin with {\"damaged\" name what it lacks\n\
+        let hint = "all other messages can be imported; lines that start with {\"damaged\" list the missing ones\n\
                     these messages are dead letters now, and exports fail until they are purged";
         return Err(Problem::new(Exit::Failed, lacks(contents.damaged)).hint(hint).into());
     }
@@ -68,9 +68,9 @@ fn create(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
     let name = text::path(file);
     match file.symlink_metadata() {
         Ok(found) if !found.is_file() => {
-            Err(Problem::usage(format!("{name} is no regular file")).hint("write - for standard output"))
+            Err(Problem::usage(format!("{name} is not a regular file")).hint("write - for standard output"))
         }
-        Ok(_) if !force => Err(Problem::usage(format!("{name} exists")).hint("--force replaces it")),
+        Ok(_) if !force => Err(Problem::usage(format!("{name} exists")).hint("use --force to overwrite it")),
         _ => tempfile::Builder::new()
             .prefix(".qmesh-export-")
             .tempfile_in(folder(file))

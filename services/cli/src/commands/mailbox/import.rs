@@ -61,7 +61,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
         Box::pin(backups.import(input)).await
     };
     drop(bar);
-    let left = "a part may be imported; it is safe to repeat the import";
+    let left = "the backup may be partly imported; it is safe to repeat the import";
     print(&imported.map_err(|error| explain(&error, left))?, output)
 }
 
@@ -96,7 +96,7 @@ fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
                 .to_owned()
         }),
         (other_settings > 0).then(|| {
-            format!("mailboxes that have other settings than the backup, and keep them: {other_settings}; the log of their node names them")
+            format!("mailboxes that keep settings different from the backup: {other_settings}; see their node's log for the names")
         }),
         (damaged > 0).then(|| lacks(damaged)),
     ];

@@ -51,7 +51,7 @@ pub(super) fn print(reports: &[NodeReport], output: OutputFormat) -> anyhow::Res
         remarks.extend(
             away.iter()
                 .filter(|away| !is_lost(away))
-                .map(|away| format!("{away} has further mailboxes, and is away")),
+                .map(|away| format!("{away} has more mailboxes, but is unavailable")),
         );
     }
     remarks.iter().for_each(|remark| output::notice(remark, output));

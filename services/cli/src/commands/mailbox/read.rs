@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     Named,
-    counter::{Counter, problem},
+    connection::{MailboxConnection, problem},
     exec::{Exec, parse_command},
 };
 use crate::{
@@ -126,7 +126,7 @@ struct Shown<'a> {
 
 /// Reads one mailbox.
 struct Reader {
-    counter: Counter,
+    connection: MailboxConnection,
     mailbox: String,
     screen: Screen,
     /// The command that handles the messages, if they are not printed.
@@ -200,9 +200,9 @@ pub(super) async fn fetch(args: FetchArgs, output: OutputFormat) -> anyhow::Resu
 }
 
 pub(super) async fn peek(args: PeekArgs, suffix: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let Reader { mut counter, mailbox, mut screen, .. } = Reader::open(args.reading, output).await?;
+    let Reader { mut connection, mailbox, mut screen, .. } = Reader::open(args.reading, output).await?;
     let mailbox = format!("{}{suffix}", mailbox.strip_suffix(suffix).unwrap_or(&mailbox));
-    let mut parts = counter.download("peek", &json!({ "mailbox": mailbox, "max": args.max })).await?;
+    let mut parts = connection.download("peek", &json!({ "mailbox": mailbox, "max": args.max })).await?;
     let (mut assembler, mut is_empty) = (Assembler::default(), true);
     while !screen.is_closed
         && let Some(part) = parts.recv().await.map_err(Problem::from)?
@@ -216,22 +216,22 @@ pub(super) async fn peek(args: PeekArgs, suffix: &str, output: OutputFormat) -> 
         output::notice_on_terminal(&format!("{mailbox} is empty"), output);
     }
     drop(parts);
-    counter.close().await;
+    connection.close().await;
     Ok(())
 }
 
 impl Reader {
     async fn open(Reading { raw, named }: Reading, output: OutputFormat) -> anyhow::Result<Self> {
-        let counter = Box::pin(Counter::open(named.target)).await?;
+        let connection = Box::pin(MailboxConnection::open(named.target)).await?;
         let screen = Screen {
-            credentials: counter.credentials()?,
+            credentials: connection.credentials()?,
             printer: Printer::new(),
             output,
             is_raw: raw,
             is_closed: false,
         };
         Ok(Self {
-            counter,
+            connection,
             mailbox: named.mailbox,
             screen,
             exec: None,
@@ -262,7 +262,7 @@ impl Reader {
             signal = signals.next() => return Ok(exit_code(signal)),
             () = reader.give_back() => {}
         }
-        reader.counter.close().await;
+        reader.connection.close().await;
         ended
     }
 
@@ -284,7 +284,7 @@ impl Reader {
                 {
                     output::notice(&format!("{error}; waiting for the mailbox"), self.screen.output);
                     sleep(RETRY_PAUSE).await;
-                    while self.counter.reopen().await.is_err() {
+                    while self.connection.reopen().await.is_err() {
                         sleep(RETRY_PAUSE).await;
                     }
                     self.give_back().await;
@@ -299,10 +299,11 @@ impl Reader {
     ///
     /// After an error or a cancellation, [`give_back`](Self::give_back) settles the remaining leases.
     async fn batch(&mut self, request: &Receive, wait: Duration, printed: &Ending) -> anyhow::Result<u32> {
-        let Self { counter, mailbox, screen, exec, held, has_begun } = self;
+        let Self { connection, mailbox, screen, exec, held, has_begun } = self;
         let receiver = *held.receiver.insert(rand::random());
         let arguments = json!({ "request": request, "receiver": receiver, "wait_ms": wait.as_millis() });
-        let (mut parts, mut assembler) = (counter.download("fetch", &arguments).await?, Assembler::default());
+        let (mut parts, mut assembler) =
+            (connection.download("fetch", &arguments).await?, Assembler::default());
         *has_begun = true;
         let mut batch = Vec::new();
         while let Some(part) = parts.recv().await.map_err(Problem::from)? {
@@ -319,7 +320,7 @@ impl Reader {
                 loop {
                     match timeout_at(renew_at, &mut handling).await {
                         Ok(verdict) => break (verdict?, renewed),
-                        Err(_slow) => renewed = held.renew(counter, mailbox).await,
+                        Err(_slow) => renewed = held.renew(connection, mailbox).await,
                     }
                     renew_at = Instant::now() + request.renewal_period();
                 }
@@ -328,17 +329,17 @@ impl Reader {
             held.endings.push(verdict.ending);
             renewed?;
             if exec.is_some() {
-                held.settle(counter, mailbox).await?;
+                held.settle(connection, mailbox).await?;
             }
         }
-        held.settle(counter, mailbox).await?;
+        held.settle(connection, mailbox).await?;
         held.receiver = None;
         Ok(count)
     }
 
     /// Stops the command, settles the finished messages, and releases the rest.
     async fn give_back(&mut self) {
-        let Self { counter, mailbox, screen, exec, held, .. } = self;
+        let Self { connection, mailbox, screen, exec, held, .. } = self;
         if let Some(exec) = exec
             && let Err(error) = exec.stop().await
         {
@@ -348,9 +349,9 @@ impl Reader {
         let Some(receiver) = held.receiver else { return };
         let had_leases = !held.leases.is_empty();
         let tell = async {
-            let settled = held.settle(counter, mailbox).await;
+            let settled = held.settle(connection, mailbox).await;
             // This also releases messages that were still in flight.
-            counter
+            connection
                 .call::<()>("close", &json!({ "mailbox": mailbox, "receiver": receiver, "kept": [] }))
                 .await?;
             settled
@@ -358,7 +359,7 @@ impl Reader {
         let told = timeout(GIVE_BACK_TIME, tell).await.context("the mailbox does not answer").flatten();
         if let (Err(error), true) = (told, had_leases) {
             output::notice(
-                &format!("{error}; messages come again when their leases have run out"),
+                &format!("{error}; messages are redelivered when their leases expire"),
                 screen.output,
             );
         }
@@ -399,13 +400,13 @@ async fn handle(
 }
 
 impl Held {
-    async fn renew(&self, counter: &mut Counter, mailbox: &str) -> anyhow::Result<()> {
-        settle(counter, mailbox, self.leases.iter().zip(std::iter::repeat(&Ending::Renew))).await
+    async fn renew(&self, connection: &mut MailboxConnection, mailbox: &str) -> anyhow::Result<()> {
+        settle(connection, mailbox, self.leases.iter().zip(std::iter::repeat(&Ending::Renew))).await
     }
 
     /// Settles the leases of the finished messages.
-    async fn settle(&mut self, counter: &mut Counter, mailbox: &str) -> anyhow::Result<()> {
-        settle(counter, mailbox, self.leases.iter().zip(&self.endings)).await?;
+    async fn settle(&mut self, connection: &mut MailboxConnection, mailbox: &str) -> anyhow::Result<()> {
+        settle(connection, mailbox, self.leases.iter().zip(&self.endings)).await?;
         self.leases.drain(..self.endings.len());
         self.endings.clear();
         Ok(())
@@ -413,7 +414,7 @@ impl Held {
 }
 
 async fn settle(
-    counter: &mut Counter,
+    connection: &mut MailboxConnection,
     mailbox: &str,
     endings: impl Iterator<Item = (&Lease, &Ending)>,
 ) -> anyhow::Result<()> {
@@ -424,7 +425,7 @@ async fn settle(
         return Ok(());
     }
     let valid: Vec<bool> =
-        counter.call("settle", &json!({ "mailbox": mailbox, "settlements": settlements })).await?;
+        connection.call("settle", &json!({ "mailbox": mailbox, "settlements": settlements })).await?;
     if valid.contains(&false) { Err(problem(MailboxError::LeaseLost).into()) } else { Ok(()) }
 }
 

@@ -7,7 +7,7 @@ use qmesh_services::mailbox::{Durability, Message, Receipt, pieces};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::counter::{Counter, MailboxTarget, PATIENCE, PAUSE, problem};
+use super::connection::{CALL_TIMEOUT, MOVE_RETRY_DELAY, MailboxConnection, MailboxTarget, problem};
 use crate::{
     exit::Problem,
     output::{self, OutputFormat},
@@ -66,15 +66,15 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
             format!("no node or client can be named {owner}: only an --owner or Qight's port reads this");
         output::notice(&notice, output);
     }
-    let mut counter = Counter::open(args.target).await?;
+    let mut connection = MailboxConnection::open(args.target).await?;
     if args.sign {
         let now = u64::try_from(jiff::Timestamp::now().as_millisecond())?;
-        message = message.signed_by(&counter.credentials()?, now);
+        message = message.signed_by(&connection.credentials()?, now);
     }
     let payload = std::mem::take(&mut message.payload);
     let items = || Receiver::of(pieces(payload.clone()).map(|piece| json!(piece)));
-    let receipt = upload(&mut counter, &message, items).await;
-    counter.close().await;
+    let receipt = upload(&mut connection, &message, items).await;
+    connection.close().await;
     let again = format!("the id of the message is {}", message.id);
     let receipt = receipt.map_err(|error| match error.downcast::<Problem>() {
         Ok(problem) if problem.may_have_run() => problem.more(again).into(),
@@ -90,20 +90,20 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
 
 /// Sends a message. With `--or-second-node`, fails over to another node if the first is unresponsive.
 async fn upload(
-    counter: &mut Counter,
+    connection: &mut MailboxConnection,
     message: &Message,
     items: impl Fn() -> Receiver<Value>,
 ) -> anyhow::Result<Receipt> {
-    let (arguments, until) = (json!({ "message": message }), Instant::now() + PATIENCE);
+    let (arguments, until) = (json!({ "message": message }), Instant::now() + CALL_TIMEOUT);
     let mut unknown = None;
     loop {
-        let error = match counter.upload("send_large", &arguments, &items).await {
+        let error = match connection.upload("send_large", &arguments, &items).await {
             Ok(receipt) => return Ok(receipt),
             Err(error) => error,
         };
         let is = |test: fn(&Problem) -> bool| error.downcast_ref().is_some_and(test);
         if !message.allows_second_node
-            || counter.was_refused
+            || connection.was_refused
             || is(Problem::is_lasting)
             || Instant::now() >= until
         {
@@ -113,8 +113,8 @@ async fn upload(
         if is(Problem::may_have_run) {
             unknown = Some(error);
         }
-        sleep(PAUSE).await;
-        if let Err(error) = counter.reopen().await {
+        sleep(MOVE_RETRY_DELAY).await;
+        if let Err(error) = connection.reopen().await {
             tracing::debug!(target: "qmesh::cli", %error, "no other node was reached");
         }
     }

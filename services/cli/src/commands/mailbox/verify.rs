@@ -94,7 +94,7 @@ impl Report {
         }
         if found.stray_rows > 0 {
             let stray = rows(found.stray_rows, "sound");
-            lines.push(format!("{stray} may be out of date, so acknowledged messages may come again."));
+            lines.push(format!("{stray} may be out of date, so acknowledged messages may be redelivered."));
         }
         lines.extend(
             found.stray_settings.iter().map(|name| format!("The settings of {name} may be out of date.")),

@@ -68,8 +68,8 @@ pub(crate) fn shop() -> MeshRates {
     serde_json::from_value(rates).unwrap()
 }
 
-fn press(look: &mut Look, keys: &str, snapshot: &MeshRates) -> Wish {
-    let mut wish = Wish::Stay;
+fn press(look: &mut ViewState, keys: &str, snapshot: &MeshRates) -> KeyAction {
+    let mut wish = KeyAction::Stay;
     for key in keys.chars() {
         let code = match key {
             '\n' => KeyCode::Enter,
@@ -84,13 +84,13 @@ fn press(look: &mut Look, keys: &str, snapshot: &MeshRates) -> Wish {
     wish
 }
 
-fn services(look: &Look, snapshot: &MeshRates) -> Vec<String> {
+fn services(look: &ViewState, snapshot: &MeshRates) -> Vec<String> {
     look.rows(Pane::Services, &snapshot.services).iter().map(|row| row.service.clone()).collect()
 }
 
 #[test]
 fn services_come_by_their_rate_and_otherwise_where_that_is_wanted() {
-    let (mut look, shop) = (Look::new(), shop());
+    let (mut look, shop) = (ViewState::new(), shop());
     assert_eq!(services(&look, &shop), ["shop.Stock", "shop.Cart", "idle.Idle"]);
     press(&mut look, "r", &shop);
     assert_eq!(services(&look, &shop), ["idle.Idle", "shop.Cart", "shop.Stock"]);
@@ -101,7 +101,7 @@ fn services_come_by_their_rate_and_otherwise_where_that_is_wanted() {
 
 #[test]
 fn services_with_about_the_same_rate_keep_their_places() {
-    let (mut look, mut shop) = (Look::new(), shop());
+    let (mut look, mut shop) = (ViewState::new(), shop());
     for second in 0..60 {
         for (place, row) in shop.services.iter_mut().enumerate() {
             // One is faster in even seconds, the next one in odd ones.
@@ -128,7 +128,7 @@ fn numbers_are_compared_by_two_digits() {
 
 #[test]
 fn a_filter_is_typed_and_forgotten() {
-    let (mut look, shop) = (Look::new(), shop());
+    let (mut look, shop) = (ViewState::new(), shop());
     press(&mut look, "/STOCKq", &shop);
     assert_eq!(look.filter, "STOCKq", "letters are no commands meanwhile");
     assert_eq!(services(&look, &shop), [""; 0]);
@@ -141,44 +141,44 @@ fn a_filter_is_typed_and_forgotten() {
 
 #[test]
 fn a_row_is_looked_into_and_left() {
-    let (mut look, shop) = (Look::new(), shop());
+    let (mut look, shop) = (ViewState::new(), shop());
     press(&mut look, "↓\n", &shop);
-    assert_eq!(look.inside, Some(Inside::Service("shop.Cart".to_owned())));
+    assert_eq!(look.inside, Some(Detail::Service("shop.Cart".to_owned())));
     press(&mut look, "⎋\t↓↓↓\n", &shop);
-    assert_eq!(look.inside, Some(Inside::Node("b".to_owned())), "the last row is the last");
+    assert_eq!(look.inside, Some(Detail::Node("b".to_owned())), "the last row is the last");
     press(&mut look, "⎋3\n", &shop);
-    assert_eq!(look.inside, Some(Inside::Service("shop.Stock".to_owned())), "of an edge, who is called");
+    assert_eq!(look.inside, Some(Detail::Service("shop.Stock".to_owned())), "of an edge, who is called");
 }
 
 #[test]
 fn what_is_selected_stays_so_when_rows_move() {
-    let (mut look, shop) = (Look::new(), shop());
+    let (mut look, shop) = (ViewState::new(), shop());
     press(&mut look, "↓r\n", &shop);
-    assert_eq!(look.inside, Some(Inside::Service("shop.Cart".to_owned())));
+    assert_eq!(look.inside, Some(Detail::Service("shop.Cart".to_owned())));
 }
 
 #[test]
 fn it_ends_by_two_keys_and_shows_its_keys() {
-    let (mut look, shop) = (Look::new(), shop());
-    assert_eq!(press(&mut look, "?", &shop), Wish::Stay);
+    let (mut look, shop) = (ViewState::new(), shop());
+    assert_eq!(press(&mut look, "?", &shop), KeyAction::Stay);
     assert!(look.shows_help);
-    assert_eq!(press(&mut look, "q", &shop), Wish::Stay, "any key ends the help");
-    assert_eq!(press(&mut look, "q", &shop), Wish::Quit);
+    assert_eq!(press(&mut look, "q", &shop), KeyAction::Stay, "any key ends the help");
+    assert_eq!(press(&mut look, "q", &shop), KeyAction::Quit);
     let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     press(&mut look, "/", &shop);
-    assert_eq!(look.press(interrupt, &shop), Wish::Quit, "also while a filter is typed");
+    assert_eq!(look.press(interrupt, &shop), KeyAction::Quit, "also while a filter is typed");
 }
 
 #[test]
 fn nothing_to_look_at_is_no_reason_to_panic() {
-    let (mut look, none) = (Look::new(), MeshRates::default());
+    let (mut look, none) = (ViewState::new(), MeshRates::default());
     press(&mut look, "↓↑\n\t\n3\nsr G", &none);
     assert_eq!(look.inside, None);
 }
 
 #[test]
 fn the_trend_has_the_last_rates_of_services_that_are_there() {
-    let (mut look, shop) = (Look::new(), shop());
+    let (mut look, shop) = (ViewState::new(), shop());
     for _ in 0..30 {
         look.saw(&shop);
     }

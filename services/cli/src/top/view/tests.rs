@@ -8,7 +8,7 @@ use super::*;
 use crate::top::look::tests::shop;
 
 /// The screen as text, line by line.
-fn screen(look: &Look, snapshot: &MeshRates, (width, height): (u16, u16)) -> Vec<String> {
+fn screen(look: &ViewState, snapshot: &MeshRates, (width, height): (u16, u16)) -> Vec<String> {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw(frame, look, snapshot)).unwrap();
     let buffer = terminal.backend().buffer();
@@ -39,7 +39,7 @@ fn has(line: &str, words: &[&str]) -> bool {
 
 #[test]
 fn a_wide_screen_shows_all_at_once() {
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     look.saw(&shop());
     let seen = screen(&look, &shop(), (140, 40));
     assert!(
@@ -60,7 +60,7 @@ fn a_wide_screen_shows_all_at_once() {
 
 #[test]
 fn a_small_screen_shows_one_table_and_what_matters_most_of_it() {
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     let seen = screen(&look, &shop(), (44, 14));
     assert!(has(line(&seen, "SERVICE"), &["CALLS/S", "ERRORS", "P99"]), "{seen:#?}");
     assert!(!holds(&seen, "NODES") && !holds(&seen, "who calls whom"), "{seen:#?}");
@@ -70,15 +70,15 @@ fn a_small_screen_shows_one_table_and_what_matters_most_of_it() {
     for size in [(1, 1), (10, 3), (20, 5), (300, 100)] {
         look.shows_help = true;
         screen(&look, &shop(), size);
-        for inside in [Inside::Node("b".to_owned()), Inside::Service("shop.Stock".to_owned())] {
-            screen(&Look { inside: Some(inside), ..Look::new() }, &shop(), size);
+        for inside in [Detail::Node("b".to_owned()), Detail::Service("shop.Stock".to_owned())] {
+            screen(&ViewState { inside: Some(inside), ..ViewState::new() }, &shop(), size);
         }
     }
 }
 
 #[test]
 fn the_help_fits_into_a_usual_terminal() {
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     look.shows_help = true;
     let seen = screen(&look, &shop(), (80, 24));
     for (key, what) in HELP {
@@ -88,20 +88,20 @@ fn the_help_fits_into_a_usual_terminal() {
 
 #[test]
 fn a_service_shows_its_methods_and_callers() {
-    let mut look = Look::new();
-    look.inside = Some(Inside::Service("shop.Stock".to_owned()));
+    let mut look = ViewState::new();
+    look.inside = Some(Detail::Service("shop.Stock".to_owned()));
     let seen = screen(&look, &shop(), (100, 30));
     assert!(has(line(&seen, "900/1024"), &["b", "1.4s"]), "{seen:#?}");
     assert!(has(line(&seen, "take"), &["1200", "33%", "refused 400/s"]), "{seen:#?}");
     assert!(has(line(&seen, "shop.Cart"), &["b", "1200"]), "{seen:#?}");
-    look.inside = Some(Inside::Service("gone.Gone".to_owned()));
-    assert!(holds(&screen(&look, &shop(), (100, 30)), "gone.Gone is served nowhere"));
+    look.inside = Some(Detail::Service("gone.Gone".to_owned()));
+    assert!(holds(&screen(&look, &shop(), (100, 30)), "gone.Gone has no instances"));
 }
 
 #[test]
 fn a_node_shows_what_it_serves_and_its_sessions() {
-    let mut look = Look::new();
-    look.inside = Some(Inside::Node("b".to_owned()));
+    let mut look = ViewState::new();
+    look.inside = Some(Detail::Node("b".to_owned()));
     let seen = screen(&look, &shop(), (100, 30));
     assert!(holds(&seen, "shop.Cart") && holds(&seen, "idle.Idle"), "{seen:#?}");
     assert!(has(line(&seen, "quic"), &["a", "quic", "340µs", "2", "1m 0s", "this node"]), "{seen:#?}");
@@ -119,7 +119,7 @@ fn a_deadlock_is_told_on_top() {
     let circle = json!([["b", wait("shop.Cart", "shop.Stock")], ["b", wait("shop.Stock", "shop.Cart")]]);
     let deadlock = json!({ "circle": circle, "held_up": 7, "for_ms": 4200 });
     snapshot.deadlocks = vec![serde_json::from_value::<Deadlock>(deadlock).unwrap()];
-    let seen = screen(&Look::new(), &snapshot, (120, 30));
+    let seen = screen(&ViewState::new(), &snapshot, (120, 30));
     let words = [
         "DEADLOCK",
         "shop.Cart/work on b → shop.Stock/work on b → shop.Cart",
@@ -138,7 +138,7 @@ fn a_trend_ends_with_the_newest_and_is_as_high_as_the_highest() {
 
 #[test]
 fn trouble_and_a_pause_are_told_on_top() {
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     look.missed("a gave no answer".to_owned());
     look.is_paused = true;
     let seen = screen(&look, &shop(), (60, 30));
@@ -148,12 +148,12 @@ fn trouble_and_a_pause_are_told_on_top() {
 
 #[test]
 fn without_colours_a_row_is_inverted_as_a_whole() {
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     look.saw(&shop());
     let mut terminal = Terminal::new(TestBackend::new(100, 30)).unwrap();
     let frame = terminal.draw(|frame| {
         draw(frame, &look, &shop());
-        bleach(frame);
+        strip_colours(frame);
     });
     let buffer = frame.unwrap().buffer;
     assert!(buffer.content.iter().all(|cell| (cell.fg, cell.bg) == (Color::Reset, Color::Reset)));
@@ -164,7 +164,7 @@ fn without_colours_a_row_is_inverted_as_a_whole() {
 #[test]
 fn findings_stand_above_the_tables_and_their_advice_is_a_key_away() {
     let finding = r#"{"severity": "error", "kind": "gone", "about": "b", "what": "b fell silent", "advice": "restart b"}"#;
-    let mut look = Look::new();
+    let mut look = ViewState::new();
     look.diagnosed(Ok(vec![serde_json::from_str(finding).unwrap(); 4]));
     let tables = screen(&look, &shop(), (80, 24));
     assert!(

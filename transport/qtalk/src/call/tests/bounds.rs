@@ -72,7 +72,10 @@ async fn unfinished_frames_fill_their_room_and_no_more() {
 
     let (caller, large) = (Peer::new(session, PeerConfig::default(), Handlers::new()), ["a".repeat(60_000)]);
     assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
-    assert!(remote_error(caller.call::<String>("svc.Upper", &large).await).contains("other calls are using the frame budget"));
+    assert!(
+        remote_error(caller.call::<String>("svc.Upper", &large).await)
+            .contains("other calls are using the frame budget")
+    );
     drop(first);
     settle().await;
     assert_eq!(caller.call::<String>("svc.Upper", &large).await.unwrap().len(), 60_000);

@@ -23,9 +23,9 @@ use crate::{
 /// The command that runs a node with mailboxes.
 const START: &str = "qmesh mailbox serve";
 /// Timeout for following a mailbox that is moving between nodes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before a mailbox that is moving is queried again.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const MOVE_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Flags that select the first node to contact, and the client identity.
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub(crate) struct MailboxTarget {
 }
 
 /// A connection to a node that serves mailboxes.
-pub(super) struct Counter {
+pub(super) struct MailboxConnection {
     target: Target,
     guest: NamedIdentity,
     client: ControlClient,
@@ -46,7 +46,7 @@ pub(super) struct Counter {
     pub(super) was_refused: bool,
 }
 
-impl Counter {
+impl MailboxConnection {
     pub(super) async fn open(MailboxTarget { client, target }: MailboxTarget) -> anyhow::Result<Self> {
         let mut guest = of_client(&target.identity).map_err(|error| advise(error, START))?;
         if let Some(name) = client {
@@ -79,9 +79,9 @@ impl Counter {
         method: &str,
         arguments: &Value,
     ) -> anyhow::Result<T> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CALL_TIMEOUT;
         loop {
-            match self.client.call(SERVICE, method, arguments.clone(), PATIENCE).await? {
+            match self.client.call(SERVICE, method, arguments.clone(), CALL_TIMEOUT).await? {
                 Ok(answer) => return Ok(serde_json::from_value(answer)?),
                 Err(error) => self.follow(error, until).await?,
             }
@@ -96,7 +96,7 @@ impl Counter {
         items: impl Fn() -> Receiver<Value>,
     ) -> anyhow::Result<T> {
         let (described, until) =
-            (describe(&mut self.client, SERVICE, method).await?, Instant::now() + PATIENCE);
+            (describe(&mut self.client, SERVICE, method).await?, Instant::now() + CALL_TIMEOUT);
         loop {
             match self.client.call_with_streams(&described, arguments, Some(items()), TIMES).await {
                 Ok(StreamAnswer::Value(answer)) => return Ok(serde_json::from_value(answer)?),
@@ -112,7 +112,7 @@ impl Counter {
         method: &str,
         arguments: &Value,
     ) -> anyhow::Result<Receiver<Value>> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CALL_TIMEOUT;
         loop {
             match open_stream(&mut self.client, SERVICE, method, arguments).await? {
                 Ok(items) => return Ok(items),
@@ -132,7 +132,7 @@ impl Counter {
                 let next = Box::pin(connect::through(&mut self.client, &self.guest, &node)).await?;
                 std::mem::replace(&mut self.client, next).close().await;
             }
-            MailboxError::Moving if Instant::now() < until => sleep(PAUSE).await,
+            MailboxError::Moving if Instant::now() < until => sleep(MOVE_RETRY_DELAY).await,
             error => {
                 self.was_refused = !matches!(error, MailboxError::Failed(_));
                 return Err(problem(error).into());
@@ -161,13 +161,14 @@ pub(super) fn problem(error: MailboxError) -> Problem {
     let (exit, hint) = match &error {
         MailboxError::Failed(failure) => return failure.clone().into(),
         MailboxError::Invalid(why) => return Problem::usage(why),
-        MailboxError::Refused(why) if why.contains("may not send") => {
-            (Exit::NotExecuted, "its owner names the senders by `qmesh mailbox set MAILBOX --sender CALLERS`")
-        }
+        MailboxError::Refused(why) if why.contains("may not send") => (
+            Exit::NotExecuted,
+            "its owner can allow senders with `qmesh mailbox set MAILBOX --sender CALLERS`",
+        ),
         MailboxError::Refused(_) => (
             Exit::NotExecuted,
             "a mailbox belongs to the node or client of its name: act as that client by --as NAME or --cert FILE\n\
-             its owner allows others by `qmesh mailbox set`",
+             its owner can allow others with `qmesh mailbox set`",
         ),
         MailboxError::Full(_) => {
             (Exit::NotExecuted, "nothing was stored; `qmesh mailbox list` shows the mailboxes")

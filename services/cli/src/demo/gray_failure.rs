@@ -16,7 +16,7 @@ const EMPTY_CALLS_MAX: u64 = 3000;
 
 /// The state of the injected gray failure.
 #[derive(Debug)]
-pub(crate) struct Sickness {
+pub(crate) struct GrayFailure {
     pub(crate) name: String,
     pub(crate) since: Instant,
     pub(crate) ejected_after: Option<Duration>,
@@ -26,7 +26,7 @@ pub(crate) struct Sickness {
     pub(crate) empty_calls: u64,
 }
 
-impl Sickness {
+impl GrayFailure {
     pub(crate) fn new(name: String) -> Self {
         Self { name, since: Instant::now(), ejected_after: None, resent: 0, empty_calls: 0 }
     }
