@@ -1,56 +1,80 @@
-#!/usr/bin/env python3
-"""Copies the builds of crates that others wrote from one directory of cargo to another.
+"""Copies compiled third-party crates from one profile directory of cargo, such as target/debug, to another.
 
     cache.py FROM TO
 
-`.ci/run` saves them with this, and gives them to the next fresh clone. The crates of this repository are never copied: cargo
-judges those by the times of their files, and would take the build of another commit for that of this one.
+`.ci/run` uses this to save its builds, and to restore them in a fresh clone. The crates of this repository are never copied:
+cargo compares their modification times only, and would mistake the build of another commit for a current one.
 """
 
 import shutil
 import sys
 import time
 import tomllib
+from collections import defaultdict
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 WORKSPACES = (".", "examples/shop", "tests/bench", "tests/instructions")
-PROFILES = ("debug", "release")
-# Builds older than this are not copied, so unused versions leave the cache.
+# Older builds expire, so unused versions leave the cache.
 SECONDS_MAX = 30 * 24 * 3600
 
 
-def crates_of_others() -> set[str]:
+def third_party_crates() -> set[str]:
     locks = (tomllib.loads((REPOSITORY / workspace / "Cargo.lock").read_text()) for workspace in WORKSPACES)
     packages = [package for lock in locks for package in lock["package"]]
     ours = {package["name"] for package in packages if "source" not in package}
     return {package["name"] for package in packages} - ours
 
 
-def copy_profile(source: Path, destination: Path, crates: set[str]) -> int:
-    """Returns the number of builds. The names of a build's files end in the same hash, and their times are kept."""
-    oldest, count = time.time() - SECONDS_MAX, 0
-    for fingerprint in source.glob(".fingerprint/*"):
-        crate, _, build = fingerprint.name.rpartition("-")
-        if crate not in crates or fingerprint.stat().st_mtime < oldest:
-            continue
-        (destination / "deps").mkdir(parents=True, exist_ok=True)
-        for file in source.glob(f"deps/*-{build}.*"):
-            shutil.copy2(file, destination / "deps")
-        # The fingerprint comes last: without it, cargo does not trust a copy that was interrupted.
-        for folder in (source / "build" / fingerprint.name, fingerprint):
-            if folder.is_dir():
-                shutil.copytree(folder, destination / folder.relative_to(source))
-        count += 1
-    return count
+class Profile:
+    """A profile directory. A build is named CRATE-HASH, and the names of its files contain the same hash."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.deps: dict[str, list[Path]] = defaultdict(list)
+        for file in path.glob("deps/*.*"):
+            self.deps[file.name.partition(".")[0].rpartition("-")[2]].append(file)
+
+    def builds(self) -> dict[str, bool]:
+        """Maps each build to whether it has expired."""
+        oldest = time.time() - SECONDS_MAX
+        return {build.name: build.stat().st_mtime < oldest for build in self.path.glob(".fingerprint/*")}
+
+    def version(self, build: str) -> dict[str, int]:
+        return {file.name: file.stat().st_mtime_ns for file in self.path.glob(f".fingerprint/{build}/*")}
+
+    def parts(self, build: str) -> list[Path]:
+        """The fingerprint comes last: without it, cargo does not trust an interrupted copy."""
+        parts = [*self.deps[build.rpartition("-")[2]], self.path / "build" / build, self.path / ".fingerprint" / build]
+        return [part for part in parts if part.exists()]
+
+    def remove(self, build: str) -> None:
+        for part in reversed(self.parts(build)):
+            if part.is_dir():
+                shutil.rmtree(part)
+            else:
+                part.unlink()
+
+    def copy(self, build: str, destination: Path) -> None:
+        for part in self.parts(build):
+            copy = destination / part.relative_to(self.path)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            (shutil.copytree if part.is_dir() else shutil.copy2)(part, copy)
 
 
 def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
-    source, destination, crates = Path(sys.argv[1]), Path(sys.argv[2]), crates_of_others()
-    count = sum(copy_profile(source / profile, destination / profile, crates) for profile in PROFILES)
-    print(f"{count} builds copied from {source} to {destination}")
+    source, destination, crates = Profile(Path(sys.argv[1])), Profile(Path(sys.argv[2])), third_party_crates()
+    for build, expired in destination.builds().items():
+        if expired:
+            destination.remove(build)
+    current = (build for build, expired in source.builds().items() if not expired and build.rpartition("-")[0] in crates)
+    changed = [build for build in current if source.version(build) != destination.version(build)]
+    for build in changed:
+        destination.remove(build)
+        source.copy(build, destination.path)
+    print(f"{len(changed)} builds copied from {source.path} to {destination.path}")
 
 
 if __name__ == "__main__":
