@@ -1,6 +1,7 @@
 //! Asks the OS whether a local process has exited.
 
-use std::{io::ErrorKind, time::Duration};
+#[cfg(unix)]
+use std::time::Duration;
 
 #[cfg(unix)]
 use tokio::{io::AsyncReadExt as _, net::UnixStream, time::timeout};
@@ -8,6 +9,7 @@ use tokio::{io::AsyncReadExt as _, net::UnixStream, time::timeout};
 use crate::Address;
 
 /// How long an exiting process may take to close its sockets on a busy host.
+#[cfg(unix)]
 const EXIT_GRACE: Duration = Duration::from_millis(500);
 
 /// Returns `true` if the OS reports that nothing listens on the address, which means that the listening
@@ -27,17 +29,13 @@ pub async fn is_deserted(address: &Address) -> bool {
 
 #[cfg(unix)]
 async fn is_socket_deserted(path: &str) -> bool {
-    let mut connected = UnixStream::connect(path).await;
     // The OS closes a killed process's sockets one by one, so its listener may briefly outlive its sessions.
     // This connection closes when the listener does.
-    let has_ended = match &mut connected {
-        Ok(stream) => timeout(EXIT_GRACE, stream.read_u8()).await.is_ok(),
-        Err(error) => error.kind() == ErrorKind::ConnectionReset,
+    let stays_open = match UnixStream::connect(path).await {
+        Ok(mut stream) => timeout(EXIT_GRACE, stream.read_u8()).await.is_err(),
+        Err(_) => false,
     };
-    if has_ended {
-        connected = UnixStream::connect(path).await;
-    }
-    connected.is_err_and(|error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound))
+    !stays_open && crate::stream::unix::is_unbound(path.as_ref())
 }
 
 #[cfg(test)]

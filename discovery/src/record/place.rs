@@ -1,18 +1,22 @@
 //! Identifies a Unix socket across hosts, so that a node never dials a path that belongs to another host, or
 //! to a container with a different file system.
 
+#[cfg(unix)]
 use std::{
     fs,
     os::unix::fs::{FileTypeExt, MetadataExt},
 };
 
+#[cfg(unix)]
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A random id that Linux generates at each boot. Other systems have none, and rely on the other hashed
 /// values.
+#[cfg(unix)]
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Returns the id of the socket at this path, as this process sees it, or `None` if there is no socket.
+#[cfg(unix)]
 pub(super) fn place_of(path: &str) -> Option<u64> {
     let file = fs::symlink_metadata(path).ok().filter(|file| file.file_type().is_socket())?;
     let mut identity = fs::read(BOOT_ID).unwrap_or_default();
@@ -23,7 +27,13 @@ pub(super) fn place_of(path: &str) -> Option<u64> {
     Some(xxh3_64(&identity))
 }
 
-#[cfg(test)]
+/// This system has no Unix sockets.
+#[cfg(not(unix))]
+pub(super) fn place_of(_path: &str) -> Option<u64> {
+    None
+}
+
+#[cfg(all(test, unix))]
 mod tests {
     use std::os::unix::net::UnixListener;
 

@@ -4,7 +4,6 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -30,7 +29,7 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(addresses),
         entries => entries?,
     };
-    let owner = fs::metadata(data)?.uid();
+    let owner = owner_of(&fs::metadata(data)?);
     for entry in entries {
         addresses.extend(best(read_one(&entry?.path().join("address")), owner));
     }
@@ -40,8 +39,9 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
 /// Selects the addresses to dial for a node. Prefers its local Unix socket, if the `owner` of the data
 /// directory can open it. Otherwise returns all addresses except TCP addresses that share a port with another
 /// address, since dialling that address also tries TCP.
-fn best(addresses: Vec<Address>, owner: u32) -> Vec<Address> {
-    let is_open = |path: &str| fs::metadata(path).is_ok_and(|socket| socket.uid() == owner);
+fn best(addresses: Vec<Address>, owner: Option<u32>) -> Vec<Address> {
+    let is_open =
+        |path: &str| owner.is_some() && fs::metadata(path).is_ok_and(|socket| owner_of(&socket) == owner);
     let is_here = |address: &&Address| matches!(address, Address::Unix(path) if is_open(path));
     if let Some(socket) = addresses.iter().find(is_here) {
         return vec![socket.clone()];
@@ -57,6 +57,18 @@ fn best(addresses: Vec<Address>, owner: u32) -> Vec<Address> {
         .filter(|address| !matches!(address, Address::Unix(_)) && !has_twin(address))
         .cloned()
         .collect()
+}
+
+/// Returns the user id of a file's owner.
+#[cfg(unix)]
+fn owner_of(file: &fs::Metadata) -> Option<u32> {
+    Some(std::os::unix::fs::MetadataExt::uid(file))
+}
+
+/// This system has no user ids, and no Unix sockets.
+#[cfg(not(unix))]
+fn owner_of(_file: &fs::Metadata) -> Option<u32> {
+    None
 }
 
 /// Reads the addresses in one file. If a node is just starting or stopping, its file may be missing
@@ -76,8 +88,10 @@ pub(super) fn addresses_in(text: &str) -> impl Iterator<Item = Address> {
     text.lines().filter_map(|line| line.trim().parse().ok())
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
     #[test]
@@ -85,11 +99,11 @@ mod tests {
         let read = |text: &str| addresses_in(text).collect::<Vec<_>>();
         let ports = "quic://127.0.0.1:1\ntcp://127.0.0.1:1\ntcp://127.0.0.1:2";
         let gone = read(&format!("{ports}\nunix:///nowhere/socket"));
-        assert_eq!(best(gone, 0), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
+        assert_eq!(best(gone, Some(0)), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
         let file = tempfile::NamedTempFile::new().unwrap();
         let socket = format!("unix://{}", file.path().display());
         let (all, owner) = (read(&format!("{ports}\n{socket}")), file.path().metadata().unwrap().uid());
-        assert_eq!(best(all.clone(), owner), read(&socket));
-        assert_eq!(best(all, owner + 1), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
+        assert_eq!(best(all.clone(), Some(owner)), read(&socket));
+        assert_eq!(best(all, Some(owner + 1)), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
     }
 }

@@ -1,7 +1,9 @@
 //! Signal handling: graceful shutdown on SIGINT and SIGTERM, and reloading settings on SIGHUP.
 
-use std::{convert::Infallible, future::pending, process::ExitCode, time::Duration};
+use std::{convert::Infallible, process::ExitCode, time::Duration};
 
+#[cfg(windows)]
+use tokio::signal::windows;
 use tokio::time::Instant;
 
 use crate::{
@@ -24,7 +26,8 @@ pub const INTERRUPTED: u8 = 130;
 /// and then its whole group.
 const REPEATED_WITHIN: Duration = Duration::from_millis(500);
 
-/// Listens for SIGINT, SIGTERM and optionally SIGHUP. On platforms without signals, listens only for Ctrl-C.
+/// Listens for SIGINT, SIGTERM and optionally SIGHUP. On Windows, listens for Ctrl-C, a closed console and
+/// system shutdown.
 #[derive(Debug)]
 pub struct Signals {
     last: Option<Received>,
@@ -36,6 +39,12 @@ pub struct Signals {
     terminate: tokio::signal::unix::Signal,
     #[cfg(unix)]
     hangup: Option<tokio::signal::unix::Signal>,
+    #[cfg(windows)]
+    interrupt: windows::CtrlC,
+    #[cfg(windows)]
+    close: windows::CtrlClose,
+    #[cfg(windows)]
+    shutdown: windows::CtrlShutdown,
 }
 
 /// Runs never-ending work until a shutdown signal arrives. While it runs, the service manager is notified of
@@ -170,7 +179,7 @@ impl Signals {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
-                None => pending().await,
+                None => std::future::pending().await,
             }
         };
         tokio::select! {
@@ -191,14 +200,22 @@ fn listen(
         .map_err(|error| ProgramError::failed(format!("cannot listen for {name}: {error}")))
 }
 
-#[cfg(not(unix))]
+#[cfg(windows)]
 impl Signals {
-    /// Installs the handler, so that Ctrl-C no longer kills the process.
+    /// Installs the handlers, so that Ctrl-C no longer kills the process. After a close or shutdown event,
+    /// Windows allows only a few seconds for the drain.
     ///
     /// # Errors
-    /// Never fails on this platform.
+    /// The OS rejects a handler.
     pub fn listen() -> Result<Self, ProgramError> {
-        Ok(Self { last: None, can_hang_up: false })
+        let failed = |error| ProgramError::failed(format!("cannot listen for console events: {error}"));
+        Ok(Self {
+            last: None,
+            can_hang_up: false,
+            interrupt: windows::ctrl_c().map_err(failed)?,
+            close: windows::ctrl_close().map_err(failed)?,
+            shutdown: windows::ctrl_shutdown().map_err(failed)?,
+        })
     }
 
     /// Does nothing, since this platform has no reload signal.
@@ -210,9 +227,11 @@ impl Signals {
     }
 
     async fn any(&mut self) -> &'static str {
-        match tokio::signal::ctrl_c().await {
-            Ok(()) => "Ctrl-C",
-            Err(_) => pending().await,
+        tokio::select! {
+            biased;
+            _ = self.interrupt.recv() => "Ctrl-C",
+            _ = self.close.recv() => "CTRL_CLOSE_EVENT",
+            _ = self.shutdown.recv() => "CTRL_SHUTDOWN_EVENT",
         }
     }
 }

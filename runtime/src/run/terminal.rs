@@ -44,12 +44,12 @@ pub(super) fn is_controlled() -> bool {
     fs::File::open("/dev/tty").is_ok()
 }
 
-/// Whether SIGHUP was ignored when this process started, if the OS reports that.
+/// Returns `true` if this process ignores SIGHUP, as it does under `nohup`.
+///
+/// Reading the disposition needs `unsafe`, or `/proc`, which macOS lacks. A child inherits an ignored
+/// signal, so this checks whether a shell survives its own SIGHUP.
 #[cfg(unix)]
 fn ignores_hangups() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    // The first bit is SIGHUP.
-    ignored.is_some_and(|mask| mask & 1 == 1)
+    let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).env_clear().output();
+    probe.is_ok_and(|probe| probe.status.success())
 }

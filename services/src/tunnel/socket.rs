@@ -231,7 +231,7 @@ impl Listener {
         match address {
             #[cfg(unix)]
             Address::Unix(path) => {
-                remove_dead_socket(path).await?;
+                remove_dead_socket(path)?;
                 Ok(Self::Unix(UnixListener::bind(path)?, SocketFile(path.into())))
             }
             _ => {
@@ -275,9 +275,11 @@ impl Listener {
 
 /// Removes a stale socket file left by an exited process. Any other file is kept, and makes binding fail.
 #[cfg(unix)]
-async fn remove_dead_socket(path: &str) -> io::Result<()> {
+fn remove_dead_socket(path: &str) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
-    match UnixStream::connect(path).await {
+    // macOS also refuses a stream connection when the backlog is full. A datagram socket is refused only
+    // if no process has bound the path.
+    match std::os::unix::net::UnixDatagram::unbound()?.connect(path) {
         Err(error) if is_socket && error.kind() == ErrorKind::ConnectionRefused => std::fs::remove_file(path),
         _ => Ok(()),
     }

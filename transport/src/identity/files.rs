@@ -76,9 +76,9 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
     if let Some(above) = dir.parent() {
         make_dir(above)?;
     }
-    let mut builder = DirBuilder::new();
+    let builder = &mut DirBuilder::new();
     #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
     match builder.create(dir) {
         Ok(()) => warn_of_owner(dir, owner::hand_over_dir(dir)),
         // Another process created it first.

@@ -161,6 +161,7 @@ fn is_of_one_peer(error: &io::Error) -> bool {
 // === impl Socket ===
 
 impl Socket {
+    #[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix sockets need the local address"))]
     async fn accept(&self, local: &Address) -> io::Result<Accepted> {
         match self {
             Self::Tcp(listener) => {

@@ -5,7 +5,7 @@ use std::{
     io::{self, ErrorKind},
     os::unix::{
         fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _},
-        net::UnixListener as StdListener,
+        net::{UnixDatagram, UnixListener as StdListener},
     },
     path::{Path, PathBuf},
 };
@@ -122,8 +122,24 @@ impl Drop for SocketFile {
 fn open(path: &Path) -> io::Result<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
-    Reachable::new(path)?.act(|path| socket.connect(&SockAddr::unix(path)?))?;
+    Reachable::new(path)?.act(|path| match socket.connect(&SockAddr::unix(path)?) {
+        // Report a full backlog as Linux does.
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused && !is_unbound(path) => {
+            Err(ErrorKind::WouldBlock.into())
+        }
+        connected => connected,
+    })?;
     Ok(socket)
+}
+
+/// Returns `true` if no process has a socket bound to `path`.
+///
+/// A refused stream connection does not prove that, because macOS also refuses when the backlog is
+/// full. A datagram socket never reaches the backlog: a bound stream socket fails it with `EPROTOTYPE`.
+pub(crate) fn is_unbound(path: &Path) -> bool {
+    UnixDatagram::unbound()
+        .and_then(|probe| probe.connect(path))
+        .is_err_and(|error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound))
 }
 
 /// Removes a stale socket left by a process that has exited.
@@ -239,6 +255,19 @@ mod tests {
         assert_eq!(listen(&path, 8).unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&path).unwrap(), "notes");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left behind");
+    }
+
+    /// A bound socket that does not listen refuses connections, as a full backlog does on macOS.
+    #[tokio::test]
+    async fn a_bound_socket_that_refuses_connections_is_not_dead() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.sock");
+        let address = Address::unix(path.to_str().unwrap());
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
+        socket.bind(&SockAddr::unix(&path).unwrap()).unwrap();
+        assert_eq!(listen(&path, 8).unwrap_err().kind(), ErrorKind::AddrInUse);
+        assert!(matches!(connect(&address, path.to_str().unwrap()), Err(DialError::Unreachable(_))));
+        assert!(!crate::is_deserted(&address).await);
     }
 
     #[tokio::test]
