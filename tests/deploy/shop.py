@@ -6,7 +6,7 @@ requests may fail, and nothing that was answered may be lost.
 
 QMESH is the binary. The shop runs as its start script runs it, with an empty folder for its data, and in a network namespace of its
 own, where the ports are free; that needs root, util-linux and iproute2. Before the customers come, the commands of docs/start/shop.md have
-to print what the page shows, and every other code block on the page has to be an excerpt of a file of the shop.
+to print what the page shows, and its code has to be excerpts of the shop's files.
 """
 
 import contextlib
@@ -31,6 +31,8 @@ from typing import Any, NoReturn
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SHOP = os.path.join(ROOT, "examples/shop")
 PAGE = os.path.join(ROOT, "docs/start/shop.md")
+# The page's equivalent of what the caller of this script builds and `Shop` starts.
+START = "cd examples/shop\ncargo build\n./start.sh\n"
 INSIDE = "--inside"
 GATEWAYS = ["http://127.0.0.1:8080", "http://127.0.0.1:8081"]
 PARTS = ["stock", "orders", "gateway"]
@@ -62,11 +64,11 @@ def enter() -> None:
 
 
 def check_excerpts(page: str) -> None:
-    """Checks that each code block is a transcript or an excerpt. An excerpt may differ only in indentation, and omit lines at `// …`."""
+    """Checks that each code block is `START`, a transcript or an excerpt. An excerpt may differ in indentation, and omit lines at `// …`."""
     blocks = re.findall(r"^(?:<!-- excerpt of: (\S+) -->\n)?```(\w*)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     check({language for _, language, _ in blocks} >= {"console", "rs"}, "the page needs both commands and excerpts")
     for path, language, code in blocks:
-        if language == "console":
+        if language == "console" or (language, code) == ("sh", START):
             continue
         check(path.startswith("examples/shop/"), f"this block needs `<!-- excerpt of: examples/shop/… -->` above it:\n{code}")
         with open(os.path.join(ROOT, path)) as file:
