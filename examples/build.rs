@@ -1,4 +1,4 @@
-//! Makes the contracts of the examples that begin with a `.proto` file.
+//! Generates the contracts for the examples that start from a `.proto` file.
 
 fn main() -> Result<(), qmesh_build::BuildError> {
     qmesh_build::Protos::new("proto").file("library/v1/catalog.proto").write("library")

@@ -1,26 +1,26 @@
-//! A cancelled call also stops on the node that serves it: a `&self` handler is dropped, a
-//! `&mut self` one decides when to end. A stream that is dropped on one side ends on the other.
+//! Cancelling a call also stops it on the server: a `&self` handler is dropped, while a `&mut self` handler
+//! decides when to stop. Dropping one end of a stream closes the other end.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use anyhow::{Result, ensure};
 use qmesh::{prelude::*, stream};
 use tokio::sync::watch;
 
-/// Methods that take longer than their callers wait.
+/// Methods that run for longer than their callers are willing to wait.
 #[qmesh::service(name = "cancellation.Works")]
 pub trait Works {
     /// Never returns.
     async fn think(&self) -> String;
-    /// Changes something.
+    /// Changes the state of the service.
     async fn change(&mut self, cx: &Context);
-    /// Sends numbers without end.
+    /// Returns an endless stream of numbers.
     async fn count(&self, cx: &Context) -> Receiver<u64>;
     /// Returns the sum of all received numbers.
     async fn sum(&mut self, numbers: Receiver<u64>) -> u64;
 }
 
-/// Records how its handlers end, so that the example can print it.
+/// Logs how each handler stops, so that the example can print it.
 #[derive(Clone, Debug)]
 pub struct Factory(watch::Sender<Vec<String>>);
 
@@ -30,7 +30,7 @@ impl Factory {
     }
 }
 
-/// Reports when it is dropped, for whatever reason.
+/// A guard that logs when it is dropped.
 struct Thought(Factory);
 
 impl Drop for Thought {
@@ -48,9 +48,9 @@ impl Works for Factory {
 
     async fn change(&mut self, cx: &Context) {
         self.note("change: began");
-        // Half a change is worse than a late one, so the handler is told and stops at a safe point.
+        // Stopping halfway could corrupt the state, so the handler is notified and picks a safe point.
         cx.cancelled().await;
-        self.note("change: told, and stopped by itself");
+        self.note("change: notified, and stopped on its own");
     }
 
     async fn count(&self, cx: &Context) -> Receiver<u64> {
@@ -62,7 +62,7 @@ impl Works for Factory {
                     break;
                 }
             }
-            factory.note("count: nobody listens");
+            factory.note("count: the receiver was dropped");
         });
         numbers
     }
@@ -73,7 +73,7 @@ impl Works for Factory {
             let Some(number) = next else { return sum };
             sum += number;
         }
-        self.note(format!("sum: cut, and {sum} is not the sum"));
+        self.note(format!("sum: aborted, so {sum} is only a partial sum"));
         sum
     }
 }
@@ -93,26 +93,25 @@ async fn main() -> Result<()> {
         Ok(())
     };
 
-    // A call is a future. Dropping the future cancels the call, whether by a timeout, `select!` or
-    // an abort.
+    // A call is a future. Dropping it (through a timeout, `select!` or an abort) cancels the call.
     tokio::select! { _ = works.think() => {}, begun = until("think: began") => begun? }
     until("think: dropped").await?;
     tokio::select! { _ = works.change() => {}, begun = until("change: began") => begun? }
-    until("change: told").await?;
+    until("change: notified").await?;
 
     let mut numbers = works.count().await?;
     ensure!(numbers.recv().await? == Some(0) && numbers.recv().await? == Some(1));
     drop(numbers);
-    until("count: nobody").await?;
+    until("count: the receiver").await?;
 
     let (sender, numbers) = stream(4);
     let (answer, ()) = tokio::try_join!(works.sum(numbers), async {
         sender.send(7).await?;
-        drop(sender); // without `finish`, so the stream breaks off
+        drop(sender); // without `finish`, so the stream is aborted
         Ok(())
     })?;
-    until("sum: cut, and 7").await?;
-    ensure!(answer == 7, "who cut the stream still hears what the handler makes of it");
+    until("sum: aborted, so 7").await?;
+    ensure!(answer == 7, "a caller that aborts its stream still gets the response");
 
     here.shutdown().await;
     far.shutdown().await;

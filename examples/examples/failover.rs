@@ -1,22 +1,22 @@
 //! Three nodes serve the same service. One node shuts down, one is killed, and no call fails.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Result, ensure};
 use qmesh::prelude::*;
 
-/// Returns the name of its node.
+/// Reports which node handled a call.
 #[qmesh::service(name = "failover.Where")]
 pub trait Where {
-    /// Idempotent: it does no harm to run it twice. So a call with an unknown outcome is retried on
-    /// another node.
+    /// The method is idempotent (safe to run twice), so a call with an unknown outcome is retried on another
+    /// node.
     #[idempotent]
     async fn here(&self, cx: &Context) -> String;
 }
 
-/// The service has no state.
+/// A stateless implementation.
 #[derive(Debug)]
 pub struct Place;
 
@@ -27,7 +27,7 @@ impl Where for Place {
     }
 }
 
-/// Calls for a while, and returns the nodes that answered. Stops at the first call that fails.
+/// Calls the service repeatedly for `time`, and returns the nodes that responded. Stops at the first failure.
 async fn who_answers(client: &WhereClient, time: Duration) -> Result<BTreeSet<String>> {
     let (start, mut who) = (tokio::time::Instant::now(), BTreeSet::new());
     while start.elapsed() < time {
@@ -41,7 +41,7 @@ async fn who_answers(client: &WhereClient, time: Duration) -> Result<BTreeSet<St
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    // With the preset for one host, a silent peer counts as dead after a second.
+    // With the single-host preset, an unresponsive peer is declared dead after a second.
     let builder = |name: &str| Node::builder(name).identity(identity.clone()).config(Config::local());
     let serve = async |name: &str| builder(name).serve(WhereServer::new(|| Place)).start().await;
 
@@ -59,20 +59,20 @@ async fn main() -> Result<()> {
     println!("calls are answered by {who:?}");
     ensure!(who.len() == 3, "all three share the calls: {who:?}");
 
-    // A shutdown drains the node: it finishes its calls and refuses new ones, which are retried on
+    // A shutdown drains the node: it finishes the calls in flight and rejects new ones, which are retried on
     // other nodes.
     let (who, ()) = tokio::join!(who_answers(&client, Duration::from_secs(1)), red.shutdown());
     who?;
     let who = who_answers(&client, Duration::from_millis(300)).await?;
     println!("red was drained; no call failed, and they are answered by {who:?}");
-    ensure!(!who.contains("red"), "nobody asks who has left: {who:?}");
+    ensure!(!who.contains("red"), "a drained node gets no calls: {who:?}");
 
-    // Dropping the node ends it at once, as if its process were killed. Its calls are retried on
-    // other nodes.
+    // Dropping a node stops it immediately, as if its process were killed. Its calls are retried on other
+    // nodes.
     let (who, ()) = tokio::join!(who_answers(&client, Duration::from_secs(1)), async { drop(green) });
     who?;
     let who = who_answers(&client, Duration::from_millis(300)).await?;
-    println!("green was dropped without a word; no call failed, and they are answered by {who:?}");
+    println!("green was killed; no call failed, and they are answered by {who:?}");
     ensure!(who == BTreeSet::from(["blue".to_owned()]), "one is left: {who:?}");
 
     caller.shutdown().await;

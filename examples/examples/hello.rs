@@ -1,6 +1,6 @@
-//! A service is a trait and a struct. A client calls it by name, on any node.
+//! A service is a trait and a struct. A client calls it by name, from any node.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use anyhow::Result;
 use qmesh::prelude::*;
@@ -12,7 +12,7 @@ pub trait Greeter {
     async fn greet(&mut self, cx: &Context, name: String) -> Result<String, Rude>;
 }
 
-/// The error type of the service. Callers on other nodes get it too.
+/// The error type of the service. Remote callers receive it as a typed value.
 #[derive(Debug, PartialEq, thiserror::Error, Serialize, Deserialize)]
 pub enum Rude {
     /// The name is empty.
@@ -38,7 +38,7 @@ impl Greeter for Counting {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // Nodes with the same data directory share an authority, and find each other through it.
+    // Nodes with the same data directory share a certificate authority, and discover each other there.
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
 
@@ -49,7 +49,7 @@ async fn main() -> Result<()> {
         .await?;
     let guest = Node::builder("guest").identity(identity).start().await?;
 
-    // A call waits until the node knows an endpoint, so the nodes can start in any order.
+    // A call waits until an endpoint has been discovered, so the nodes can start in any order.
     let greeter = guest.client::<GreeterClient>();
     for (name, answer) in [
         ("Ada", Ok("hello Ada, number 1 here, from lobby".to_owned())),

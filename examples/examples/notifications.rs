@@ -1,7 +1,7 @@
-//! Notifications wait in a mailbox for a receiver that is offline, and outlast a restart of the
-//! node that keeps them.
+//! Notifications wait in a mailbox while their receiver is offline, and survive a restart of the node that
+//! stores them.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use anyhow::{Result, ensure};
 use qmesh::prelude::*;
@@ -17,7 +17,7 @@ async fn main() -> Result<()> {
         builder("post").serve(MailboxService::new(store).server()).start().await
     };
 
-    // The mailbox `notifier` belongs to the node of that name, which does not run yet.
+    // The mailbox `notifier` belongs to the node of that name, which is not running yet.
     let (post, shop) = (start_post().await?, builder("shop").start().await?);
     let outgoing = Mailboxes::new(&shop);
     let notification = |id: &str, address: &str, text: &'static str| {
@@ -32,8 +32,8 @@ async fn main() -> Result<()> {
         ensure!(receipt.durability == Durability::Synced, "a receipt follows the sync: {receipt:?}");
     }
 
-    // A sender that is in doubt sends again: the same id is stored once.
-    ensure!(outgoing.send(paid).await?.is_repeat, "the mailbox knows the id");
+    // A sender that is unsure of the outcome can resend: messages are deduplicated by id.
+    ensure!(outgoing.send(paid).await?.is_repeat, "the mailbox detects the duplicate");
     shop.shutdown().await;
     post.shutdown().await;
     let post = start_post().await?;
@@ -44,8 +44,8 @@ async fn main() -> Result<()> {
     let mut deliveries = incoming.receive("notifier").await?;
     let mut notified = Vec::new();
     for _ in 0..3 {
-        // A message stays in the mailbox until it is acknowledged: if the notifier crashes here, the
-        // message comes again.
+        // A message stays in the mailbox until it is acknowledged. If the notifier crashes here, the message
+        // is redelivered.
         let delivery = deliveries.next().await?;
         let text = String::from_utf8(delivery.payload.to_vec())?;
         if let Some(address) = delivery.headers.get("address").filter(|address| address.contains('@')) {
@@ -53,13 +53,13 @@ async fn main() -> Result<()> {
             notified.push(text);
             delivery.ack().await?;
         } else {
-            // Another attempt would not help. Where it might, `fail` brings the message back later.
+            // Retrying would not help. For a transient error, `fail` redelivers the message later.
             delivery.reject("the address is not valid").await?;
         }
     }
     deliveries.close().await;
     ensure!(notified == ["order 7 is paid", "order 7 is on its way"], "each once, in order: {notified:?}");
-    ensure!(incoming.peek("notifier", 10).await?.is_empty(), "nothing waits any more");
+    ensure!(incoming.peek("notifier", 10).await?.is_empty(), "the mailbox is empty");
 
     // A rejected message is kept as a dead letter, with the reason.
     let letters = incoming.peek("notifier.dead", 10).await?;

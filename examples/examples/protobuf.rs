@@ -1,7 +1,7 @@
 //! A contract from a `.proto` file: `build.rs` turns `proto/library/v1/catalog.proto` into a trait, a server and
 //! a client.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::SystemTime;
 
@@ -17,7 +17,7 @@ use library::v1::{
 #[derive(Default)]
 struct Shelf(Vec<Book>);
 
-// Methods without side effects take `&self`, the others `&mut self`.
+// Methods without side effects take `&self`; all other methods take `&mut self`.
 impl Catalog for Shelf {
     async fn get_book(&self, _cx: &Context, request: GetBookRequest) -> Result<Book, Status> {
         let book = self.0.iter().find(|book| book.title == request.title);
@@ -62,7 +62,7 @@ async fn main() -> Result<()> {
     let missing = catalog.get_book(GetBookRequest { title: "Ulysses".into() }).await;
     assert_eq!(missing, Err(CallError::Service(Status::new(Code::NotFound, "no book `Ulysses`"))));
 
-    // The service speaks the other codecs, too.
+    // The service also accepts the other codecs.
     let emma = catalog.with_codec(Codec::Json).get_book(GetBookRequest { title: "Emma".into() }).await?;
     println!("{emma:?}");
     assert_eq!((emma.genre(), emma.added.is_some()), (Genre::Novel, true));

@@ -1,7 +1,7 @@
-//! A rate limit: a tower layer in front of a client. Calls above the rate wait. A call whose
-//! timeout is too short for that is not sent.
+//! Rate limiting with a tower layer on a client. Calls above the rate are delayed. A call that times out
+//! while it is delayed is never sent.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn main() -> Result<()> {
     let window = Duration::from_secs(2);
     let printer: PrinterClient = door.client();
     printer.print(0).await?;
-    // Two calls in two seconds, for all clones of the client together.
+    // Two calls per two seconds, shared by all clones of the client.
     let limited = printer.layer(RateLimitLayer::new(2, window));
 
     let start = Instant::now();
@@ -44,15 +44,15 @@ async fn main() -> Result<()> {
         let printed = limited.print(page).await?;
         println!("page {page} after {} ms: {printed} are printed", start.elapsed().as_millis());
     }
-    ensure!(start.elapsed() >= 2 * window, "five calls begin in three windows");
+    ensure!(start.elapsed() >= 2 * window, "five calls span three windows");
 
     limited.print(6).await?;
     let failure = limited.print(7).timeout(Duration::from_millis(1)).await.expect_err("the window is full");
-    println!("page 7 could not wait: {failure}");
+    println!("page 7 timed out: {failure}");
     ensure!(failure.outcome() == Outcome::NotSent, "{failure}");
     ensure!(
         printer.print(8).await? == 8,
-        "the seventh was not printed, and a client without the layer waits for nothing"
+        "the seventh was not printed, and a client without the layer is not delayed"
     );
 
     door.shutdown().await;

@@ -1,7 +1,7 @@
-//! A service that panics loses one call and its state, and is restarted. If it panics too often, it
-//! is given up.
+//! A service that panics loses the current call and its state, and is restarted. If it panics too often, its
+//! supervisor stops restarting it.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::Duration;
 
@@ -32,18 +32,18 @@ impl Divider for Careless {
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    // At most two restarts within ten seconds. The factory creates a new state for each of them.
+    // Allow at most two restarts within ten seconds. Each restart gets fresh state from the factory.
     let policy = RestartPolicy { intensity: 2, ..RestartPolicy::default() };
     let server = DividerServer::new(Careless::default).restart(policy);
     let node = Node::builder("lonely").identity(identity).serve(server).start().await?;
     let divider = node.client::<DividerClient>();
 
-    println!("The panics that follow are meant: the service divides by zero.");
+    println!("The following panics are intentional: the service divides by zero.");
     for _life in 0..2 {
-        ensure!(divider.divide(84, 2).await? == (42, 1), "a new life counts from the start");
+        ensure!(divider.divide(84, 2).await? == (42, 1), "a restart resets the count");
         ensure!(divider.divide(9, 3).await? == (3, 2));
-        // The call that panicked has no answer. Its outcome is unknown, since the handler may have
-        // done some of its work.
+        // The call that panicked gets no response. Its outcome is unknown, since the handler may have done
+        // part of its work.
         let failure = divider.divide(1, 0).await.expect_err("it panics");
         println!("the call that panicked: {failure}");
         ensure!(failure.outcome() == Outcome::Unknown, "{failure}");
@@ -55,16 +55,16 @@ async fn main() -> Result<()> {
     ensure!(divider.divide(84, 2).await? == (42, 1));
     ensure!(service(&node).context("it is in the tree")?.restarts == 2);
 
-    // After another panic, the service is given up. Later calls are certainly not executed.
+    // One more panic exceeds the restart limit. Later calls are known not to have been executed.
     divider.divide(1, 0).await.expect_err("it panics");
     let refused = divider.divide(84, 2).timeout(Duration::from_secs(1)).await;
     let failure = refused.expect_err("nobody serves");
-    println!("the service was given up, and a call of it: {failure}");
+    println!("a call after the restart limit was exceeded: {failure}");
     ensure!(failure.outcome() != Outcome::Unknown, "{failure}");
     ensure!(service(&node).context("it is in the tree")?.state == ActorState::Failed);
     let mut watch = node.directory().watch();
     while !node.services().is_empty() {
-        // The service leaves the directory, so no node calls it here any more.
+        // The service is removed from the node directory, so calls are no longer routed to it.
         watch.next().await;
     }
 

@@ -1,7 +1,7 @@
-//! A chat over topics, without a room that passes the lines on. A mailbox subscribes too, and keeps
-//! the history for members that come later.
+//! A chat over topics, with no central room to relay the lines. A mailbox also subscribes, and stores the
+//! history for members that join later.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::Duration;
 
@@ -17,20 +17,20 @@ use tokio::time::{sleep, timeout};
 const HISTORY: &str = "archive/lobby";
 const LOBBY: &str = "chat.lobby";
 
-/// The next line, behind the name of its author. The name comes from the author's certificate.
+/// Returns the next line, prefixed with its author's name, which comes from the author's certificate.
 async fn hear(room: &mut Subscription) -> Result<String> {
     match room.next().await? {
         Item::Message(line) => Ok(format!("{}: {}", line.publisher(), str::from_utf8(line.payload())?)),
-        // A gap is an item, too. A real chat would show it and go on.
+        // Gaps are reported as items too. A real chat would display the gap and continue.
         gap => bail!("lines are missing: {gap:?}"),
     }
 }
 
-/// The history, once it has this many lines: publishing does not wait for the archive's disk.
+/// Waits until the history has `lines` lines, since publishing does not wait for the archive's disk.
 async fn history(node: &Node, lines: usize) -> Result<Vec<String>> {
     let mailboxes = Mailboxes::new(node);
     loop {
-        // `peek` takes nothing away, so every member reads the same history.
+        // `peek` does not consume messages, so every member reads the same history.
         let stored = mailboxes.peek(HISTORY, 100).await?;
         if stored.len() >= lines {
             let lines = stored.iter().map(|line| {
@@ -47,7 +47,7 @@ async fn history(node: &Node, lines: usize) -> Result<Vec<String>> {
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    // Each node that publishes or subscribes serves its own topics.
+    // Every node that publishes or subscribes runs its own topics service.
     let builder = |name: &str, topics: &Topics| {
         Node::builder(name).identity(identity.clone()).config(Config::local()).serve(topics.server())
     };
@@ -64,25 +64,25 @@ async fn main() -> Result<()> {
     let mut heard = Vec::new();
     for (author, text) in [(&at_ada, "is the engine running?"), (&at_grace, "it has a moth in it")] {
         let published = author.publish(LOBBY, text.as_bytes()).await?;
-        ensure!(published.subscribers == 3, "two members and the mailbox take a line: {published:?}");
+        ensure!(published.subscribers == 3, "two members and the mailbox receive each line: {published:?}");
         let line = hear(&mut ada_hears).await?;
         ensure!(hear(&mut grace_hears).await? == line, "both members hear {line}");
         println!("live     {line}");
         heard.push(line);
     }
     let elsewhere = at_ada.publish("chat.attic", b"is anybody here?").await?;
-    ensure!(elsewhere.nodes == 0, "nothing goes where nobody listens: {elsewhere:?}");
+    ensure!(elsewhere.nodes == 0, "nothing is sent without subscribers: {elsewhere:?}");
 
-    // A latecomer subscribes first and reads the history then, so that no line falls between the two.
+    // A latecomer subscribes before it reads the history, so that it misses no line in between.
     let edsger = builder("edsger", &at_edsger).start().await?;
     let mut edsger_hears = at_edsger.subscribe(LOBBY).await?;
     let mut earlier = timeout(Duration::from_secs(30), history(&edsger, heard.len())).await??;
     for line in &earlier {
         println!("history  {line}");
     }
-    // Topics keep the order of each publisher, and promise none between two publishers.
+    // Topics preserve the order of each publisher's messages, but not the order across publishers.
     earlier.sort();
-    ensure!(earlier == heard, "the history has what was said: {earlier:?}");
+    ensure!(earlier == heard, "the history has every line: {earlier:?}");
 
     // The chat does not depend on the archive.
     archive.shutdown().await;

@@ -1,4 +1,4 @@
-//! Every example runs to its end: each asserts what it shows.
+//! Runs every example to completion. The examples contain their own assertions.
 
 use std::{
     env,
@@ -9,14 +9,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// Where cargo puts the examples: beside the folder of this test.
+/// Returns the directory of the built examples, which is next to the directory of this test binary.
 fn built() -> Result<PathBuf> {
     let test = env::current_exe()?;
     let folder = test.ancestors().nth(2).context("a test lies two folders deep")?;
     Ok(folder.join("examples"))
 }
 
-/// An example is a file, or a folder of some.
+/// Returns the source files of an example, which is either one file or a directory.
 fn files(source: &Path) -> Result<Vec<PathBuf>> {
     if source.is_file() {
         return Ok(vec![source.to_owned()]);
@@ -44,7 +44,7 @@ fn every_example_shows_what_it_says() -> Result<()> {
     Ok(())
 }
 
-/// An example at work, with an input and an output. It ends with the test.
+/// A running example with piped input and output. It is killed on drop.
 struct Running {
     process: Child,
     output: BufReader<ChildStdout>,
@@ -71,7 +71,7 @@ impl Running {
         Ok(())
     }
 
-    /// Closes its input, unless it has ended by itself.
+    /// Closes the example's input, and checks that it exits successfully.
     fn ends(&mut self) -> Result<()> {
         drop(self.process.stdin.take());
         ensure!(self.process.wait()?.success());
@@ -81,7 +81,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // One that has ended cannot be killed.
+        // Killing fails if the process has already exited.
         drop(self.process.kill());
         drop(self.process.wait());
     }

@@ -1,4 +1,4 @@
-//! The gateway of the example. It serves the page and the client's modules, too, so all have one origin.
+//! The example's gateway. It also serves the page and the client's modules, so they share one origin.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use qmesh_services::outside::Callers;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The files of the package `@qmesh/client`. The import map of the page names the first one.
+/// The files of the `@qmesh/client` package. The page's import map refers to the first one.
 macro_rules! client_modules {
     ($($name:literal),*) => {
         [$((concat!("/client/", $name, ".js"), include_str!(concat!("../../services/js/src/", $name, ".js")))),*]

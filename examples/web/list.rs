@@ -1,4 +1,4 @@
-//! The contract of the list, and the service that keeps the list in a store.
+//! The contract of the list, and an implementation that persists it in a store.
 
 use std::sync::Arc;
 
@@ -6,21 +6,21 @@ use qmesh::prelude::*;
 
 use crate::store::{Content, Store};
 
-/// How many items the list holds.
+/// Maximum number of items in the list.
 const ITEMS: usize = 200;
-/// How many characters an item has.
+/// Maximum length of an item, in characters.
 const CHARACTERS: usize = 200;
-/// How many ids of removed items are remembered.
+/// Maximum number of removed ids to track.
 const REMOVED: usize = 1000;
 
-/// A shared list. Each change may be repeated, so a page retries it even if its outcome is unknown.
+/// A shared list. Every change is idempotent, so a page can retry it when the outcome is unknown.
 #[qmesh::service(name = "web.List")]
 pub trait List {
-    /// Adds an item, unless the list has or had one with this id.
+    /// Adds an item, unless its id has been used before.
     #[idempotent]
     async fn add(&mut self, id: u64, text: String) -> Result<(), ListError>;
 
-    /// Ticks an item off, or takes that back.
+    /// Marks an item as done or not done.
     #[idempotent]
     async fn set_done(&mut self, id: u64, done: bool) -> Result<(), ListError>;
 
@@ -28,36 +28,36 @@ pub trait List {
     #[idempotent]
     async fn remove(&mut self, id: u64) -> Result<(), ListError>;
 
-    /// The list as it is now, and again after each change. A slow reader skips states.
+    /// Streams the current list, then the list after each change. A slow reader skips updates.
     async fn watch(&self, cx: &Context) -> Receiver<View>;
 }
 
-/// A line of the list.
+/// An entry in the list.
 #[derive(Clone, Debug, Serialize, Deserialize, Describe)]
 pub struct Item {
     /// Chosen at random by the page that adds the item.
     pub id: u64,
-    /// What the user has typed.
+    /// The text that the user typed.
     pub text: String,
-    /// Whether the item is ticked off.
+    /// Whether the item is done.
     pub done: bool,
 }
 
-/// What a page shows.
+/// The state that a page displays.
 #[derive(Debug, Serialize, Deserialize, Describe)]
 pub struct View {
-    /// The items, the oldest first.
+    /// The items, oldest first.
     pub items: Vec<Item>,
     /// The node that serves the list.
     pub node: String,
-    /// The id of that node's process.
+    /// The process id of that node.
     pub process: u32,
 }
 
-/// Why the list was not changed.
+/// An error from changing the list.
 #[derive(Debug, Serialize, Deserialize, Describe, thiserror::Error)]
 pub enum ListError {
-    /// The list has no room.
+    /// The list is full.
     #[error("The list is full. Remove an item first.")]
     Full,
     /// The text is empty or too long.
@@ -68,7 +68,7 @@ pub enum ListError {
     Disk(String),
 }
 
-/// The service.
+/// The implementation of the list.
 #[derive(Debug)]
 pub struct Stored(pub(crate) Arc<Store>);
 

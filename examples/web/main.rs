@@ -1,13 +1,13 @@
-//! A list that several browsers edit and see live, and that survives the death of any of its nodes.
+//! A list that several browsers edit and watch live, and that survives a crash of any of its nodes.
 //!
 //! ```sh
 //! cargo run --example web [ADDRESS [DIRECTORY]]
 //! ```
 //!
-//! The command starts three processes, and starts each again when it dies: a gateway, and two nodes for the
-//! list. One of the two serves the list from a file. The other waits for the lock of that file.
+//! The command starts three processes and restarts any that dies: a gateway, and two nodes for the list. One
+//! node serves the list from a file. The other is a standby that waits for the file lock.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 mod gateway;
 pub mod list;
@@ -40,23 +40,24 @@ async fn main() -> Result<()> {
 }
 
 async fn supervise(address: &str, directory: &str) -> Result<()> {
-    // A taken port is reported at once, and port 0 becomes one that a restarted gateway keeps.
+    // Bind early, to report a port in use right away and to resolve port 0 to a port that survives restarts.
     let address = std::net::TcpListener::bind(address).and_then(|listener| listener.local_addr());
-    let address = address.with_context(|| format!("cannot listen at this address\n{USAGE}"))?;
-    ensure!(address.ip().is_loopback(), "this example has no TLS and no tokens: use an address of loopback");
+    let address = address.with_context(|| format!("cannot listen on this address\n{USAGE}"))?;
+    ensure!(address.ip().is_loopback(), "this example has no TLS and no tokens: use a loopback address");
     Identity::dev(Path::new(directory))?;
     let keep = |name| keep_running(name, address.to_string(), directory.to_owned());
     tokio::try_join!(keep("gateway"), keep("list-a"), keep("list-b"))?;
     Ok(())
 }
 
-/// Starts a node in a process of its own, and again whenever it is killed. An error of the node ends all.
+/// Runs a node in a child process, and restarts it when it is killed. If the node exits with an error, the
+/// whole example stops.
 async fn keep_running(name: &'static str, address: String, directory: String) -> Result<()> {
     let (failed, failure) = tokio::sync::oneshot::channel();
     let run = move || loop {
         let mut command = process::Command::new(env::current_exe()?);
         let mut child = command.args(["--node", name, &address, &directory]).stdin(Stdio::piped()).spawn()?;
-        // `wait` would close the pipe.
+        // Take the pipe, because `wait` would close it.
         let _lifeline = child.stdin.take();
         let status = child.wait()?;
         ensure!(status.code() != Some(1), "{name} has failed");
@@ -68,7 +69,7 @@ async fn keep_running(name: &'static str, address: String, directory: String) ->
 }
 
 async fn run_node(name: &str, address: &str, directory: &Path) -> Result<()> {
-    // The pipe closes when the first process ends, however it ends.
+    // The pipe closes when the parent process exits, even if it is killed.
     thread::spawn(|| {
         drop(io::stdin().read_to_end(&mut Vec::new()));
         process::exit(0)

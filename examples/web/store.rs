@@ -1,7 +1,8 @@
-//! The file of the list. One process at a time holds its lock, and a change is on disk before anybody sees it.
+//! Stores the list in a file. One process at a time holds the lock, and each change is written to disk before
+//! it becomes visible.
 //!
-//! The system releases the lock when the process dies. That works on one host; nodes on several hosts would
-//! keep the list in a database.
+//! The operating system releases the lock when the process dies. This only works on one host; nodes on
+//! several hosts would store the list in a database.
 
 use std::{
     fs::{self, File},
@@ -16,24 +17,24 @@ use tokio::sync::watch;
 
 use crate::list::{Item, ListError};
 
-/// What the file holds.
+/// The contents of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Content {
     pub items: Vec<Item>,
-    /// The ids of the items that were removed last, so that a repeated `add` brings none back.
+    /// The ids of recently removed items, so that a retried `add` does not bring an item back.
     pub removed: Vec<u64>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Store {
     directory: PathBuf,
-    /// The file's lock keeps other processes out, and the mutex other threads.
+    /// The file lock excludes other processes, and the mutex excludes other threads.
     lock: Mutex<File>,
     content: watch::Sender<Content>,
 }
 
 impl Store {
-    /// Blocks until no other process has the list, and reads the list then.
+    /// Blocks until it acquires the file lock, then reads the list.
     pub(crate) fn take_over(directory: &Path) -> Result<Arc<Self>> {
         let lock = File::create(directory.join("list.lock"))?;
         lock.lock()?;
@@ -41,7 +42,7 @@ impl Store {
         let content = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Content::default(),
             read => {
-                serde_json::from_slice(&read?).with_context(|| format!("{} is no list", path.display()))?
+                serde_json::from_slice(&read?).with_context(|| format!("{} is not a valid list", path.display()))?
             }
         };
         let (lock, content) = (Mutex::new(lock), watch::Sender::new(content));
@@ -52,7 +53,7 @@ impl Store {
         self.content.subscribe()
     }
 
-    /// Changes the list. A change that has begun is completed even if its caller is cancelled.
+    /// Changes the list. Once started, a change completes even if its caller is cancelled.
     pub(crate) async fn change(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Content) -> Result<(), ListError> + Send + 'static,
@@ -69,7 +70,7 @@ impl Store {
         work.await.map_err(|error| ListError::Disk(error.to_string()))?
     }
 
-    /// Replaces the file in one step, so that a kill leaves the old list or the new one.
+    /// Replaces the file atomically, so that a crash leaves either the old list or the new one.
     fn save(&self, content: &Content) -> io::Result<()> {
         let next = self.directory.join("list.next");
         let mut file = File::create(&next)?;

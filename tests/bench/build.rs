@@ -1,4 +1,4 @@
-//! Makes the contract of the cell `qmesh-gateway-proto`.
+//! Generates the contract for `qmesh-gateway-proto`.
 
 #[cfg(feature = "peers")]
 fn main() -> Result<(), qmesh_build::BuildError> {

@@ -1,4 +1,4 @@
-//! Makes the contract from the files of Debian's package `grpc-proto`, if they are installed.
+//! Generates the contract from the files in Debian's `grpc-proto` package, if it is installed.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ const FILE: &str = "grpc/testing/test.proto";
 
 fn main() -> Result<(), qmesh_build::BuildError> {
     let file = Path::new(FOLDER).join(FILE);
-    // While the file is missing, cargo runs this script at each build. So it notices an installation.
+    // While the file is missing, cargo reruns this script on every build, so a later installation is noticed.
     println!("cargo::rerun-if-changed={}", file.display());
     println!("cargo::rustc-check-cfg=cfg(has_protos)");
     if !file.is_file() {

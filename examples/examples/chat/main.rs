@@ -1,15 +1,15 @@
-//! A chat between two processes. A member joins a room with a stream of its own lines, and gets a
-//! stream with the lines of the others. A member that stops reading does not block the room, and
-//! learns how many lines it missed.
+//! A chat between two processes. A member joins a room by passing a stream of its own lines, and receives a
+//! stream of the other members' lines. A member that stops reading does not block the room, and later learns
+//! how many lines it missed.
 //!
-//! To try it by hand, start the room and each member in a terminal of its own:
+//! To try it by hand, start the room and each member in separate terminals:
 //!
 //! ```sh
 //! cargo run --example chat -- serve
 //! cargo run --example chat -- join ada
 //! ```
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 mod member;
 mod room;
@@ -36,7 +36,7 @@ async fn main() -> Result<()> {
     }
 }
 
-/// The data directory, through which the room and its members find each other.
+/// The shared data directory, which lets the room and its members discover each other.
 const HERE: &str = ".qmesh";
 
 async fn serve(directory: &str) -> Result<()> {
@@ -56,7 +56,7 @@ async fn both() -> Result<()> {
     let mut room = room.arg("serve").arg(directory.path()).stdin(process::Stdio::piped()).spawn()?;
     let talked = talk(directory.path()).await;
     drop(room.stdin.take());
-    ensure!(room.wait()?.success(), "the room ends in order");
+    ensure!(room.wait()?.success(), "the room exits successfully");
     talked
 }
 
@@ -73,14 +73,14 @@ async fn talk(directory: &Path) -> Result<()> {
 
     grace.send("hello".to_owned()).await?;
     println!("ada hears {:?}", to_ada.recv().await?.context("grace said something")?);
-    // The lines are long, so that the unread lines of `mute` fill every buffer on the way.
+    // Long lines, so that the backlog of `mute` fills every buffer between it and the room.
     for number in 0..600 {
         let text = format!("{number} {}", "la".repeat(8000));
         ada.send(text.clone()).await?;
         let heard = to_grace.recv().await?.context("ada said something")?;
         ensure!(heard == Heard::Said { who: "ada".to_owned(), text }, "grace hears every line");
     }
-    println!("grace heard 600 lines of ada's, while mute read none");
+    println!("grace heard 600 lines from ada, while mute read none");
 
     let catch_up = async {
         let mut heard = 0;
@@ -91,7 +91,7 @@ async fn talk(directory: &Path) -> Result<()> {
             }
         }
     };
-    // `mute` learns this before the next line that it has room for.
+    // The room reports the gap to `mute` just before the next line that fits in its buffer.
     let goes_on = async {
         while ada.send("and on".to_owned()).await.is_ok() {
             sleep(Duration::from_millis(20)).await;
@@ -101,7 +101,7 @@ async fn talk(directory: &Path) -> Result<()> {
         caught_up = catch_up => caught_up?,
         () = goes_on => bail!("the room is closed"),
     };
-    println!("mute reads again: {heard} lines had waited for it, and it is told that it missed {missed}");
+    println!("mute reads again: {heard} lines were buffered for it, and it missed {missed}");
     ensure!(missed > 0 && heard + missed >= 601, "no line is unaccounted for: {heard} and {missed}");
 
     for leaves in [ada, grace, mute] {

@@ -1,4 +1,4 @@
-//! A member in a terminal. It sends each line of input, and prints the lines of the others.
+//! An interactive member. It sends each line of standard input, and prints the other members' lines.
 
 use std::process;
 
@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::room::{Heard, RoomClient};
 
-/// Joins the room, until the input ends or the room closes.
+/// Joins the room and chats until standard input ends or the room closes.
 pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
     let node = Node::builder(name).identity(Identity::dev(directory)?).start().await?;
     let (say, said) = stream(1);
@@ -35,7 +35,7 @@ pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
         anyhow::Ok(())
     };
     tokio::pin!(listen);
-    // The room ends this stream when the member has left, and when the room closes.
+    // The room finishes this stream when the member leaves or the room closes.
     tokio::select! {
         talked = talk => {
             talked?;
@@ -47,6 +47,6 @@ pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
         }
     }
     node.shutdown().await;
-    // A thread may still wait for a line of input, and the runtime would wait for that thread.
+    // A thread may still be blocked on standard input, which would keep the runtime from shutting down.
     process::exit(0);
 }

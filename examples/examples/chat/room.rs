@@ -1,4 +1,4 @@
-//! The room: a service with a stream in each direction for each member.
+//! The room: a service with a bidirectional stream for each member.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,22 +8,22 @@ use tokio::sync::Mutex;
 /// A chat room.
 #[qmesh::service(name = "chat.Room")]
 pub(crate) trait Room {
-    /// Joins the room. The lines of `said` go to all other members, and their lines come back.
-    /// Finish `said` to leave.
+    /// Joins the room. Lines sent on `said` go to all other members, and the returned stream carries their
+    /// lines. Finish `said` to leave.
     async fn join(&mut self, cx: &Context, name: String, said: Receiver<String>) -> Receiver<Heard>;
 }
 
-/// What a member receives.
+/// An item in the stream that a member receives.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Heard {
-    /// A line of another member.
+    /// A line from another member.
     Said {
-        /// The name of the member.
+        /// The name of the author.
         who: String,
         /// The text.
         text: String,
     },
-    /// The number of lines that this member missed because it did not read.
+    /// The number of lines that were dropped because this member was not reading.
     Missed(u64),
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Heard {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Members(Arc<Mutex<BTreeMap<String, Member>>>);
 
-/// A member, and how many lines it missed since the last one that it received.
+/// A member, and the number of lines it has missed since the last successful delivery.
 #[derive(Debug)]
 struct Member {
     to: Sender<Heard>,
@@ -39,8 +39,8 @@ struct Member {
 }
 
 impl Member {
-    /// Sends a line to all other members. Never waits, so a member that does not read cannot block
-    /// the room.
+    /// Sends a line to this member, or counts it as missed. Never waits, so a member that does not read
+    /// cannot block the room.
     fn tell(&mut self, heard: Heard) {
         if self.missed > 0 && self.to.try_send(Heard::Missed(self.missed)).is_ok() {
             self.missed = 0;
@@ -53,8 +53,7 @@ impl Member {
 
 impl Room for Members {
     async fn join(&mut self, cx: &Context, name: String, mut said: Receiver<String>) -> Receiver<Heard> {
-        // The capacity for lines that wait here for this member. The channel to its node buffers
-        // some more.
+        // Buffer up to 16 lines for this member. The channel to its node buffers a few more.
         let (to, heard) = stream(16);
         let members = Arc::clone(&self.0);
         members.lock().await.insert(name.clone(), Member { to, missed: 0 });
@@ -70,9 +69,8 @@ impl Room for Members {
                         .for_each(|(_, member)| member.tell(line.clone()));
                 }
             };
-            // The member leaves when it finishes its stream, when its connection breaks, or when
-            // the node of the room shuts down. Without the last case, a shutdown would wait for all
-            // members.
+            // The member leaves when it finishes its stream, when its connection breaks, or when the room's
+            // node shuts down. Without the last case, a shutdown would wait for every member to leave.
             tokio::select! {
                 () = talks => {}
                 () = draining => {}

@@ -1,7 +1,7 @@
-//! Sends a file to a service, in pieces and in constant memory. Both sides see the progress and
-//! compare the checksum. A copy that breaks off leaves no incomplete file.
+//! Streams a file to a service in chunks, using constant memory. Both sides track the progress and compute a
+//! checksum. An interrupted copy leaves no partial file behind.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 mod store;
 
@@ -40,7 +40,7 @@ async fn send(path: &Path, most: usize, to: Sender<Piece>) -> Result<()> {
     Ok(()) // without `finish`, so the stream breaks off
 }
 
-/// Copies a file. If `most` is less than its size, the copy breaks off after that many bytes.
+/// Copies a file. If `most` is less than the file size, the copy is aborted after `most` bytes.
 async fn copy(store: &StoreClient, path: &Path, name: &str, most: usize) -> Result<()> {
     let (to, pieces) = stream(1);
     let mut progress = store.put(name, pieces).await?;
@@ -52,13 +52,13 @@ async fn copy(store: &StoreClient, path: &Path, name: &str, most: usize) -> Resu
                 println!("{} of {} MB are stored", stored >> 20, FILE >> 20);
             }
         }
-        // This stream ends in order only if the checksum is right and the file is stored.
+        // This stream finishes without an error only if the checksum matched and the file is stored.
         anyhow::Ok(())
     };
     tokio::try_join!(send(path, most, to), listen).map(drop)
 }
 
-/// The most memory that this process has used so far, in bytes, if the system reports it.
+/// Returns the peak memory use of this process in bytes, if the operating system reports it.
 fn peak_memory() -> Option<usize> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -87,17 +87,17 @@ async fn main() -> Result<()> {
     let before = peak_memory();
     copy(&store, &original, "whole", usize::MAX).await?;
     ensure!(checksum(&kept.join("whole")).await? == checksum(&original).await?, "the copy is the original");
-    println!("the copy is whole: both checksums are the same");
+    println!("the copy is complete: the checksums match");
     if let (Some(before), Some(after)) = (before, peak_memory()) {
-        println!("both ends together took {} MB of memory for it", (after - before) >> 20);
-        ensure!(after - before < FILE / 2, "no end holds the file");
+        println!("both sides together used {} MB of memory", (after - before) >> 20);
+        ensure!(after - before < FILE / 2, "neither side buffers the file");
     }
 
-    let cut = copy(&store, &original, "half", FILE / 2).await.expect_err("half a file is no file");
-    println!("the copy that was cut: {cut:#}");
+    let cut = copy(&store, &original, "half", FILE / 2).await.expect_err("a partial copy fails");
+    println!("the aborted copy: {cut:#}");
     let mut names = fs::read_dir(&kept).await?;
     while let Some(entry) = names.next_entry().await? {
-        ensure!(entry.file_name() == "whole", "{:?} is left of it", entry.file_name());
+        ensure!(entry.file_name() == "whole", "{:?} was left behind", entry.file_name());
     }
 
     desk.shutdown().await;

@@ -1,4 +1,4 @@
-//! The store: a service that stores files, either completely or not at all.
+//! The store: a service that stores files atomically.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// Stores files.
 #[qmesh::service(name = "copy.Store")]
 pub(crate) trait Store {
-    /// Stores a file under a name. The returned stream reports the number of bytes so far.
+    /// Stores a file under `name`. The returned stream reports the number of bytes written so far.
     async fn put(&self, cx: &Context, name: String, pieces: Receiver<Piece>) -> Receiver<u64>;
 }
 
@@ -29,7 +29,7 @@ pub(crate) enum Piece {
     Checksum(u64),
 }
 
-/// Stores the files in a folder.
+/// Stores the files in a directory.
 #[derive(Debug)]
 pub(crate) struct Folder(pub(crate) PathBuf);
 
@@ -43,7 +43,7 @@ impl Store for Folder {
                 Err(error) => Err(error),
             };
             match kept {
-                // The end of this stream tells the client that the file is stored.
+                // Finishing this stream signals to the client that the file is stored.
                 Ok(()) => to.finish(),
                 Err(error) => {
                     drop(fs::remove_file(&part).await);
@@ -55,17 +55,17 @@ impl Store for Folder {
     }
 }
 
-/// Writes the pieces into a file. The file is complete when this returns.
+/// Writes the pieces to a file. The file is complete if this returns `Ok`.
 async fn write(part: &Path, mut pieces: Receiver<Piece>, progress: &Sender<u64>) -> io::Result<()> {
     let (mut file, mut sum, mut written) = (File::create(part).await?, Xxh3Default::new(), 0);
-    // If the stream breaks off, this is an error, not the end of the file.
+    // An aborted stream yields an error, so it cannot be mistaken for the end of the file.
     while let Some(piece) = pieces.recv().await.map_err(|cut| io::Error::other(cut.detail().to_owned()))? {
         match piece {
             Piece::Bytes(bytes) => {
                 file.write_all(&bytes).await?;
                 sum.update(&bytes);
                 written += bytes.len() as u64;
-                // The client may have stopped reading the progress. The copy goes on.
+                // Keep copying even if the client has stopped reading the progress.
                 drop(progress.try_send(written));
             }
             Piece::Checksum(expected) if expected == sum.digest() => return file.sync_all().await,

@@ -1,4 +1,4 @@
-//! The service behind the contract. It knows nothing of the gateway.
+//! The implementation of the contract. It does not depend on the gateway.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,10 +7,10 @@ use qmesh::prelude::*;
 
 use super::contract::{Audit, Cart, CartError, Item, NoItem};
 
-/// How many items a cart takes.
+/// Maximum number of items in a cart.
 const ITEMS_MAX: u32 = 1000;
 
-/// The items of one cart, by their ids.
+/// The items in one cart, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Basket(BTreeMap<u64, Item>);
 

@@ -1,4 +1,4 @@
-//! The contract of a shopping cart. Types that derive `Describe` can travel to programs in any language.
+//! The contract of a shopping cart. Types that derive `Describe` can be used from any language.
 
 use std::collections::BTreeMap;
 
@@ -8,42 +8,42 @@ use qmesh::{Code, ErrorCode, prelude::*};
 /// A shopping cart.
 #[qmesh::service(name = "shop.Cart")]
 pub trait Cart {
-    /// Puts an item into the cart, and returns the number of items there.
+    /// Adds an item to the cart, and returns the new number of items.
     async fn add_item(&mut self, item: Item) -> Result<u32, CartError>;
-    /// Takes an item out.
+    /// Removes an item and returns it.
     async fn remove_item(&mut self, id: u64) -> Result<Item, NoItem>;
-    /// The item with this id, if the cart has it.
+    /// Returns the item with this id, if it is in the cart.
     #[idempotent]
     async fn item(&self, id: u64) -> Option<Item>;
-    /// All items, by their ids.
+    /// Returns all items, ordered by id.
     #[idempotent]
     async fn items(&self) -> Vec<Item>;
-    /// The price of all items, in cents.
+    /// Returns the total price, in cents.
     #[idempotent]
     async fn total(&self) -> i64;
     /// Empties the cart.
     #[oneway]
     async fn clear(&mut self);
-    /// Puts many items into the cart, and returns how many have come.
+    /// Adds a stream of items to the cart, and returns how many were received.
     async fn add_many(&mut self, items: Receiver<Item>) -> Result<u32, CartError>;
-    /// The items that the cart has now, one by one.
+    /// Streams the items that are currently in the cart.
     async fn list(&self) -> Receiver<Item>;
-    /// Counts from 1, with a pause before each number.
+    /// Counts from 1, with a delay before each number.
     async fn count(&self, to: u32, every_ms: u16) -> Receiver<u32>;
-    /// Answers each price with that price, less a discount.
+    /// Responds to each price with the discounted price.
     async fn discount(&self, percent: u8, prices: Receiver<i64>) -> Receiver<i64>;
-    /// The name of the caller: `client/NAME`.
+    /// Returns the name of the caller: `client/NAME`.
     async fn whoami(&self, cx: &Context) -> String;
-    /// Works from Rust only, since `Audit` does not derive `Describe`.
+    /// Callable only from Rust, because `Audit` does not derive `Describe`.
     async fn audit(&self) -> Audit;
 }
 
-/// Something to buy.
+/// A product in the cart.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
 pub struct Item {
-    /// The number in the catalogue.
+    /// The catalogue number.
     pub id: u64,
-    /// The name for people.
+    /// The display name.
     pub name: String,
     /// The price in cents.
     pub cents: i64,
@@ -51,14 +51,14 @@ pub struct Item {
     pub size: Option<Size>,
     /// How the item reaches the buyer.
     pub delivery: Option<Delivery>,
-    /// Texts by name, such as the colour.
+    /// Free-form attributes, such as the colour.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// A picture.
     pub picture: Option<Bytes>,
 }
 
-/// How large an item is.
+/// The size class of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, Describe)]
 pub enum Size {
     /// Fits into a letter box.
@@ -67,39 +67,39 @@ pub enum Size {
     Large,
 }
 
-/// How an item reaches the buyer.
+/// The delivery method for an item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
 pub enum Delivery {
-    /// The buyer fetches the item.
+    /// The buyer collects the item.
     Pickup,
     /// By post.
     Post {
-        /// Where to.
+        /// The postal address.
         address: String,
     },
-    /// Into the locker with this number.
+    /// To the parcel locker with this number.
     Locker(u32),
 }
 
-/// Why an item was not added. This error names no code, so callers from outside see ABORTED.
+/// An error from adding an item. It specifies no status code, so external clients see ABORTED.
 #[derive(Debug, PartialEq, thiserror::Error, Serialize, Deserialize, Describe)]
 pub enum CartError {
     /// The name of the item is empty.
     #[error("an item needs a name")]
     Nameless,
-    /// The cart has as many items as it takes.
+    /// The cart has reached its item limit.
     #[error("the cart is full: it takes {0} items")]
     Full(u32),
-    /// The stream of items broke off.
+    /// The stream of items was aborted.
     #[error("the items broke off")]
     Incomplete,
 }
 
-/// The cart has no item with this id. Callers from outside see NOT_FOUND.
+/// The cart has no item with this id. External clients see NOT_FOUND.
 #[derive(Debug, PartialEq, thiserror::Error, Serialize, Deserialize, Describe)]
 #[error("the cart has no item {id}")]
 pub struct NoItem {
-    /// The id that was asked for.
+    /// The requested id.
     pub id: u64,
 }
 
@@ -109,7 +109,7 @@ impl ErrorCode for NoItem {
     }
 }
 
-/// What only Rust programs can read.
+/// A type that only Rust programs can read.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Audit {
     /// The number of items.

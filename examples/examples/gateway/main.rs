@@ -1,10 +1,10 @@
-//! A gateway serves a service to programs in any language: gRPC, HTTP with JSON, GraphQL and browsers.
+//! A gateway exposes a service to programs in any language: gRPC, HTTP with JSON, GraphQL and browsers.
 //!
-//! - Without arguments, the example makes one call by HTTP, and ends.
-//! - With `--serve 127.0.0.1:8080`, it stays up until Ctrl-C, and every program of this host may call.
-//! - With other flags, it is a node of a mesh, with the flags of `qmesh gateway`: try `--help`.
+//! - Without arguments, the example makes one HTTP call and exits.
+//! - With `--serve 127.0.0.1:8080`, it runs until Ctrl-C and accepts calls from any program on this host.
+//! - With other flags, it runs as a mesh node and accepts the flags of `qmesh gateway`: try `--help`.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 mod basket;
 pub mod contract;
@@ -52,7 +52,7 @@ async fn show(serve: Option<SocketAddr>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What `curl --json` does.
+/// Sends a POST request with a JSON body, like `curl --json`.
 async fn post(address: SocketAddr, path: &str, json: &str) -> Result<String> {
     let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json");
     let request = format!("POST {path} HTTP/1.1\r\n{head}\r\ncontent-length: {}\r\n\r\n{json}", json.len());

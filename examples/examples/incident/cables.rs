@@ -1,5 +1,5 @@
-//! Cables that can be pulled. Each one is a relay in front of a node, and other nodes know only the
-//! address of the relay.
+//! Simulated network cables that can be unplugged. Each is a UDP proxy in front of a node, and other nodes
+//! know only the proxy's address.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,7 +20,7 @@ pub(crate) struct Cables {
     carrying: JoinSet<()>,
 }
 
-/// The address where a node listens, and the address that others use.
+/// The address that a node listens on, and the address that its peers connect to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ends {
     pub(crate) node: SocketAddr,
@@ -28,7 +28,7 @@ pub(crate) struct Ends {
 }
 
 impl Cables {
-    /// Makes a cable for a new node.
+    /// Creates a cable for a new node.
     pub(crate) async fn lay(&mut self) -> Result<Ends> {
         // A port that was free a moment ago.
         let node = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?.local_addr()?;
@@ -38,7 +38,7 @@ impl Cables {
         Ok(ends)
     }
 
-    /// Pulls the cable of a node: nothing from or to the node passes any more.
+    /// Unplugs a node's cable, partitioning it from the mesh.
     pub(crate) fn pull(&self, ends: Ends) {
         self.pulled.lock().unwrap_or_else(PoisonError::into_inner).insert(ends.node);
     }
@@ -49,7 +49,7 @@ impl Cables {
     }
 }
 
-/// Forwards datagrams to the node, and its answers back.
+/// Forwards datagrams to the node, and its replies back to the sender.
 async fn carry(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<HashSet<SocketAddr>>>) {
     let is_cut = |peer| {
         let pulled = pulled.lock().unwrap_or_else(PoisonError::into_inner);
@@ -77,8 +77,8 @@ async fn carry(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<Hash
     }
 }
 
-/// Forwards datagrams from the node to one peer. Only the other direction is cut: a node that hears
-/// nothing soon stops sending.
+/// Forwards datagrams from the node to one peer. Unplugging blocks only the other direction, since a node
+/// that receives nothing soon stops sending.
 async fn answers(inside: Arc<UdpSocket>, (outside, peer): (Arc<UdpSocket>, SocketAddr)) {
     let mut datagram = vec![0; DATAGRAM_MAX];
     loop {

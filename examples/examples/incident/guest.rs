@@ -1,4 +1,4 @@
-//! A guest, like the command line. It looks at the mesh until it finds what it looks for.
+//! A control client, like the one in the CLI. It polls the mesh until it finds each fault.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,14 +6,14 @@ use anyhow::{Context as _, Result, ensure};
 use qmesh::{ControlClient, Deadlock, Happened, MeshEvent, SpanInfo, TraceFilter, TraceInfo, deadlocks};
 use tokio::time::{Instant, sleep};
 
-/// How long a search may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for each search.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A guest at the node `front`, which sees the whole mesh from there.
+/// A control client connected to the node `front`, through which it inspects the whole mesh.
 pub(crate) struct Guest(pub(crate) ControlClient);
 
 impl Guest {
-    /// Repeats `look` until it finds something.
+    /// Polls `look` until it returns `Some`.
     pub(crate) async fn until<T>(
         &mut self,
         what: &str,
@@ -24,7 +24,7 @@ impl Guest {
             if let Some(found) = look(&mut self.0).await? {
                 return Ok(found);
             }
-            ensure!(began.elapsed() < PATIENCE, "nobody says that {what}");
+            ensure!(began.elapsed() < TIMEOUT, "timed out waiting for: {what}");
             sleep(Duration::from_millis(200)).await;
         }
     }
@@ -42,7 +42,7 @@ impl Guest {
             };
             let spans = guest.trace(&order.trace).await?;
             let spans: Vec<_> = spans.into_values().filter_map(Result::ok).flatten().collect();
-            // The last span ends a moment later.
+            // The last span finishes a moment later.
             let is_whole = spans.iter().any(|span| span.node == "cellar");
             Ok(is_whole.then_some((order, spans)))
         })
@@ -58,7 +58,7 @@ impl Guest {
         .await
     }
 
-    /// The events of the front after the ones that the guest has seen.
+    /// Returns the events of `front` that are newer than the cursor `after`.
     async fn events(&mut self, after: &mut BTreeMap<String, u64>) -> Result<Vec<Happened>> {
         let mut told = self.0.events_everywhere(after, 1000).await?;
         let events = told.remove("front").context("the front answers")??.events;
@@ -74,7 +74,7 @@ impl Guest {
         Ok(())
     }
 
-    /// The first new event of the front for which `wanted` is true.
+    /// Waits for the first new event of `front` that matches `wanted`.
     pub(crate) async fn event(
         &mut self,
         what: &str,
@@ -86,7 +86,7 @@ impl Guest {
             if let Some(happened) = self.events(after).await?.into_iter().find(|told| is_meant(&told.event)) {
                 return Ok(happened);
             }
-            ensure!(began.elapsed() < PATIENCE, "nobody says that {what}");
+            ensure!(began.elapsed() < TIMEOUT, "timed out waiting for: {what}");
             sleep(Duration::from_millis(100)).await;
         }
     }

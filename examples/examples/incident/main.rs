@@ -1,11 +1,10 @@
-//! Three things go wrong in a small mesh. A guest at one of its nodes finds out what happens, and
-//! why.
+//! Three things go wrong in a small mesh. A control client connected to one node diagnoses each of them.
 //!
-//! One of two stocks is slow. Billing and the ledger wait for each other. The cable of a node is
-//! pulled. With `-- --stay`, the first two faults go on, so that you can look at them from another
-//! terminal with `qmesh top`, `qmesh trace`, `qmesh why` and the console.
+//! One of two stock instances is slow, billing and the ledger deadlock, and a node's cable is pulled. With
+//! `-- --stay`, the first two faults persist, so that you can inspect them from another terminal with `qmesh
+//! top`, `qmesh trace`, `qmesh why` and the console.
 
-#![expect(clippy::print_stdout, reason = "an example says what it shows")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 mod cables;
 mod guest;
@@ -24,8 +23,8 @@ async fn a_slow_stock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
     let (order, spans) = guest.slow_order().await?;
     println!("an order took {} ms, in trace {}:", order.duration_us / 1000, order.trace);
     let slowest = spans.iter().filter(|span| span.name == "handler").max_by_key(|span| span.unix_us);
-    let slowest = slowest.context("a handler was at work")?;
-    println!("  {} ms of them in a handler on {}", slowest.duration_us / 1000, slowest.node);
+    let slowest = slowest.context("a handler ran")?;
+    println!("  {} ms of that in a handler on {}", slowest.duration_us / 1000, slowest.node);
     ensure!(slowest.node == "cellar", "the cellar is the slow one: {slowest:?}");
     Ok(())
 }
@@ -50,14 +49,14 @@ async fn a_cut(shop: &Shop, guest: &mut Guest) -> Result<()> {
     shop.cables.pull(shop.cellar);
     let died = guest
         .event(
-            "the cellar fell silent",
+            "the cellar is declared dead",
             &mut after,
             |event| matches!(event, MeshEvent::Died { peer, .. } if is_cellar(peer)),
         )
         .await?;
     println!("the cable is pulled: {}", died.event);
     let placed = shop.nodes[0].client::<OrdersClient>().place(1).await?;
-    ensure!(placed == "storeroom", "the other stock goes on: {placed}");
+    ensure!(placed == "storeroom", "the other stock takes over: {placed}");
     shop.cables.plug_in(shop.cellar);
     let joined = guest
         .event(
@@ -66,7 +65,7 @@ async fn a_cut(shop: &Shop, guest: &mut Guest) -> Result<()> {
             |event| matches!(event, MeshEvent::Joined { peer, .. } if is_cellar(peer)),
         )
         .await?;
-    println!("it is plugged in: {}", joined.event);
+    println!("the cable is plugged in again: {}", joined.event);
     Ok(())
 }
 
@@ -87,7 +86,7 @@ async fn main() -> Result<()> {
     if stays {
         let console = Console::at(([127, 0, 0, 1], 0).into()).serve(&shop.nodes[0])?;
         println!(
-            "it goes on until Ctrl-C: see {}, or try `qmesh top`, `qmesh trace`, `qmesh events`",
+            "running until Ctrl-C: see {}, or try `qmesh top`, `qmesh trace`, `qmesh events`",
             console.url()
         );
         tokio::signal::ctrl_c().await?;

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// How long the slow stock takes for each item.
+/// The time that the slow stock takes per item.
 const SLOW: Duration = Duration::from_millis(250);
 
 /// The nodes, their cables, and the tasks that place orders and pay.
@@ -59,19 +59,19 @@ impl Shop {
         Ok(Self { nodes, cables, cellar, customers: Vec::new() })
     }
 
-    /// Places one order after the other at the front.
+    /// Places orders in a loop through the node `front`.
     pub(crate) fn orders(&mut self) {
         let orders = self.nodes[0].client::<OrdersClient>();
         self.customers.push(self.nodes[0].spawn(async move {
             for item in 0.. {
-                // If an order fails, the next one follows.
+                // Ignore failures and continue with the next order.
                 drop(orders.place(item).timeout(Duration::from_secs(2)).await);
                 sleep(Duration::from_millis(5)).await;
             }
         }));
     }
 
-    /// Pays for one item after the other.
+    /// Pays for items in a loop.
     pub(crate) fn pays(&mut self) {
         let billing = self.nodes[0].client::<BillingClient>();
         self.customers.push(self.nodes[0].spawn(async move {

@@ -1,19 +1,19 @@
-//! The services of a shop. Two of its faults are in this code.
+//! The services of a shop. Two of the three faults are in this code.
 
 use std::time::Duration;
 
 use qmesh::prelude::*;
 use tokio::time::sleep;
 
-/// Why an order is not placed.
+/// An error from placing an order.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum OrderError {
-    /// The stock did not answer.
+    /// The call to the stock failed.
     #[error("the stock did not answer: {0}")]
     Stock(Failure),
 }
 
-/// Why a customer is not charged.
+/// An error from charging a customer.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 #[error("not charged: {0}")]
 pub(crate) struct Unpaid(String);
@@ -21,7 +21,7 @@ pub(crate) struct Unpaid(String);
 /// Takes orders.
 #[qmesh::service(name = "shop.Orders")]
 pub(crate) trait Orders {
-    /// Reserves the item, and returns the node of the stock that has it.
+    /// Reserves the item, and returns the name of the stock node that holds it.
     #[idempotent]
     async fn place(&self, cx: &Context, item: u64) -> Result<String, OrderError>;
 }
@@ -29,7 +29,7 @@ pub(crate) trait Orders {
 /// Reserves items. Each instance has its own shelf.
 #[qmesh::service(name = "shop.Stock")]
 pub(crate) trait Stock {
-    /// Reserves an item, and returns the node that has it.
+    /// Reserves an item, and returns the name of the node that holds it.
     #[idempotent]
     async fn reserve(&self, cx: &Context, item: u64) -> String;
 }
@@ -50,7 +50,7 @@ pub(crate) trait Ledger {
     async fn note(&mut self, cx: &Context, item: u64) -> Result<(), Unpaid>;
 }
 
-/// The implementation of orders.
+/// The implementation of `Orders`.
 #[derive(Debug)]
 pub(crate) struct Counter;
 
@@ -60,10 +60,10 @@ impl Orders for Counter {
     }
 }
 
-/// The implementation of the stock.
+/// The implementation of `Stock`.
 #[derive(Debug)]
 pub(crate) struct Shelves {
-    /// How long it takes to find an item.
+    /// The time it takes to find an item.
     pub(crate) search: Duration,
 }
 
@@ -74,7 +74,7 @@ impl Stock for Shelves {
     }
 }
 
-/// Charges, and waits until the ledger has recorded it. Until then, billing answers no other call.
+/// Implements `Billing`. While a charge waits for the ledger, billing handles no other call.
 #[derive(Debug)]
 pub(crate) struct Till;
 
@@ -88,7 +88,7 @@ impl Billing for Till {
     }
 }
 
-/// Asks billing for the price first. This is the mistake, since billing waits for the ledger.
+/// Implements `Ledger`. It calls billing for the price, which deadlocks: billing is waiting for the ledger.
 #[derive(Debug)]
 pub(crate) struct Book;
 

@@ -1,10 +1,10 @@
-//! The functions of the service. Values are checked and never decoded, so they pass unchanged.
+//! The functions of the service. Values are validated but never decoded, so they pass through unchanged.
 
 use qmesh_qtalk::{
     Call, CallError, Dialect, FrameError, FrameReader, FrameWriter, HandlerError, Handlers, Reply,
 };
 
-/// What follows `Continue`.
+/// The kind of stream that follows `Continue`.
 #[derive(Clone, Copy)]
 enum Stream {
     Frames,
@@ -18,12 +18,12 @@ pub(crate) fn handlers(dialect: Option<Dialect>) -> Handlers {
     };
     Handlers::new()
         .raw("Error", |call| async move {
-            // qtalk's own check sends the text without a list around it.
+            // qtalk's own interop check sends a bare string instead of an argument list.
             let text = call.decode().map(|(text,): (String,)| text).or_else(|_| call.decode::<String>())?;
             Ok(call.fail(&text).await?)
         })
         .raw("Unary", move |call| async move {
-            // The value counts in the session's room for as long as its reader lives.
+            // Keep the reader alive, so that the value counts against the session's memory limit.
             let Reply { value, reader: _counting, .. } = call_back(&call, unary).await?;
             Ok(call.answer_frames(&[value]).await?)
         })
@@ -31,7 +31,7 @@ pub(crate) fn handlers(dialect: Option<Dialect>) -> Handlers {
         .raw("Bytes", move |call| relay(call, bytes, Stream::Bytes))
 }
 
-/// Calls a function of the caller with the value of the call. An error of that function keeps its text.
+/// Calls a function on the caller with this call's arguments. Passes its error message on unchanged.
 async fn call_back(call: &Call, selector: &str) -> Result<Reply, HandlerError> {
     call.codec().check(call.arguments())?;
     tokio::select! {
@@ -51,7 +51,7 @@ async fn relay(call: Call, selector: &str, stream: Stream) -> Result<(), Handler
     Ok(up.and(down)?)
 }
 
-/// Passes one direction on, until it ends or nobody listens. Dropping `to` passes the half-close on.
+/// Forwards one direction until it ends or the receiver is gone. Dropping `to` propagates the half-close.
 async fn pass(mut from: FrameReader, mut to: FrameWriter, stream: Stream) -> Result<(), FrameError> {
     let closed = to.closed();
     let copy = async {

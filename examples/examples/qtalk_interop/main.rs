@@ -1,4 +1,4 @@
-//! The interop service of qtalk: functions that call their caller back, for other languages to test against.
+//! The qtalk interop service: functions that call back into their caller, for testing other implementations.
 //!
 //! ```text
 //! qtalk_interop stdio | tcp ADDR | unix PATH | ws ADDR | quic ADDR [--codec json|cbor] [--dialect selector|short]
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
 fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<(Address, PeerConfig)> {
     let (mut address, mut config) = (None, PeerConfig::default());
     config.dialect = Some(Dialect::Selector);
-    // Go has no bounds. These take a value of 16 MiB, and a call on each channel of a session.
+    // The Go implementation has no limits. These allow a 16 MiB value, and a call on every channel.
     (config.frame_bytes_max, config.held_bytes_max, config.calls_max) = (32 << 20, 128 << 20, 4096);
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("`{word}` needs a value"));

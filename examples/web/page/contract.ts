@@ -17,16 +17,16 @@ export interface CallOptions {
 /**
  * The service `web.List`.
  *
- * A shared list. Each change may be repeated, so a page retries it even if its outcome is unknown.
+ * A shared list. Every change is idempotent, so a page can retry it when the outcome is unknown.
  */
 export interface WebList {
   /**
-   * Adds an item, unless the list has or had one with this id.
+   * Adds an item, unless its id has been used before.
    * @throws `QmeshError<WebList.ListError>`
    */
   add(args: { id: bigint; text: string }, options?: CallOptions): Promise<void>;
   /**
-   * Ticks an item off, or takes that back.
+   * Marks an item as done or not done.
    * @throws `QmeshError<WebList.ListError>`
    */
   setDone(args: { id: bigint; done: boolean }, options?: CallOptions): Promise<void>;
@@ -35,37 +35,37 @@ export interface WebList {
    * @throws `QmeshError<WebList.ListError>`
    */
   remove(args: { id: bigint }, options?: CallOptions): Promise<void>;
-  /** The list as it is now, and again after each change. A slow reader skips states. */
+  /** Streams the current list, then the list after each change. A slow reader skips updates. */
   watch(args?: Record<string, never>, options?: CallOptions): AsyncIterable<WebList.View>;
 }
 
 export declare namespace WebList {
-  /** A line of the list. */
+  /** An entry in the list. */
   export interface Item {
     /** Chosen at random by the page that adds the item. */
     id: bigint;
-    /** What the user has typed. */
+    /** The text that the user typed. */
     text: string;
-    /** Whether the item is ticked off. */
+    /** Whether the item is done. */
     done: boolean;
   }
 
-  /** Why the list was not changed. */
+  /** An error from changing the list. */
   export type ListError =
-    /** The list has no room. */
+    /** The list is full. */
     | "Full"
     /** The text is empty or too long. */
     | "Length"
     /** The file cannot be written. */
     | { Disk: string };
 
-  /** What a page shows. */
+  /** The state that a page displays. */
   export interface View {
-    /** The items, the oldest first. */
+    /** The items, oldest first. */
     items: WebList.Item[];
     /** The node that serves the list. */
     node: string;
-    /** The id of that node's process. */
+    /** The process id of that node. */
     process: number;
   }
 }

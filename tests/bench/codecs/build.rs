@@ -1,4 +1,4 @@
-//! Makes the types of the messages that are measured.
+//! Generates the message types to measure.
 
 fn main() -> Result<(), qmesh_build::BuildError> {
     qmesh_build::Protos::new("proto").file("order.proto").write("order")

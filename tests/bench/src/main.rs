@@ -1,5 +1,5 @@
-//! Measures qmesh beside the systems that its users could choose instead. This package has the
-//! systems; the harness defines what is measured, and how.
+//! Compares qmesh with the systems that its users could choose instead. This package contains the systems;
+//! the harness defines what is measured, and how.
 
 mod systems;
 

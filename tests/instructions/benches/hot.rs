@@ -1,8 +1,7 @@
 //! Counts the instructions of the hot paths. Each has a budget: its count when the budget was set,
 //! plus 5 %, or 10 % over QUIC.
 //!
-//! Each path runs [`TIMES`] times, so that the code around it hardly counts. A budget is for one
-//! time.
+//! Each path runs [`TIMES`] times, so that the surrounding code is negligible. Budgets are per iteration.
 
 use std::hint::black_box;
 
@@ -18,16 +17,16 @@ use qmesh_instructions::{Counted, Loopback, PeerContract, PeerServer, Sum, World
 use tower::layer::util::Identity;
 
 const TIMES: u64 = 1000;
-/// How often a path over QUIC runs: often enough for many batches.
+/// Number of iterations for a path over QUIC: enough for many batches.
 const TIMES_OVER_QUIC: u64 = 64_000;
 
-/// Fails if a path takes more than 5 % above the count of its budget.
+/// Fails if a path exceeds `instructions` by more than 5 %.
 fn within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES * 105 / 100)
 }
 
-/// Fails if a path over QUIC takes more than 10 % above the count of its budget. Such counts differ
-/// by up to 6 % between runs, and the code that encrypts depends on the processor.
+/// Fails if a path over QUIC exceeds `instructions` by more than 10 %. These counts vary by up to 6 % between
+/// runs, and the encryption code depends on the CPU.
 fn over_quic_within(instructions: u64) -> LibraryBenchmarkConfig {
     at_most(instructions * TIMES_OVER_QUIC * 110 / 100)
 }
@@ -53,7 +52,7 @@ fn there() -> World {
     })
 }
 
-/// One node calls three others, and so balances.
+/// One node balances its calls across three others.
 fn among_three() -> World {
     World::new(true, |mesh| {
         mesh.nodes(4).furnish(|site, node| match site.number() {
@@ -84,7 +83,7 @@ fn unsampled() -> World {
     })
 }
 
-/// One node calls the other. Both keep traces of no calls, or of all calls.
+/// One node calls the other. Both retain either no traces or all traces.
 fn keeping(per_second: u32) -> World {
     World::keeping(per_second, true, |mesh| {
         mesh.furnish(|site, node| match site.number() {

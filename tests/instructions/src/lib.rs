@@ -50,11 +50,11 @@ pub struct World {
     pub client: PeerClient,
 }
 
-/// What a path returned, and the mesh in which it ran. The mesh ends after the count: its end takes
-/// more instructions than some paths.
+/// The result of a path, and the mesh that it ran in. The mesh is dropped after counting stops, because
+/// dropping it takes more instructions than some paths.
 #[derive(Debug)]
 pub struct Counted<T> {
-    /// What the path returned.
+    /// The result of the path.
     pub result: T,
     /// The mesh.
     pub world: World,
@@ -65,12 +65,12 @@ impl World {
     /// node calls itself.
     #[must_use]
     pub fn new(remote: bool, furnish: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
-        // The nodes keep one trace a second. The first call takes it, and since virtual time stands
-        // still, no other is kept.
+        // The nodes retain one trace per second. The first call uses that budget, and since virtual time
+        // stands still, no other trace is retained.
         Self::keeping(1, remote, furnish)
     }
 
-    /// Like [`new`](Self::new), with nodes that keep `per_second` traces a second.
+    /// Like [`new`](Self::new), with nodes that retain `per_second` traces per second.
     #[must_use]
     pub fn keeping(per_second: u32, remote: bool, furnish: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
         let mut config = Config::local();

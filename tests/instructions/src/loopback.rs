@@ -1,5 +1,5 @@
-//! Nodes that talk over QUIC on 127.0.0.1, all on one thread. Many operations are under way at
-//! once, so that the counts show what batches save.
+//! Nodes that talk over QUIC on 127.0.0.1, all on one thread. Many operations are in flight at once, so that
+//! the counts reflect batching.
 //!
 //! The sockets are real. The nodes connect in real time, and then the clock is virtual. Otherwise a slow
 //! machine would count more gossip and more acknowledgements.
@@ -15,23 +15,23 @@ use tokio::{
     time,
 };
 
-/// How many callers call at once.
+/// Number of concurrent callers.
 const CALLERS: u64 = 64;
-/// How many operations of each kind run before the count, so that windows and buffers have their sizes.
+/// Number of warm-up operations of each kind, so that windows and buffers reach their steady-state sizes.
 const WARM_UP: u64 = 10_000;
-/// How far the clock moves after each round of the tasks.
+/// The clock advances by this much after each round of tasks.
 const CLOCK_STEP: Duration = Duration::from_micros(50);
 
-/// The service, with the messages of the benchmarks beside peers.
+/// The service, with the same messages as in the comparison benchmarks.
 #[qmesh::service(name = "instructions.Busy")]
 trait Busy {
     #[idempotent]
     async fn echo(&self, payload: Bytes) -> Bytes;
     #[oneway]
     async fn tell(&mut self, message: ByteArray<64>);
-    /// How many messages `tell` has got since the last time.
+    /// Returns the number of messages that `tell` has received since the previous call.
     async fn told(&mut self) -> u64;
-    /// Items of 100 bytes.
+    /// Streams items of 100 bytes.
     async fn items(&self, count: u64) -> Receiver<Bytes>;
 }
 
@@ -95,7 +95,7 @@ impl Loopback {
         loopback
     }
 
-    /// Makes this many calls of 64 bytes, by 64 callers.
+    /// Makes `count` calls of 64 bytes, from 64 callers.
     pub fn call(&self, count: u64) {
         self.runtime.block_on(async {
             let mut callers = JoinSet::new();
@@ -143,8 +143,8 @@ async fn move_clock() {
     }
 }
 
-/// A node with packets of Ethernet's size. It keeps no traces: `call_kept` counts what those cost.
-/// Its timeout is long, because the first call runs in real time under valgrind.
+/// Builds a node with Ethernet-sized packets. It retains no traces: `call_kept` measures their cost. Its
+/// timeout is long, because the first call runs in real time under valgrind.
 fn node(name: &str, identity: &Identity) -> NodeBuilder {
     let mut config = Config::wan();
     config.quic.channel_window = Config::lan().quic.channel_window;

@@ -1,5 +1,5 @@
-//! Serves `grpc.testing.TestService` on one node, with a gateway on another. Prints the address of the gateway,
-//! and ends with its standard input.
+//! Serves `grpc.testing.TestService` on one node, with a gateway on another. Prints the gateway's address,
+//! and exits when its standard input closes.
 //!
 //! With the flags of `qmesh gateway`, the program is one node of a mesh instead, and also serves `tests.Mirror`.
 

@@ -1,4 +1,4 @@
-//! `tests.Mirror`: takes and returns each kind of value, for the Go program in `tests/gopherpipe`.
+//! `tests.Mirror`: accepts and returns each kind of value, for the Go program in `tests/gopherpipe`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use qmesh::{Context, Describe};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A method with a parameter `value` answers with that value.
+/// Every method with a `value` parameter echoes that value.
 #[qmesh::service(name = "tests.Mirror")]
 pub(crate) trait Mirror {
     async fn flag(&self, value: bool) -> bool;
@@ -33,7 +33,7 @@ pub(crate) trait Mirror {
     async fn label(&self, value: Label) -> Label;
     async fn json(&self, value: Value) -> Value;
     async fn divide(&self, dividend: f64, divisor: f64) -> f64;
-    /// The arguments as `Debug` shows them.
+    /// Returns the arguments in `Debug` format.
     async fn greet(&self, user_name: String, times: u8, title: Option<String>) -> String;
     async fn who_am_i(&self, cx: &Context) -> String;
     async fn nothing(&self);

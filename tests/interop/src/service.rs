@@ -1,4 +1,4 @@
-//! What gRPC's interop tests ask of a server.
+//! The server behaviour that gRPC's interop tests require.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const ENCODING: &str = "grpc-encoding";
 
 type Responses = Result<Receiver<StreamingOutputCallResponse>, Status>;
 
-/// The only state is the report of the load.
+/// The service. Its only state is the load report.
 #[derive(Clone)]
 pub(crate) struct Interop(pub(crate) Load);
 

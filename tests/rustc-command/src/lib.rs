@@ -1,4 +1,4 @@
-//! A macro that tells a test how cargo called rustc for it.
+//! A macro that exposes the rustc command line that cargo used to compile a test.
 //!
 //! A test that compiles code needs to know where its libraries are, but cargo passes that only to
 //! rustc. A macro runs inside rustc, and can read its arguments.
@@ -7,11 +7,10 @@ use std::env;
 
 use proc_macro::TokenStream;
 
-/// The path of rustc, followed by the edition and the options that say where libraries are, as an
-/// array of `&str`.
+/// Expands to an array of `&str`: the path of rustc, followed by the edition and the library options.
 ///
 /// # Panics
-/// If the system does not know the path of the running rustc.
+/// Panics if the path of the running rustc cannot be determined.
 #[proc_macro]
 pub fn rustc_command(_input: TokenStream) -> TokenStream {
     let compiler = env::current_exe().expect("the system knows the path of a running program");

@@ -1,23 +1,23 @@
-//! What the programs of the shop say to each other.
+//! The contracts and types that the shop's programs share.
 
 use std::collections::BTreeMap;
 
 use qmesh::prelude::*;
 
-/// Articles, with how many pieces of each.
+/// The quantity of each article, by name.
 pub type Basket = BTreeMap<String, u32>;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Article {
     pub name: String,
     pub cents: u32,
-    /// How many pieces can still be ordered.
+    /// The quantity that is still available to order.
     pub pieces: u32,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Order {
-    /// The customer, and the customer's own number for it: `ada/1`.
+    /// The customer's name and their order number, such as `ada/1`.
     pub id: String,
     pub basket: Basket,
     pub cents: u32,
@@ -26,14 +26,14 @@ pub struct Order {
 
 #[qmesh::service(name = "shop.Stock")]
 pub trait Stock {
-    /// Sets the price of an article, and how many pieces can be ordered.
+    /// Sets the price and the available quantity of an article.
     async fn count(&mut self, article: Article) -> Result<(), ShopError>;
     #[idempotent]
     async fn articles(&mut self) -> Result<Vec<Article>, ShopError>;
-    /// Reserves all that is in the basket, or nothing, and returns the price in cents.
+    /// Reserves the whole basket atomically, and returns the price in cents.
     #[idempotent]
     async fn reserve(&mut self, order: String, basket: Basket) -> Result<u32, ShopError>;
-    /// Keeps what is reserved for an order, since the order is paid.
+    /// Makes an order's reservation permanent once the order is paid.
     #[idempotent]
     async fn sell(&mut self, order: String) -> Result<(), ShopError>;
 }
@@ -49,7 +49,7 @@ pub trait Orders {
         article: String,
         pieces: u32,
     ) -> Result<(), ShopError>;
-    /// Writes an order down, and empties the basket of the customer.
+    /// Records an order, and empties the customer's basket.
     #[idempotent]
     async fn place(
         &mut self,
@@ -64,12 +64,12 @@ pub trait Orders {
     async fn find(&mut self, order: String) -> Result<Order, ShopError>;
 }
 
-/// Does what a customer asks for, one thing after the other. The key is the customer's name.
+/// Handles one customer's requests, one at a time. The key is the customer's name.
 #[qmesh::service(name = "shop.Customer")]
 pub trait Customer {
     #[idempotent]
     async fn basket(&mut self) -> Basket;
-    /// Sets how many pieces of an article are in the basket.
+    /// Sets the quantity of an article in the basket.
     #[idempotent]
     async fn put(
         &mut self,
@@ -77,7 +77,7 @@ pub trait Customer {
         article: String,
         pieces: u32,
     ) -> Result<Basket, CallError<ShopError>>;
-    /// Orders what is in the basket.
+    /// Places an order for the contents of the basket.
     #[idempotent]
     async fn order(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>>;
     #[idempotent]
@@ -100,7 +100,7 @@ pub enum ShopError {
     Database(String),
 }
 
-/// The error of a database cannot travel, but its text can.
+/// A database error is not serializable, so send its message instead.
 #[cfg(feature = "rusqlite")]
 impl From<rusqlite::Error> for ShopError {
     fn from(error: rusqlite::Error) -> Self {

@@ -1,4 +1,4 @@
-//! A customer: an actor that knows the basket, and goes to the stock and to the order book.
+//! The customer entity: it holds the basket, and calls the stock and the order book.
 
 use contracts::{
     Basket, Customer, CustomerContract, CustomerServer, Order, OrdersClient, ShopError, StockClient,
@@ -10,7 +10,7 @@ pub struct Buyer {
     basket: Basket,
 }
 
-/// What the customer is told is the answer of a service behind this one.
+/// The result of a call to a downstream service, which is passed on to the customer.
 type Answer<T> = Result<T, CallError<ShopError>>;
 
 pub fn server() -> Server<CustomerContract, Buyer> {
@@ -31,7 +31,7 @@ impl Customer for Buyer {
 
     async fn put(&mut self, cx: &Context, article: String, pieces: u32) -> Answer<Basket> {
         let saved = cx.client::<OrdersClient>().put(cx.key(), &article, pieces).await;
-        // A call that failed may have changed the stored basket, so the next call loads it again.
+        // A failed call may still have changed the stored basket, so make the next call reload it.
         saved.inspect_err(|_| cx.discard_entity())?;
         self.basket.insert(article, pieces);
         self.basket.retain(|_, pieces| *pieces > 0);
@@ -39,12 +39,12 @@ impl Customer for Buyer {
     }
 
     async fn order(&mut self, cx: &Context, number: u32) -> Answer<Order> {
-        // While the mesh was cut, this customer may have filled the basket on another node.
+        // During a partition, this customer may have changed the basket on another node.
         self.load(cx).await?;
         let (id, basket) = (order_id(cx.key(), number), self.basket.clone());
         let orders: OrdersClient = cx.client();
         if basket.is_empty() {
-            // An earlier call has placed the order, and its answer was lost.
+            // An earlier call placed the order, but its response was lost.
             return orders.find(id).await;
         }
         let cents = cx.client::<StockClient>().reserve(&id, basket.clone()).await?;
@@ -61,7 +61,7 @@ impl Customer for Buyer {
     }
 }
 
-/// Each customer has order 1.
+/// Order numbers are unique only per customer, so the id includes the customer's name.
 pub fn order_id(customer: &str, number: u32) -> String {
     format!("{customer}/{number}")
 }

@@ -1,4 +1,4 @@
-//! The shop for the outside world: HTTP in front, and the customers behind it.
+//! The shop's public HTTP API, which forwards requests to the customer entities.
 
 pub mod customer;
 
@@ -59,12 +59,12 @@ async fn find(
     Ok(Json(node.client::<OrdersClient>().find(id).await?))
 }
 
-/// The one actor that acts for this customer.
+/// Returns a client for this customer's entity.
 fn customer(node: &Node, name: &str) -> CustomerClient {
     node.client::<CustomerClient>().by_key(name)
 }
 
-/// A failed call as a response.
+/// Converts a failed call into an HTTP response.
 pub struct Problem(CallError<ShopError>);
 
 impl From<Failure> for Problem {
@@ -79,7 +79,7 @@ impl From<CallError<ShopError>> for Problem {
     }
 }
 
-/// A customer hands on the errors of the services behind it.
+/// A customer entity forwards the errors of downstream services, so flatten the two layers.
 impl From<CallError<CallError<ShopError>>> for Problem {
     fn from(error: CallError<CallError<ShopError>>) -> Self {
         Self(error.flatten())

@@ -1,11 +1,11 @@
-//! The program `gateway`.
+//! The `gateway` binary.
 
 use std::{net::SocketAddr, process::ExitCode};
 
 use serde::Deserialize;
 use tokio::net::TcpListener;
 
-/// The table `[gateway]` of the settings.
+/// The `[gateway]` table of the settings.
 #[derive(Deserialize)]
 struct Settings {
     http: SocketAddr,

@@ -1,4 +1,4 @@
-//! The whole shop in one process: what it refuses, and what it keeps while its parts fail.
+//! Runs the whole shop in one process, to test which orders it rejects and that none are lost under faults.
 
 use std::{env, path::Path, time::Duration};
 
@@ -12,7 +12,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 const QUARTER: Duration = Duration::from_secs(15 * 60);
 
-/// Nodes 0 and 1 have the customers, node 2 the orders, and node 3 the stock. Node 4 is ours.
+/// Nodes 0 and 1 host the customers, node 2 the orders, and node 3 the stock. The test calls from node 4.
 async fn open(seed: u64, folder: &Path, reserve: Duration) -> Mesh {
     let orders = orders::Settings { database: folder.join("orders.db") };
     let stock = stock::Settings { database: folder.join("stock.db"), reserve };
@@ -87,7 +87,7 @@ async fn the_shop_takes_back_what_nobody_pays_for() {
 
 #[test]
 fn every_order_is_kept_while_the_parts_of_the_shop_fail() {
-    // With seed 41, a customer lives on two nodes for a moment.
+    // With seed 41, a customer is briefly active on two nodes.
     each_seed(seeds((0..10).chain([41]), env::var("QMESH_SEED").ok()), |seed| async move {
         let folder = tempfile::tempdir().unwrap();
         let mesh = open(seed, folder.path(), QUARTER).await;
@@ -104,7 +104,7 @@ fn every_order_is_kept_while_the_parts_of_the_shop_fail() {
                 }
             });
         }
-        // Nodes 0 to 3 are killed, stopped, cut off and slowed down.
+        // Nodes 0 to 3 are killed, stopped, partitioned and slowed down.
         mesh.play(&FaultPlan::draw(seed, 4, 10, Duration::from_secs(10))).await;
         mesh.mend().await;
         customers.join_all().await;

@@ -1,4 +1,4 @@
-//! The order book: what is in the baskets, and what was ordered and paid.
+//! The order book: stores baskets, orders and their payment status.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use contracts::{Basket, Order, Orders, OrdersContract, OrdersServer, ShopError};
 use qmesh::{Server, prelude::*};
 use rusqlite::{Connection, OptionalExtension, params};
 
-/// The table `[orders]` of the settings.
+/// The `[orders]` table of the settings.
 #[derive(Clone, Deserialize)]
 pub struct Settings {
     pub database: PathBuf,

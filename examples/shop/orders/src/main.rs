@@ -1,4 +1,4 @@
-//! The program `orders`.
+//! The `orders` binary.
 
 use std::process::ExitCode;
 

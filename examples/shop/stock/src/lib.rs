@@ -1,4 +1,4 @@
-//! The stock: what is on the shelves, and what is reserved for which order.
+//! The stock: stores the articles on the shelves and the reservations for each order.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,15 +6,15 @@ use contracts::{Article, Basket, ShopError, Stock, StockContract, StockServer};
 use qmesh::{Server, prelude::*};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-/// The table `[stock]` of the settings.
+/// The `[stock]` table of the settings.
 #[derive(Clone, Deserialize)]
 pub struct Settings {
     pub database: PathBuf,
-    /// How long an order that is not paid keeps its articles.
+    /// How long the articles of an unpaid order stay reserved.
     pub reserve: Duration,
 }
 
-/// The actor that owns the database. Its calls run one after the other.
+/// The actor that owns the database. It handles one call at a time.
 pub struct Shelves {
     db: Connection,
     reserve: Duration,
@@ -37,7 +37,7 @@ impl Stock for Shelves {
         Ok(self.list()?)
     }
 
-    /// Reserves once for each order. A transaction that is not committed changes nothing.
+    /// Idempotent per order. Returning early rolls the transaction back.
     async fn reserve(&mut self, order: String, basket: Basket) -> Result<u32, ShopError> {
         let db = self.db.transaction()?;
         let before = reserved(&db, &order)?;
@@ -80,7 +80,7 @@ impl Shelves {
         Ok(Self { db, reserve: settings.reserve })
     }
 
-    /// Runs each minute.
+    /// Releases expired reservations. Runs once a minute.
     async fn give_back(&mut self, _cx: &Context) -> rusqlite::Result<()> {
         self.db.execute("DELETE FROM reserved WHERE until <= unixepoch()", [])?;
         Ok(())

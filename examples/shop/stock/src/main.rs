@@ -1,4 +1,4 @@
-//! The program `stock`.
+//! The `stock` binary.
 
 use std::process::ExitCode;
 

@@ -23,7 +23,7 @@ use crate::service::{Message, Service};
 
 static SYSTEMS: &[Entry] = &[Entry::of::<RactorCluster>()];
 
-/// The cluster of ractor.
+/// The ractor_cluster system.
 struct RactorCluster;
 
 /// The actors of the other node, one for each service.
@@ -32,12 +32,12 @@ struct Caller {
     actors: Vec<ActorRef<Message>>,
 }
 
-/// How long the actors of the other node may take to appear, and how often to check.
+/// Timeout and poll interval for discovering the other node's actors.
 const JOINING_MAX: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// A one-way sender asks the actor for an acknowledgement after this many messages, and never has
-/// more than two of them outstanding, since all queues between them are unbounded.
-const MESSAGES_PER_WORD: u64 = 10_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A one-way sender requests an acknowledgement after this many messages, and keeps at most two requests
+/// outstanding. This provides flow control, since all queues on the way are unbounded.
+const MESSAGES_PER_ACK: u64 = 10_000;
 
 fn main() -> Result<()> {
     qmesh_bench_harness::run(SYSTEMS)
@@ -77,7 +77,7 @@ fn group(number: usize) -> String {
     format!("bench-{number}")
 }
 
-/// A port that was free a moment ago. A node cannot choose it, since it does not report its port.
+/// Returns a port that was free a moment ago. A node cannot bind port 0, since it does not report its port.
 fn free_port() -> Result<u16> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
@@ -97,7 +97,7 @@ async fn found(number: usize) -> Result<ActorRef<Message>> {
             return Ok(actor.into());
         }
         ensure!(begin.elapsed() < JOINING_MAX, "the other node has no service {number}");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -117,7 +117,7 @@ impl Client for Caller {
         for number in 1.. {
             let Some(message) = flow.next() else { break };
             actor.send_message(Message::Tell(message.to_vec())).ok().context("the actor has ended")?;
-            if number % MESSAGES_PER_WORD == 0 {
+            if number % MESSAGES_PER_ACK == 0 {
                 let (asked, answer) = oneshot();
                 let question = Message::Echo(Vec::new(), asked.into());
                 actor.send_message(question).ok().context("the actor has ended")?;

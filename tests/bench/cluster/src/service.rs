@@ -4,7 +4,7 @@ use qmesh_bench_harness::load::Counter;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use ractor_cluster::RactorClusterMessage;
 
-/// The messages to the actor, also from other nodes.
+/// The actor's messages, which can also come from other nodes.
 #[derive(RactorClusterMessage)]
 pub(crate) enum Message {
     #[rpc]
@@ -12,7 +12,7 @@ pub(crate) enum Message {
     Tell(Vec<u8>),
 }
 
-/// Returns the payload of calls, and counts one-way messages.
+/// Echoes the payload of calls, and counts one-way messages.
 pub(crate) struct Service;
 
 // === impl Service ===

@@ -1,4 +1,4 @@
-//! One system with one message, and how it is timed.
+//! A cell (one system with one message) and its timing loop.
 
 use std::{hint::black_box, time::Duration};
 
@@ -30,7 +30,7 @@ pub(crate) struct Figures {
 }
 
 impl Cell {
-    /// Fails unless the system reads the order as it has written it.
+    /// Fails unless the order survives a round trip through the system.
     pub(crate) fn new(system: &'static System, message: &'static str, order: Order) -> Result<Self> {
         let mut encoded = Vec::new();
         (system.encode)(&order, &mut encoded)?;
@@ -38,8 +38,7 @@ impl Cell {
         Ok(Self { system, message, order, encoded, encode_ns: Vec::new(), decode_ns: Vec::new() })
     }
 
-    /// Adds a round. Encoding writes into one buffer again and again, as a node does. Decoding includes dropping
-    /// the order.
+    /// Measures one round. Encoding reuses one buffer, as a node does. Decoding includes dropping the order.
     pub(crate) fn measure(&mut self, time: Duration) -> Result<()> {
         let mut buffer = self.encoded.clone();
         self.encode_ns.push(nanos_each(time, || {
@@ -50,7 +49,7 @@ impl Cell {
         Ok(())
     }
 
-    /// The results, after one round at least.
+    /// Returns the results. Requires at least one round.
     pub(crate) fn figures(&self) -> Figures {
         Figures {
             message: self.message,
@@ -62,7 +61,7 @@ impl Cell {
     }
 }
 
-/// Repeats `work` for about this time. The batches grow, so that reading the clock costs next to nothing.
+/// Repeats `work` for about `time`, in growing batches so that reading the clock adds almost no overhead.
 fn nanos_each<T>(time: Duration, mut work: impl FnMut() -> Result<T>) -> Result<f64> {
     let (start, mut done) = (Instant::now(), 0_u64);
     loop {

@@ -1,5 +1,5 @@
-//! Measures the codecs of qmesh beside the libraries of the same formats: the time to encode and to decode, and
-//! the size, of a small and of a large message.
+//! Compares qmesh's codecs with the underlying libraries: encoding time, decoding time and size, for a small
+//! and a large message.
 //!
 //! - [`orders`]: the messages;
 //! - [`systems`]: the codecs and the libraries;
@@ -20,26 +20,26 @@ use clap::{Parser, ValueEnum};
 
 use crate::cell::{Cell, Figures};
 
-/// Measures the codecs of qmesh beside the libraries of the same formats.
+/// Compares qmesh's codecs with the underlying libraries.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Milliseconds of each measurement.
+    /// Duration of each measurement, in milliseconds.
     #[arg(long, default_value = "200")]
     millis: NonZeroU32,
-    /// How often each cell is measured; the results are medians.
+    /// Number of times to measure each cell; the results are medians.
     #[arg(long, default_value = "5")]
     rounds: NonZeroU32,
-    /// The form of the results.
+    /// The output format.
     #[arg(short, long, default_value = "table")]
     output: Output,
 }
 
-/// The form of the results.
+/// The output format.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Output {
     /// A Markdown table.
     Table,
-    /// One line of JSON; the table goes to the standard error.
+    /// One line of JSON; the table goes to standard error.
     Json,
 }
 
@@ -51,7 +51,7 @@ fn main() -> Result<()> {
             cells.push(Cell::new(system, message, order.clone())?);
         }
     }
-    // The systems take turns, so that a slow second of the machine hits all of them.
+    // Interleave the systems, so that a temporary slowdown of the machine affects all of them.
     for _ in 0..args.rounds.get() {
         for cell in &mut cells {
             cell.measure(Duration::from_millis(args.millis.get().into()))?;

@@ -1,4 +1,4 @@
-//! The two messages. All systems get the same type, which has both serde's traits and prost's.
+//! The two messages. All systems use the same type, which implements both the serde and the prost traits.
 
 qmesh::include_protos!("order");
 

@@ -1,4 +1,4 @@
-//! The systems: each codec of qmesh, and after it the library of its format by itself.
+//! The systems: each qmesh codec, followed by the bare library for the same format.
 
 use anyhow::Result;
 use cbor4ii::core::utils::SliceReader;
@@ -17,10 +17,10 @@ pub(crate) struct System {
     pub(crate) decode: fn(&[u8]) -> Result<Order>,
 }
 
-/// CBOR, as a codec that a program adds.
+/// CBOR, as a custom codec.
 struct Cbor;
 
-/// A codec of qmesh. The compiler does not know which one, as in a node.
+/// A qmesh codec. It is selected at run time, as in a node.
 macro_rules! of_qmesh {
     ($name:literal, $codec:expr) => {
         System {

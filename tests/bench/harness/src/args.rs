@@ -1,11 +1,10 @@
-//! The command line: one command for people, and two hidden ones with which the binary starts
-//! itself.
+//! The command line: one user-facing command, and two hidden commands for the binary's child processes.
 
 use std::{num::NonZero, path::PathBuf};
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-/// Measures qmesh beside its peers.
+/// Compares qmesh with similar systems.
 #[derive(Debug, Parser)]
 #[command(version, about)]
 pub(crate) struct Args {
@@ -26,7 +25,7 @@ pub(crate) enum Command {
     Drive(Drive),
 }
 
-/// What to compare, and how long.
+/// The options of a comparison.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Compare {
     /// The systems to measure, separated by commas [default: all]
@@ -35,21 +34,21 @@ pub(crate) struct Compare {
     /// The scenarios to measure, separated by commas; `bulk` includes `bulk-6400` [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) scenarios: Vec<String>,
-    /// For how many seconds each round measures a cell; the systems take turns each second
+    /// Seconds per cell in each round; the systems take turns every second
     #[arg(long, default_value = "3")]
     pub(crate) secs: NonZero<u32>,
-    /// How often to measure each cell; the results are medians
+    /// Number of times to measure each cell; the results are medians
     #[arg(long, default_value = "3")]
     pub(crate) rounds: NonZero<u32>,
     /// What to print to standard output
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     pub(crate) output: Output,
-    /// The folder for results.json and chart.svg [default: `results` in cargo's target directory]
+    /// The directory for results.json and chart.svg [default: `results` in cargo's target directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) write: Option<PathBuf>,
 }
 
-/// What `compare` prints.
+/// The output format of `compare`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
     /// Only the tables
@@ -65,13 +64,13 @@ pub(crate) struct Serve {
     pub(crate) system: String,
     /// The scenario's id
     pub(crate) scenario: String,
-    /// The folder with the certificates of both sides
+    /// The directory with the certificates of both sides
     #[arg(long)]
     pub(crate) certificates: PathBuf,
-    /// The number of this server, if there are several
+    /// The index of this server, if there are several
     #[arg(long, default_value = "0")]
     pub(crate) index: usize,
-    /// The number of idle services beside the one that is called
+    /// The number of idle services in addition to the one that is called
     #[arg(long, default_value = "0")]
     pub(crate) idle_services: usize,
 }

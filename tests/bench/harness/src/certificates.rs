@@ -1,4 +1,4 @@
-//! The certificates of a client and its servers: an authority, and one certificate for each side.
+//! The certificates of a client and its servers: a CA, and one certificate for each side.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 /// The name in the certificates of both sides.
 pub const HOST_NAME: &str = "localhost";
 
-/// A folder of PEM files.
+/// A directory of PEM files.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     folder: PathBuf,
@@ -38,7 +38,7 @@ pub struct Identity {
 // === impl Certificates ===
 
 impl Certificates {
-    /// Creates new certificates in an existing folder.
+    /// Creates new certificates in an existing directory.
     pub(crate) fn create(folder: &Path) -> Result<Self> {
         let mut params = CertificateParams::new([])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -51,29 +51,29 @@ impl Certificates {
         Ok(this)
     }
 
-    /// Uses the certificates in a folder.
+    /// Uses the certificates in a directory.
     pub(crate) fn open(folder: &Path) -> Self {
         Self { folder: folder.to_owned() }
     }
 
-    /// The folder, for systems that store other certificates of their own there.
+    /// Returns the directory, for systems that store their own certificates there.
     #[must_use]
     pub fn folder(&self) -> PathBuf {
         self.folder.clone()
     }
 
-    /// The authority's certificate, PEM.
+    /// Returns the CA certificate as PEM.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the file cannot be read.
     pub fn authority(&self) -> Result<Vec<u8>> {
         read(&self.authority_path())
     }
 
-    /// The certificate and key of one side.
+    /// Returns the certificate and key of one side.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the files cannot be read.
     pub fn identity(&self, side: Side) -> Result<Identity> {
         let [certificate, key] = self.identity_paths(side);
         Ok(Identity { certificate: read(&certificate)?, key: read(&key)? })

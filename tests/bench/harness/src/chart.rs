@@ -9,7 +9,7 @@ use crate::{
     scenarios::{SCENARIOS, Scenario, Shape},
 };
 
-/// The system whose bars stand out.
+/// The system whose bars are highlighted.
 const SUBJECT: &str = "qmesh";
 const WIDTH: usize = 900;
 /// The left end of the bars, and the length of the longest bar.
@@ -23,8 +23,8 @@ const MARGIN: usize = 14;
 const STYLE: &str = "text{font:12px sans-serif;fill:#808080}.title{font-weight:bold}\
     .subject{fill:#d9730d}.peer{fill:#6b8fb3}";
 
-/// The chart as SVG. It leaves out cells without a rate, and the scenario `flood`, which measures
-/// only how slow its receiver is.
+/// Renders the chart as SVG. Omits cells without a rate, and the `flood` scenario, whose rate is set by its
+/// slow receiver.
 pub(crate) fn draw(cells: &[Cell]) -> String {
     let (mut body, mut y) = (String::new(), MARGIN);
     for scenario in SCENARIOS.iter().filter(|scenario| !matches!(scenario.shape, Shape::Flood(_))) {
@@ -43,7 +43,7 @@ pub(crate) fn draw(cells: &[Cell]) -> String {
     )
 }
 
-/// Draws one scenario from `y` on. Returns where the next one begins.
+/// Draws one scenario starting at `y`. Returns the `y` of the next scenario.
 fn block(body: &mut String, mut y: usize, scenario: &Scenario, rates: &[(&str, f64)]) -> usize {
     let fastest = rates.iter().map(|(_, rate)| *rate).fold(f64::MIN_POSITIVE, f64::max);
     text(body, MARGIN, y, " class=\"title\"", &format!("{}: {}, per second", scenario.id, scenario.title));
@@ -62,7 +62,7 @@ fn block(body: &mut String, mut y: usize, scenario: &Scenario, rates: &[(&str, f
     y + MARGIN
 }
 
-/// Writes a text into the line that begins at `y`.
+/// Writes a label on the line that starts at `y`.
 fn text(body: &mut String, x: usize, y: usize, attributes: &str, content: &str) {
     let baseline = y + BAR_HEIGHT - 3;
     let content = content.replace('&', "&amp;").replace('<', "&lt;");

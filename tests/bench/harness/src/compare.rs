@@ -1,5 +1,5 @@
-//! The comparison. Each round measures every system in every scenario, second by second, each time in new
-//! processes.
+//! The comparison. Each round measures every system in every scenario, one second at a time, with fresh
+//! processes for each second.
 
 mod program;
 
@@ -22,7 +22,7 @@ use crate::{
     system::{self, Entry},
 };
 
-/// How long a driver may take.
+/// Timeout for one driver run.
 const DRIVER_MAX: Duration = Duration::from_secs(60);
 
 /// One system in one scenario.
@@ -54,15 +54,15 @@ struct Contender {
     scenario: &'static Scenario,
     system: &'static Entry,
     program: PathBuf,
-    /// The samples of the present round.
+    /// The samples of the current round.
     seconds: Vec<Sample>,
-    /// One sample for each round that has ended.
+    /// One sample for each completed round.
     samples: Vec<Sample>,
     failed: bool,
 }
 
-/// The contenders of all scenarios. The systems of one scenario come directly after each other, so that the
-/// state of the machine is about the same for them.
+/// Returns the contenders of all scenarios. Systems in the same scenario are adjacent, so that they run under
+/// similar machine conditions.
 fn contenders(systems: &'static [Entry], options: &Compare) -> Result<Vec<Contender>> {
     let scenarios = chosen_scenarios(&options.scenarios)?;
     let systems = chosen_systems(systems, &options.only)?;
@@ -94,8 +94,7 @@ fn chosen_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
     Ok(SCENARIOS.iter().filter(chosen).collect())
 }
 
-/// The systems with these names. Without names, all systems except those that need a command which
-/// is not installed.
+/// Returns the named systems. With no names, returns every system whose required command is installed.
 fn chosen_systems(systems: &'static [Entry], names: &[String]) -> Result<Vec<&'static Entry>> {
     if !names.is_empty() {
         return names.iter().map(|name| system::find(systems, name)).collect();
@@ -109,8 +108,8 @@ fn chosen_systems(systems: &'static [Entry], names: &[String]) -> Result<Vec<&'s
     Ok(there)
 }
 
-/// The systems of a scenario take turns each second. The speed of a virtual machine can halve for some seconds,
-/// and a longer turn would give all of that to one system.
+/// The systems of a scenario take turns every second. A virtual machine can run at half speed for several
+/// seconds, and with longer turns that would penalize a single system.
 async fn take(contenders: &mut [Contender], options: &Compare) {
     for round in 1..=options.rounds.get() {
         for rivals in contenders.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
@@ -142,7 +141,7 @@ fn show(cells: &[Cell], options: &Compare) -> Result<()> {
     }
 }
 
-/// The folder for the files.
+/// Returns the output directory.
 fn folder(options: &Compare) -> Result<PathBuf> {
     if let Some(folder) = &options.write {
         return Ok(folder.clone());

@@ -1,4 +1,4 @@
-//! The goals for qmesh. Most of them compare figures of the same run.
+//! The performance goals for qmesh. Most of them compare figures from the same run.
 
 use crate::{compare::Cell, sample::Figures, scenarios};
 
@@ -6,18 +6,18 @@ use crate::{compare::Cell, sample::Figures, scenarios};
 const SUBJECT: &str = "qmesh";
 /// The same system over a Unix socket.
 const UNIX: &str = "qmesh-unix";
-/// The same system for clients of gRPC, through the gateway: with a contract in Rust, and in a `.proto` file.
+/// qmesh called by gRPC clients through the gateway: with a Rust contract, and with a `.proto` contract.
 const GATEWAYS: [&str; 2] = ["qmesh-gateway", "qmesh-gateway-proto"];
-/// The same for clients of GraphQL.
+/// qmesh called by GraphQL clients through the gateway.
 const GRAPHQL: &str = "qmesh-graphql";
 /// qtalk's qmux and calls, without a mesh.
 const QTALK: &str = "qtalk";
-/// The system that shows what is possible over this network.
+/// The baseline that shows the best achievable rate on this network.
 const LIMIT: &str = "quinn-pipelined";
 /// The system that most programs use today.
 const GRPC: &str = "tonic-mtls";
 
-/// For each scenario, two shares of the rate of [`LIMIT`]: the least that qmesh has to reach, and the aim.
+/// For each scenario, two fractions of the rate of [`LIMIT`]: the required minimum for qmesh, and the target.
 const SHARES_OF_LIMIT: [(&str, f64, f64); 8] = [
     ("calls64", 0.72, 0.8),
     ("calls256", 0.62, 0.7),
@@ -28,8 +28,9 @@ const SHARES_OF_LIMIT: [(&str, f64, f64); 8] = [
     ("oneway8", 0.6, 0.8),
     ("balanced", 0.8, 0.9),
 ];
-/// The scenarios in which [`UNIX`] has to be ahead of [`GRPC`]: all that measure a rate between processes.
-/// Neither system has a packet size, and in a flood the receiver sets the rate.
+/// The scenarios in which [`UNIX`] must outperform [`GRPC`]: all that measure a rate between processes,
+/// except the packet-size variants (neither system has that setting) and the flood (the receiver sets the
+/// rate).
 const AHEAD_ON_ONE_HOST: [&str; 11] = [
     "latency",
     "calls64",
@@ -72,7 +73,7 @@ enum Bound {
     Least(f64, Mark),
     /// At most this many times the mark.
     Most(f64, Mark),
-    /// At most this much more than the mark.
+    /// At most the mark plus this amount.
     Above(f64, Mark),
     /// At most this value.
     Within(f64),
@@ -80,7 +81,7 @@ enum Bound {
     Reaches(f64),
 }
 
-/// A figure of another cell, to compare with.
+/// The figure of another cell that a goal compares against.
 struct Mark {
     system: &'static str,
     scenario: &'static str,
@@ -91,8 +92,8 @@ struct Mark {
 pub(crate) struct Verdict {
     pub(crate) scenario: &'static str,
     pub(crate) goal: String,
-    /// The ratio, difference or value that the goal limits, and whether it is good enough. `None`
-    /// if one of the cells was not measured.
+    /// The ratio, difference or value that the goal limits, and whether it meets the goal. `None` if one of
+    /// the cells was not measured.
     pub(crate) reached: Option<(f64, bool)>,
 }
 
@@ -213,7 +214,7 @@ impl Mark {
         self.figure.of(cells, self.system, self.scenario)
     }
 
-    /// The name of the mark in the text of `goal`, without what the goal already says.
+    /// Returns the mark's name for the description of `goal`, omitting the parts that they share.
     fn name(&self, goal: &Goal) -> String {
         match (self.system == goal.system, self.scenario == goal.scenario) {
             (true, true) => format!("its {}", self.figure.name()),

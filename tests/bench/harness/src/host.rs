@@ -1,8 +1,8 @@
 //! The server process. It runs the server of one system and counts one-way messages.
 //!
-//! The process talks with its driver over standard input and output, not over the connection that
-//! is measured. It prints [`Ready`] on one line and answers each line of input with a [`Tally`],
-//! both as JSON. It ends when its input is closed, so that no server outlives its driver.
+//! The process communicates with its driver over standard input and output, not over the measured connection.
+//! It prints [`Ready`] on one line and responds to each line of input with a [`Tally`], both as JSON. It
+//! exits when its input is closed, so that no server outlives its driver.
 
 use std::{
     io::{self, BufRead, Write},
@@ -29,18 +29,18 @@ pub struct Host {
     pub certificates: Certificates,
     /// The scenario that the server is for.
     pub scenario: &'static Scenario,
-    /// The number of this server, if there are several.
+    /// The index of this server, if there are several.
     pub index: usize,
-    /// The number of idle services beside the one that is called.
+    /// The number of idle services in addition to the one that is called.
     pub idle_services: usize,
     books: Arc<Mutex<Vec<Arc<Books>>>>,
 }
 
-/// The message of a server to its driver once it listens.
+/// The message that a server sends to its driver once it is listening.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Ready {
     pub(crate) port: u16,
-    /// Further processes that the server needs.
+    /// The ids of the server's helper processes.
     pub(crate) helpers: Vec<u32>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn serve<S: System>(options: &Serve) -> Result<()> {
             asked = spawn_blocking(move || answer(&host)) => asked?,
         }
     });
-    // The thread that reads the input may still wait for a line.
+    // The thread that reads the input may still be blocked.
     runtime.shutdown_background();
     outcome
 }
@@ -84,10 +84,10 @@ impl Host {
         Self { certificates, scenario, index: 0, idle_services: 0, books: Arc::default() }
     }
 
-    /// Tells the driver that the server listens on this port.
+    /// Notifies the driver that the server is listening on `port`.
     ///
     /// # Errors
-    /// The driver has gone.
+    /// Fails if the driver has exited.
     pub fn ready(&self, port: u16) -> Result<()> {
         self.ready_with(port, Vec::new())
     }
@@ -95,12 +95,12 @@ impl Host {
     /// Like [`ready`](Self::ready), for a server with helper processes, which are measured too.
     ///
     /// # Errors
-    /// The driver has gone.
+    /// Fails if the driver has exited.
     pub fn ready_with(&self, port: u16, helpers: Vec<u32>) -> Result<()> {
         print_line(&serde_json::to_string(&Ready { port, helpers })?)
     }
 
-    /// A counter for one flow.
+    /// Creates a counter for one flow.
     #[must_use]
     pub fn counter(&self) -> Counter {
         let books = Arc::<Books>::default();

@@ -1,18 +1,17 @@
 //! Measures several systems in the same scenarios, each in its own processes on loopback, and shows
 //! the results.
 //!
-//! Each cell of a comparison is one system in one scenario. It runs as a driver process and, except
-//! where the scenario needs only one process, as one or more server processes. All of these run the
-//! binary that calls [`run`], or one that the table of systems names. The modules, in reading
-//! order:
+//! Each cell of a comparison is one system in one scenario. It runs as a driver process and, unless the
+//! scenario is single-process, one or more server processes. These processes run the binary that calls
+//! [`run`], or a binary named in the table of systems. The modules, in reading order:
 //!
 //! - [`args`]: the command line;
 //! - [`scenarios`], [`system`]: the scenarios, and the trait that a system implements for them;
 //! - [`compare`]: runs all cells in each round, `A B C, A B C`, and collects what each driver
 //!   measured;
-//! - [`pair`], [`host`]: the driver's side and the server's;
+//! - [`pair`], [`host`]: the driver side and the server side;
 //! - [`load`]: the load of a driver: calls in a closed loop, or numbered messages at full speed;
-//! - [`usage`], [`certificates`]: processor time, memory and cores; the certificates of both sides;
+//! - [`usage`], [`certificates`]: CPU time, memory and cores; the certificates of both sides;
 //! - [`sample`], [`goals`], [`report`], [`chart`]: the results of a driver, the goals for qmesh,
 //!   and the output.
 
@@ -41,7 +40,7 @@ use crate::{
 /// Runs the command line with these systems.
 ///
 /// # Errors
-/// Something cannot be measured or shown.
+/// Fails if a measurement or the output fails.
 pub fn run(systems: &'static [Entry]) -> Result<()> {
     match Args::parse().command {
         Command::Compare(options) => compare::run(systems, &options),

@@ -1,5 +1,4 @@
-//! The driver process. It starts the servers, creates the load, and measures the servers and
-//! itself.
+//! The driver process. It starts the servers, generates the load, and measures the servers and itself.
 
 mod calls;
 mod idle;
@@ -30,15 +29,15 @@ use crate::{
     usage::{self, Process},
 };
 
-/// The pause between connecting and the first load, so that path discovery is not measured.
+/// The delay between connecting and the first load, so that path discovery is not measured.
 const REST: Duration = Duration::from_millis(200);
 /// The length of a measurement.
 const LENGTH: Duration = Duration::from_secs(1);
 /// The length of the warm-up.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How often the driver asks a server for its counts.
-const ASK_EVERY: Duration = Duration::from_millis(1);
-/// If nothing arrives for this long, the remaining messages are lost.
+/// Interval at which the driver polls a server for its counts.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// If nothing arrives for this long, the remaining messages count as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the driver and prints its results.
@@ -62,7 +61,7 @@ async fn measure<S: System>(scenario: &'static Scenario) -> Result<Sample> {
                 Shape::Items => items::measure(client, &pair).await,
                 _ => messages::measure(client, &mut pair).await,
             };
-            // The servers end first, so that the clients need no shutdown in order.
+            // Stop the servers first, so that the clients need no graceful shutdown.
             pair.end().await?;
             sample
         }
@@ -138,7 +137,7 @@ impl Pair {
         self.servers().chain([&self.driver])
     }
 
-    /// The processor time that all processes have used.
+    /// Returns the total CPU time of all processes.
     fn cpu(&self) -> Result<Duration> {
         self.processes().map(Process::cpu).sum()
     }
@@ -162,11 +161,11 @@ impl Pair {
     }
 
     /// Waits until all `sent` messages have arrived, or no more arrive. Returns the counts and the
-    /// time of the last arrival, with a resolution of [`ASK_EVERY`].
+    /// time of the last arrival, with a resolution of [`POLL_INTERVAL`].
     async fn received(&mut self, sent: u64) -> Result<(Tally, Instant)> {
         let mut last = (self.tally().await?, Instant::now());
         while last.0.received < sent && last.1.elapsed() < SILENCE_MAX {
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let tally = self.tally().await?;
             if tally.received > last.0.received {
                 last = (tally, Instant::now());
@@ -192,7 +191,7 @@ impl Pair {
 // === impl Work ===
 
 impl Work {
-    /// The figures that depend on nothing else.
+    /// Returns the figures that are common to all scenarios.
     fn figures(&self) -> Result<Figures> {
         ensure!(self.operations > 0, "no operation ended within the measurement");
         let operations = self.operations as f64;

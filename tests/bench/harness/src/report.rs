@@ -18,12 +18,12 @@ use crate::{
     scenarios::SCENARIOS,
 };
 
-/// The system that the ratios compare with. It shows what is possible over this network.
+/// The baseline for the ratios. It shows the best achievable rate on this network.
 pub(crate) const BASELINE: &str = "quinn-pipelined";
 /// The text for a missing figure.
 const NONE: &str = "–";
 
-/// The whole text about a comparison.
+/// Renders the full report of a comparison.
 pub(crate) fn tables(cells: &[Cell], options: &Compare) -> String {
     let mut text = format!(
         "Medians of {} rounds of {} s, {} cores, loopback.\n\n{}\n",
@@ -106,7 +106,7 @@ fn goals(verdicts: &[Verdict]) -> Option<Table> {
     (!table.is_empty()).then_some(table)
 }
 
-/// One line for each figure that only few cells have.
+/// Returns one line for each figure that only a few cells have.
 fn remarks(cells: &[Cell]) -> Vec<String> {
     let mut lines = Vec::new();
     for Cell { system, scenario, figures, delivery } in cells {
@@ -138,7 +138,7 @@ fn titles(cells: &[Cell]) -> impl Iterator<Item = String> {
         .map(|scenario| format!("{}: {}", scenario.id, scenario.title))
 }
 
-/// An empty table with left-aligned columns for texts, then right-aligned columns for numbers.
+/// Creates an empty table with left-aligned text columns, then right-aligned number columns.
 fn empty(texts: &[&str; 2], numbers: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN).set_header([texts, numbers].concat());
@@ -160,7 +160,7 @@ pub(crate) fn rate(value: f64) -> String {
     }
 }
 
-/// A number with three significant digits.
+/// Formats a number with three significant digits.
 pub(crate) fn amount(value: f64) -> String {
     match value.abs() {
         100.0.. => format!("{value:.0}"),

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Sample {
     pub(crate) figures: Figures,
-    /// How many one-way messages arrived.
+    /// The delivery counts of one-way messages.
     pub(crate) delivery: Option<Delivery>,
 }
 
-/// The figures of one cell. Some scenarios lack some of them: one-way messages have no latency, for
+/// The figures of one cell. Not every scenario has every figure: one-way messages have no latency, for
 /// example.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
@@ -21,21 +21,21 @@ pub(crate) struct Figures {
     pub(crate) mb_per_s: Option<f64>,
     pub(crate) cpu_us_per_op: Option<f64>,
     pub(crate) rss_mb: Option<f64>,
-    /// The throughput of the bulk stream beside the calls.
+    /// The throughput of the bulk stream that runs alongside the calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bulk_mb_per_s: Option<f64>,
     /// The memory of the server for each idle session, channel or service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) idle_kb: Option<f64>,
-    /// How much the resident memory of the sender grew at most.
+    /// The peak growth of the sender's resident memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sender_growth_mb: Option<f64>,
-    /// How much the resident memory of the receiver grew at most.
+    /// The peak growth of the receiver's resident memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) receiver_growth_mb: Option<f64>,
 }
 
-/// How many one-way messages arrived, and whether they did in order.
+/// Counts how many one-way messages arrived, and whether they were in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Delivery {
     pub(crate) sent: u64,
@@ -97,7 +97,7 @@ impl Delivery {
         })
     }
 
-    /// How many messages did not arrive.
+    /// The number of messages that did not arrive.
     pub(crate) const fn lost(&self) -> u64 {
         self.sent.saturating_sub(self.received)
     }

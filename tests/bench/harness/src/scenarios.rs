@@ -5,7 +5,7 @@ use anyhow::{Result, anyhow};
 /// The kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Calls that return their own payload. Each caller waits for its answer.
+    /// Calls that echo their payload. Each caller waits for its response.
     Unary,
     /// One-way messages at full speed. The receiver checks their order.
     OneWay,
@@ -19,22 +19,21 @@ pub enum Shape {
     Idle(Resource),
 }
 
-/// What the idle scenarios measure the memory of.
+/// The resource whose memory use an idle scenario measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     /// A connection between two processes.
     Session,
     /// A stream of calls in a session.
     Channel,
-    /// Something that can be called.
+    /// A callable service.
     Service,
 }
 
 /// Where the processes of a system run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// All processes on one core. This measures the work alone, without the time to wake an idle
-    /// core.
+    /// All processes on one core. This measures only the work, without the time to wake an idle core.
     OneCore,
     /// On any core.
     Anywhere,
@@ -47,21 +46,21 @@ pub enum Placement {
 pub struct Scenario {
     /// The name on the command line and in the tables.
     pub id: &'static str,
-    /// A line that describes it.
+    /// A one-line description.
     pub title: &'static str,
     /// The kind of load.
     pub shape: Shape,
     /// The number of callers or senders. Each one-way sender has its own service.
     pub callers: usize,
-    /// The size of a message. An answer has the same size.
+    /// The size of a message. A response has the same size.
     pub payload_bytes: usize,
     /// Where the processes run.
     pub placement: Placement,
     /// The number of processes that serve the same service.
     pub servers: usize,
-    /// The largest UDP payload that QUIC may try, unless that is left to the system's default.
+    /// The largest UDP payload that QUIC may probe, or `None` for the system's default.
     pub mtu: Option<u16>,
-    /// The size of the messages on a bulk stream beside the calls, if there is one.
+    /// The message size of the concurrent bulk stream, if there is one.
     pub bulk_bytes: Option<usize>,
 }
 
@@ -69,7 +68,7 @@ pub struct Scenario {
 const ETHERNET: u16 = 1452;
 /// A UDP payload for paths with jumbo frames, and for loopback.
 const JUMBO: u16 = 6400;
-/// How much larger than its payload a message may be.
+/// Maximum overhead of a message beyond its payload.
 const OVERHEAD: usize = 64 * 1024;
 /// The size of the messages on the bulk stream of `mixed`.
 const BULK: usize = 8 << 20;
@@ -213,8 +212,7 @@ const ALIASES: [(&str, &str); 12] = [
     ("balanced", "S12"),
 ];
 
-/// The ids of the scenarios that every complete system can do over a network: calls, one-way
-/// messages and streams.
+/// The ids of the network scenarios that every complete system supports: calls, one-way messages and streams.
 pub const OVER_A_NETWORK: &[&str] = &[
     "latency",
     "calls64",
@@ -234,10 +232,10 @@ pub const OVER_A_NETWORK: &[&str] = &[
     "flood",
 ];
 
-/// The scenario with this id, in upper or lower case.
+/// Finds a scenario by id, ignoring case.
 ///
 /// # Errors
-/// There is no such scenario.
+/// Fails if there is no such scenario.
 pub fn find(id: &str) -> Result<&'static Scenario> {
     SCENARIOS
         .iter()
@@ -254,14 +252,14 @@ impl Scenario {
         self.payload_bytes.max(self.bulk_bytes.unwrap_or_default()) + OVERHEAD
     }
 
-    /// The number of services that take one-way messages. Each of several senders has its own.
+    /// The number of services that receive one-way messages. With several senders, each has its own service.
     #[must_use]
     pub fn services(&self) -> usize {
         if self.shape == Shape::OneWay { self.callers } else { 1 }
     }
 
-    /// Whether `name` on the command line includes this scenario: it is the id, or the part of the
-    /// id before the dash. That part may be given by its alias.
+    /// Whether `name` on the command line selects this scenario. It can be the id, the part of the id before
+    /// the dash, or that part's alias.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         let group = self.id.split('-').next().unwrap_or(self.id);
         let alias = ALIASES.iter().find(|(of, _)| *of == group).map_or(group, |(_, alias)| *alias);

@@ -27,14 +27,14 @@ pub trait System: 'static {
     const THREADS: Threads;
     /// The ids of the scenarios that the system supports.
     const SCENARIOS: &'static [&'static str];
-    /// The ids of further supported scenarios, for a system whose `SCENARIOS` is a shared list.
+    /// The ids of additional supported scenarios, for a system whose `SCENARIOS` is a shared list.
     const MORE_SCENARIOS: &'static [&'static str] = &[];
     /// The client of the system.
     type Client: Client;
 
-    /// Listens on loopback, passes the port to [`Host::ready`], and serves until the future is
-    /// dropped. A call returns its own payload, a one-way message goes to a [`Host::counter`], and
-    /// an [`Order`] is answered with the items that it asks for.
+    /// Listens on loopback, passes the port to [`Host::ready`], and serves until the future is dropped. The
+    /// server echoes calls, passes one-way messages to a [`Host::counter`], and responds to an [`Order`] with
+    /// the requested items.
     fn serve(host: Host) -> impl Future<Output = Result<()>> + Send;
 
     /// Connects to the servers.
@@ -48,8 +48,8 @@ pub trait System: 'static {
         }
     }
 
-    /// Starts some service actors one after the other, then stops all of them. Each actor holds a
-    /// life of `lifetimes`.
+    /// Starts a batch of service actors one by one, then stops all of them. Each actor holds a guard from
+    /// `lifetimes`.
     fn start_and_stop(lifetimes: Lifetimes) -> impl Future<Output = Result<()>> + Send {
         async move {
             drop(lifetimes);
@@ -65,7 +65,7 @@ pub trait Client: Clone + Send + 'static {
         Handle::current()
     }
 
-    /// Makes one call and returns its answer.
+    /// Makes one call and returns its response.
     fn call(&mut self, payload: Bytes) -> impl Future<Output = Result<Bytes>> + Send {
         async move {
             drop(payload);
@@ -73,8 +73,8 @@ pub trait Client: Clone + Send + 'static {
         }
     }
 
-    /// Sends every message of `flow` to the service with this number, in order and with the
-    /// system's own back-pressure. May return before all messages have arrived.
+    /// Sends every message of `flow` to the service with this index, in order and with the system's own
+    /// backpressure. May return before all messages have arrived.
     fn send_all(&mut self, service: usize, flow: Flow) -> impl Future<Output = Result<()>> + Send {
         async move {
             drop(flow);
@@ -82,7 +82,7 @@ pub trait Client: Clone + Send + 'static {
         }
     }
 
-    /// Receives all items of one order, on a stream beside the calls.
+    /// Receives all items of one order, on a stream separate from the calls.
     fn receive_all(
         &mut self,
         order: Order,
@@ -109,7 +109,7 @@ pub struct Target {
     pub certificates: Certificates,
     /// The scenario that the client is for.
     pub scenario: &'static Scenario,
-    /// The number of this client in the process.
+    /// The index of this client in the process.
     pub index: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Processor time, memory and cores of a process.
+//! CPU time, memory and cores of a process.
 
 use std::{fs, time::Duration};
 
@@ -16,7 +16,7 @@ pub struct Process {
     clock: ClockId,
 }
 
-/// Restricts this process and its later children to one core.
+/// Pins this process and its future children to one core.
 pub(crate) fn stay_on_one_core() -> Result<()> {
     let this = Pid::from_raw(0);
     let allowed = sched_getaffinity(this)?;
@@ -33,10 +33,10 @@ pub(crate) fn stay_on_one_core() -> Result<()> {
 // === impl Process ===
 
 impl Process {
-    /// The running process with this id.
+    /// Opens the running process with this id.
     ///
     /// # Errors
-    /// There is no such process.
+    /// Fails if there is no such process.
     pub fn new(id: u32) -> Result<Self> {
         let pid = Pid::from_raw(id.try_into()?);
         Ok(Self { pid, clock: clock_getcpuclockid(pid)? })
@@ -47,28 +47,28 @@ impl Process {
         Self::new(std::process::id())
     }
 
-    /// The processor time of all threads in user and kernel mode, in nanoseconds.
+    /// Returns the CPU time of all threads in user and kernel mode, with nanosecond resolution.
     ///
     /// # Errors
-    /// The process has ended.
+    /// Fails if the process has exited.
     pub fn cpu(&self) -> Result<Duration> {
         Ok(self.clock.now()?.into())
     }
 
-    /// The most resident memory that the process ever had.
+    /// Returns the peak resident memory of the process.
     ///
     /// # Errors
-    /// The process has ended.
+    /// Fails if the process has exited.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
         self.status("VmHWM:")
     }
 
-    /// The resident memory now.
+    /// Returns the current resident memory.
     pub(crate) fn resident_bytes(&self) -> Result<u64> {
         self.status("VmRSS:")
     }
 
-    /// The resident memory now that belongs to no file. This is mostly the heap.
+    /// Returns the current anonymous (not file-backed) resident memory, which is mostly the heap.
     pub(crate) fn anonymous_bytes(&self) -> Result<u64> {
         self.status("RssAnon:")
     }

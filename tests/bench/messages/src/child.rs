@@ -1,4 +1,4 @@
-//! A further process of this program. It talks to its driver in lines of JSON, and ends with it.
+//! A child process of this program. It talks to its driver in JSON lines, and exits with the driver.
 
 use std::{
     env,
@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{block_on, mailbox, stores, topics};
 
-/// What a child does.
+/// The role of a child process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Role {
     Mailbox { system: String, folder: PathBuf },
@@ -27,14 +27,14 @@ pub(crate) enum Role {
     Store { system: String, folder: PathBuf, load: stores::Load, time: Duration },
 }
 
-/// A running child. It ends when this value is dropped.
+/// A running child. It is stopped on drop.
 pub(crate) struct Child {
     pub(crate) usage: Process,
     lines: Lines<BufReader<ChildStdout>>,
     _process: tokio::process::Child,
 }
 
-/// Does the work of a child, until its input is closed.
+/// Runs a child's role until its input is closed.
 pub(crate) fn play(role: Role) -> Result<()> {
     thread::spawn(|| {
         let _closed = io::copy(&mut io::stdin(), &mut io::sink());
@@ -49,7 +49,7 @@ pub(crate) fn play(role: Role) -> Result<()> {
     }
 }
 
-/// Says something to the driver.
+/// Sends a message to the driver.
 pub(crate) fn tell(what: &impl Serialize) -> Result<()> {
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(what)?)?)
 }
@@ -69,7 +69,7 @@ impl Child {
         Ok(Self { usage, lines, _process: process })
     }
 
-    /// The next thing that the child [`tell`]s.
+    /// Receives the next message that the child sent with [`tell`].
     pub(crate) async fn hear<T: DeserializeOwned>(&mut self) -> Result<T> {
         let line = self.lines.next_line().await?.context("a child has ended; see its error above")?;
         Ok(serde_json::from_str(&line)?)

@@ -20,15 +20,15 @@ use crate::{
     stores, topics,
 };
 
-/// How long a cell may take beyond its measurements.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The time allowed for a cell in addition to its measurements.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One measurement of one system.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trial<'a> {
     pub(crate) system: &'a str,
     pub(crate) time: Duration,
-    /// An empty folder, which is removed afterwards.
+    /// An empty directory, which is removed afterwards.
     pub(crate) folder: &'a Path,
 }
 
@@ -40,7 +40,7 @@ enum Load {
     Stores(stores::Load),
 }
 
-/// Measures what the command line asks for, and prints the results.
+/// Runs the measurements selected on the command line, and prints the results.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let mut cells = chosen(args)?;
     if cells.iter().any(|(_, cell)| cell.system == "nats") {
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if cells.iter().any(|(_, cell)| cell.system == "redis") {
         eprintln!("{}", mailbox::REDIS.version()?);
     }
-    // The folder for temporary files is often in memory, where a sync costs nothing.
+    // Avoid the temporary directory: it is often in memory, where a sync is free.
     let program = env::current_exe()?;
     let parent = args.folder.as_deref().or_else(|| program.parent()).context("name a --folder")?;
     let begin = Instant::now();
@@ -58,9 +58,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             let folder = tempfile::tempdir_in(parent)?;
             let trial = Trial { system: cell.system, time: args.secs, folder: folder.path() };
             let measured = block_on(async {
-                timeout(args.secs * 4 + PATIENCE, load.measure(trial)).await.context("the cell hangs")?
+                timeout(args.secs * 4 + TIMEOUT, load.measure(trial)).await.context("the cell hangs")?
             });
-            // Synced, so that the next cell does not pay for the removal.
+            // Sync the removal now, so that it does not slow down the next cell.
             drop(folder);
             File::open(parent)?.sync_all()?;
             let seconds = begin.elapsed().as_secs_f64();

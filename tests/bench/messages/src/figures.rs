@@ -1,4 +1,4 @@
-//! What is measured in a cell.
+//! The figures measured in a cell.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
@@ -41,7 +41,7 @@ impl Figure {
     }
 }
 
-/// The median and the 99th percentile of times in nanoseconds.
+/// Computes p50 and p99 from latencies in nanoseconds.
 pub(crate) fn latencies(mut times_ns: Vec<u64>) -> Result<Figures> {
     ensure!(!times_ns.is_empty(), "no message was timed");
     times_ns.sort_unstable();
@@ -57,7 +57,8 @@ pub(crate) fn micros_each(count: u64, time: Duration) -> f64 {
     time.as_secs_f64() * 1e6 / count as f64
 }
 
-/// The blocks that the files of a folder take. Holes and files that vanish meanwhile take none.
+/// Returns the disk space allocated to the files in a directory. Holes and concurrently deleted files count
+/// as zero.
 pub(crate) fn disk_bytes(folder: &Path) -> u64 {
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => disk_bytes(&entry.path()),

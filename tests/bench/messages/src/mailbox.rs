@@ -1,4 +1,4 @@
-//! The comparison of mailboxes: the loads, and what a system has to do for them.
+//! The mailbox comparison: the loads, and the traits that a system implements for them.
 
 mod disk;
 mod jetstream;
@@ -30,25 +30,26 @@ use crate::{
 
 /// The name of the mailbox or stream.
 const NAME: &str = "bench";
-/// How many deliveries may be open at a time.
+/// Maximum number of unacknowledged deliveries.
 const PREFETCH: u32 = 256;
-/// The time between two sends where latency is measured.
+/// The interval between sends in the latency measurement.
 const PERIOD: Duration = Duration::from_millis(4);
-/// How many connections take turns there, in systems that send one message at a time on each.
+/// Number of connections that take turns in the latency measurement, for systems that allow one message in
+/// flight per connection.
 const PACED_SENDERS: usize = 16;
-/// How long senders run before they are measured.
+/// The time that senders run before they are measured.
 const WARM_UP: Duration = Duration::from_millis(100);
 
 /// A load on one mailbox.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Load {
-    /// Each sender sends its next message when it has the receipt. Nobody receives.
+    /// Each sender waits for a receipt before it sends its next message. There is no receiver.
     Flat { senders: usize, bytes: usize },
-    /// A message is sent each [`PERIOD`], and one receiver acknowledges each.
+    /// One message is sent per [`PERIOD`], and one receiver acknowledges every message.
     Paced { bytes: usize },
 }
 
-/// A message at its receiver.
+/// A delivered message.
 struct Delivered {
     payload: Bytes,
     /// Acknowledges and deletes the message.
@@ -63,12 +64,12 @@ trait System: Sized {
     fn usage(&self) -> Process;
     async fn sender(&self) -> Result<Self::Sender>;
     async fn receiver(&self) -> Result<impl Receiver>;
-    /// How many messages the server says that it holds.
+    /// Returns the number of stored messages, as reported by the server.
     async fn stored(&self) -> Result<u64>;
 }
 
 trait Sender: 'static {
-    /// Resolves when the server says that the message is synced.
+    /// Resolves when the server confirms that the message is synced.
     async fn send(&self, payload: Bytes) -> Result<()>;
 }
 
@@ -129,7 +130,7 @@ async fn flat<S: System>(
     ]))
 }
 
-/// Returns the number of receipts, when the last one has come.
+/// Waits for the last receipt, and returns the number of receipts.
 async fn send_for(time: Duration, senders: &[Rc<impl Sender>], payload: &Bytes) -> Result<u64> {
     let (until, mut tasks) = (Instant::now() + time, JoinSet::new());
     for sender in senders {
@@ -178,7 +179,7 @@ async fn paced(system: &impl System, bytes: usize, time: Duration) -> Result<Fig
     figures::latencies(try_join!(send, receive)?.1)
 }
 
-/// The folder of a server's messages.
+/// Returns the directory where a server stores its messages.
 fn data(folder: &Path) -> PathBuf {
     folder.join("data")
 }

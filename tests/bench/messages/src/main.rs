@@ -1,10 +1,10 @@
-//! Measures mailboxes and topics beside NATS and Redis, and redb beside fjall.
+//! Compares mailboxes and topics with NATS and Redis, and redb with fjall.
 //!
 //! - [`args`], [`compare`], [`report`]: the command line, the rounds, and the tables;
 //! - [`mailbox`], [`topics`], [`stores`]: the three comparisons, each with a file for each system;
-//! - [`child`], [`server`]: further processes of this program, and the servers of others;
+//! - [`child`], [`server`]: child processes of this program, and third-party servers;
 //! - [`node`], [`nats`]: the settings of qmesh and of NATS;
-//! - [`payload`], [`figures`]: what is sent, and what is measured.
+//! - [`payload`], [`figures`]: the messages and the measured figures.
 
 mod args;
 mod child;
@@ -31,7 +31,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// Runs a future on a new runtime with one thread. Its tasks end with it.
+/// Runs a future on a new single-threaded runtime. Its tasks are dropped when it completes.
 fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     LocalSet::new().block_on(&Builder::new_current_thread().enable_all().build()?, Box::pin(future))
 }

@@ -1,4 +1,4 @@
-//! The settings of qmesh's nodes: the defaults, but for the path between them.
+//! The settings of the qmesh nodes: the defaults, except for the path between them.
 
 use std::{net::Ipv4Addr, path::Path, time::Duration};
 
@@ -6,21 +6,21 @@ use anyhow::{Context, Result};
 use qmesh::{Address, Identity, Node, NodeBuilder};
 use tokio::time::sleep;
 
-/// The system whose nodes take their Unix sockets, as nodes of one host do by themselves. The
-/// others listen on QUIC alone.
+/// The system whose nodes use Unix sockets, as nodes on one host do by default. The other systems listen only
+/// on QUIC.
 const UNIX: &str = "qmesh-unix";
-/// How often a node is asked whom it knows.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Interval for polling a node's view of its peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) fn builder(name: &str, system: &str, folder: &Path) -> Result<NodeBuilder> {
     let builder = Node::builder(name).identity(Identity::dev(folder.join("qmesh"))?);
     Ok(if system == UNIX { builder } else { builder.listen(address(0)) })
 }
 
-/// As [`builder`], for a node that joins the one at this port.
+/// Like [`builder`], for a node that joins the node at `port`.
 pub(crate) fn joining(name: &str, system: &str, folder: &Path, port: u16) -> Result<NodeBuilder> {
     let builder = builder(name, system, folder)?;
-    // A stream that begins on a seed's QUIC session stays there. The shared folder needs no seed.
+    // A stream opened on a seed's QUIC session stays on it, so discover through the shared directory instead.
     Ok(if system == UNIX { builder } else { builder.seed(address(port)) })
 }
 
@@ -32,12 +32,12 @@ pub(crate) fn port(node: &Node) -> Result<u16> {
     node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1)).context("no socket")
 }
 
-/// Waits until a service has this many endpoints, and all sessions take the system's path.
+/// Waits until a service has this many endpoints, and all sessions use the system's path.
 pub(crate) async fn wait_for(node: &Node, system: &str, service: &str, endpoints: usize) {
     let path = if system == UNIX { "unix" } else { "quic" };
     while node.directory().snapshot().endpoints(service).len() < endpoints
         || node.nodes().into_iter().filter_map(|peer| peer.path).any(|taken| taken != path)
     {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The bytes of a message: its sender, its number, when it was sent, and noise that does not compress.
+//! The payload of a message: sender, sequence number, send time, and incompressible padding.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -14,7 +14,7 @@ pub(crate) const LARGE_BYTES: usize = 16 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Head {
     pub(crate) sender: u64,
-    /// Counts the messages of the sender from 0.
+    /// The sender's sequence number, starting at 0.
     pub(crate) number: u64,
     /// 0 if the message is not timed.
     pub(crate) sent_ns: u64,
@@ -24,13 +24,13 @@ pub(crate) struct Head {
 #[derive(Clone, Debug)]
 pub(crate) struct Payload(Vec<u8>);
 
-/// The time by a clock that all processes share.
+/// Reads a clock that all processes share.
 pub(crate) fn now_ns() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.as_secs() * 1_000_000_000 + u64::from(now.subsec_nanos())
 }
 
-/// A size for people.
+/// Formats a human-readable size.
 pub(crate) fn size(bytes: usize) -> String {
     if bytes < 1024 { format!("{bytes} bytes") } else { format!("{} KiB", bytes >> 10) }
 }
@@ -38,7 +38,7 @@ pub(crate) fn size(bytes: usize) -> String {
 // === impl Head, Payload ===
 
 impl Head {
-    /// The head of a payload that has to have this size.
+    /// Parses the head of a payload, and checks that the payload has the expected size.
     pub(crate) fn of(payload: &[u8], bytes: usize) -> Result<Self> {
         ensure!(payload.len() == bytes, "a message of {bytes} bytes came with {}", payload.len());
         let word = |at: usize| u64::from_le_bytes(payload.as_chunks().0[at]);

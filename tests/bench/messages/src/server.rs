@@ -1,4 +1,4 @@
-//! A server that others wrote, as a process of its own.
+//! Runs a third-party server as a child process.
 
 use std::{
     fs::{self, File},
@@ -14,8 +14,8 @@ use tokio::{
     time::sleep,
 };
 
-/// How often the log is read while the server starts.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Interval for polling the log while the server starts.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A program on `PATH`.
 #[derive(Debug)]
@@ -23,20 +23,20 @@ pub(crate) struct Program {
     pub(crate) name: &'static str,
     /// How to install it.
     pub(crate) source: &'static str,
-    /// What its log says once it listens.
+    /// The text that it logs once it is listening.
     pub(crate) ready: &'static str,
 }
 
-/// A running server. It ends when this value is dropped.
+/// A running server. It is stopped on drop.
 pub(crate) struct Server {
     pub(crate) usage: Process,
-    /// What the server wrote until it was ready.
+    /// The server's log output up to the point where it became ready.
     pub(crate) log: String,
     _process: Child,
 }
 
 impl Program {
-    /// What the program says of its version. The error says how to get the program.
+    /// Returns the version that the program reports. The error explains how to install the program.
     pub(crate) fn version(&self) -> Result<String> {
         let Self { name, source, .. } = self;
         let output = std::process::Command::new(name).arg("--version").output().with_context(|| {
@@ -45,7 +45,7 @@ impl Program {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// Starts the program in a folder, and waits until it listens.
+    /// Starts the program in a directory, and waits until it is listening.
     pub(crate) async fn start(&self, folder: &Path, args: &[&str]) -> Result<Server> {
         let path = folder.join("log");
         let log = File::create(&path)?;
@@ -65,7 +65,7 @@ impl Program {
             if log.contains(self.ready) {
                 return Ok(Server { usage, log, _process: process });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The comparison of embedded stores, on the writes and reads that a mailbox makes.
+//! Compares embedded stores on the reads and writes that a mailbox performs.
 
 mod fjall;
 mod redb;
@@ -30,7 +30,7 @@ const MAILBOX: &str = "bench";
 const CACHE_BYTES: usize = 32 << 20;
 /// About the size of the state of a message.
 const ENTRY_BYTES: usize = 96;
-/// How many messages wait in the store all the time.
+/// The number of messages that are always pending in the store.
 const BACKLOG: u64 = 1024;
 
 /// Messages of one size, in batches of one size.
@@ -40,15 +40,15 @@ pub(crate) struct Load {
     bytes: usize,
 }
 
-/// What a batch does to the bodies of its messages. It always writes their entries: the entry of
-/// a deleted message stays, so that a repeated id is noticed.
+/// The operation that a batch applies to message bodies. A batch always writes the entries, because the entry
+/// of a deleted message is kept for deduplication.
 enum Bodies<'a> {
     Insert(&'a mut Payload),
     Keep,
     Remove,
 }
 
-/// Entries and bodies, by the number of their message.
+/// Stores entries and bodies by message sequence number.
 trait Store: Sized {
     fn open(folder: &Path) -> Result<Self>;
     /// Changes messages in one transaction, and syncs it.
@@ -57,12 +57,12 @@ trait Store: Sized {
     fn read(&self, numbers: Range<u64>) -> Result<Vec<Vec<u8>>>;
 }
 
-/// Measures in a process of its own, so that the memory is the store's.
+/// Measures in a separate process, to isolate the store's memory use.
 pub(crate) async fn measure(load: Load, Trial { system, time, folder }: Trial<'_>) -> Result<Figures> {
     Child::start(&Role::Store { system: system.into(), folder: folder.into(), load, time })?.hear().await
 }
 
-/// Does the work of that process.
+/// Runs the measurement in the child process.
 pub(crate) fn work(system: &str, folder: &Path, load: Load, time: Duration) -> Result<Figures> {
     match system {
         "redb" => run::<redb::Redb>(folder, load, time),

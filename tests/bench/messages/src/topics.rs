@@ -40,7 +40,7 @@ pub(crate) const LOADS: [Load; 6] = [
 ];
 
 const TOPIC: &str = "bench.messages";
-/// The sender of the message that ends a measurement.
+/// The sender id that marks the last message of a measurement.
 const LAST: u64 = u64::MAX;
 /// How long messages are published before they are timed.
 const WARM_UP: Duration = Duration::from_millis(50);
@@ -52,23 +52,23 @@ pub(crate) struct Load {
     processes: usize,
     subscribers_each: usize,
     bytes: usize,
-    /// The time between two messages of all publishers together, while latency is measured.
+    /// The interval between messages, across all publishers, in the latency measurement.
     period_ms: u64,
 }
 
 /// The driver's node or connection.
 trait Publisher: Sized + 'static {
     async fn start(trial: Trial<'_>) -> Result<Self>;
-    /// Where the subscribers connect.
+    /// Returns the port that subscribers connect to.
     fn port(&self) -> Result<u16>;
     fn broker(&self) -> Option<Process>;
-    /// Waits until messages take the path that is measured.
+    /// Waits until messages use the path to be measured.
     async fn settle(&self, system: &str, processes: usize);
     async fn publish(&self, payload: &[u8]) -> Result<()>;
 }
 
 trait Subscription: 'static {
-    /// The head of the next message, which has to have this size.
+    /// Returns the head of the next message, and checks the message's size.
     async fn next(&mut self, bytes: usize) -> Result<Head>;
 }
 
@@ -80,7 +80,7 @@ struct Source<P> {
     next: Head,
 }
 
-/// When publishing at full speed began, and how many messages there were.
+/// The start time and message count of the full-speed phase.
 struct Flood {
     begin: Instant,
     cpu_before: Duration,
@@ -152,7 +152,7 @@ async fn paced(sources: &mut [Source<impl Publisher>], period: Duration, time: D
     Ok(published)
 }
 
-/// Lets each source publish as fast as it can, and returns all that the sources have ever published.
+/// Publishes from every source at full speed, and returns the total message count, including earlier phases.
 async fn flat(sources: Vec<Source<impl Publisher>>, time: Duration) -> Result<u64> {
     let (is_over, mut tasks) = (Rc::new(Cell::new(false)), JoinSet::new());
     for mut source in sources {
@@ -169,7 +169,7 @@ async fn flat(sources: Vec<Source<impl Publisher>>, time: Duration) -> Result<u6
     tasks.join_all().await.into_iter().sum::<Result<u64>>()
 }
 
-/// Opens the window as the subscribers of a process get on, until they have the last message.
+/// Advances the window as one process's subscribers make progress, until they receive the last message.
 async fn listen(child: &mut Child, process: usize, window: &Window) -> Result<Vec<Tally>> {
     loop {
         match child.hear().await? {

@@ -1,5 +1,5 @@
-//! NATS. Both sides are clients of a `nats-server`, which the server process starts. It is measured
-//! too.
+//! NATS. Both sides are clients of a `nats-server`, which the server process starts. The broker's resource
+//! use is measured too.
 
 mod broker;
 
@@ -26,10 +26,10 @@ pub(super) struct Caller {
 }
 
 const ECHO: &str = "bench.echo";
-/// A one-way sender asks the receiver for an acknowledgement after this many messages, and never
-/// has more than two of them outstanding. NATS has no back-pressure: it drops messages for a slow
-/// subscriber. The window is smaller than the one of async-nats, which is 65,536.
-const MESSAGES_PER_WORD: u64 = 25_000;
+/// A one-way sender requests an acknowledgement after this many messages, and keeps at most two requests
+/// outstanding. NATS has no backpressure: it drops messages for a slow subscriber. The window is smaller than
+/// the 65,536 messages that async-nats buffers.
+const MESSAGES_PER_ACK: u64 = 25_000;
 
 impl System for Nats {
     const NAME: &'static str = "nats";
@@ -94,12 +94,12 @@ impl system::Client for Caller {
         let (subject, inbox) = (tell(service), Subject::from(self.client.new_inbox()));
         let mut words = self.client.subscribe(inbox.clone()).await?;
         for (number, message) in (1..).zip(flow.into_messages()) {
-            if number % MESSAGES_PER_WORD > 0 {
+            if number % MESSAGES_PER_ACK > 0 {
                 self.client.publish(subject.clone(), message).await?;
                 continue;
             }
             self.client.publish_with_reply(subject.clone(), inbox.clone(), message).await?;
-            if number > MESSAGES_PER_WORD {
+            if number > MESSAGES_PER_ACK {
                 ensure!(words.next().await.is_some(), "the receiver has gone");
             }
         }

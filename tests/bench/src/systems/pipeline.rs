@@ -1,9 +1,9 @@
-//! Pipelined frames on long-lived streams of bytes, over any transport.
+//! Pipelined frames on long-lived byte streams, over any transport.
 //!
-//! The callers append frames to an [`outbox`], and one task writes all waiting frames at once. The
-//! server either handles requests in the task that reads them, and writes all answers to one read
-//! at once, or starts a task for each request. There are no contracts, deadlines, outcomes or
-//! supervision. A good runtime with these features comes close to this.
+//! The callers append frames to an [`outbox`], and one task writes all queued frames in a batch. The server
+//! either handles requests in the reading task and batches the responses to each read, or spawns a task per
+//! request. There are no contracts, deadlines, outcomes or supervision. A good runtime with these features
+//! comes close to this baseline.
 
 mod client;
 mod frames;
@@ -21,8 +21,7 @@ pub(super) use self::{
     server::{Handling, serve},
 };
 
-/// Opens streams of bytes: a connection with streams, or an address where each stream is a
-/// connection.
+/// Opens byte streams: either on a multiplexed connection, or as a new connection for each stream.
 pub(super) trait Wire: Clone + Send + Sync + 'static {
     /// The receiving end.
     type Reader: AsyncRead + Unpin + Send + 'static;
@@ -33,11 +32,11 @@ pub(super) trait Wire: Clone + Send + Sync + 'static {
     fn open(&self) -> impl Future<Output = Result<(Self::Reader, Self::Writer)>> + Send;
 }
 
-/// The sending end of a stream of bytes.
+/// The sending end of a byte stream.
 pub(super) trait Writer: Send + 'static {
     /// Writes all bytes.
     fn write(&mut self, batch: Bytes) -> impl Future<Output = Result<()>> + Send;
 
-    /// Ends the stream in order.
+    /// Closes the stream gracefully.
     fn finish(&mut self) -> impl Future<Output = Result<()>> + Send;
 }

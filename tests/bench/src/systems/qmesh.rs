@@ -44,11 +44,11 @@ pub(super) struct Caller {
     peer: PeerClient,
     /// The number of services that take one-way messages.
     services: usize,
-    /// The runtime of the callers, which is that of the sessions.
+    /// The runtime that the callers share with the sessions.
     place: Handle,
 }
 
-/// How long a stream of items may take to begin.
+/// Timeout for opening a stream of items.
 const OPENING_MAX: Duration = Duration::from_secs(10);
 
 impl<P: Placement> System for Qmesh<P> {
@@ -92,7 +92,7 @@ impl<P: Placement> System for Qmesh<P> {
         Ok(Caller { peer: node.client(), services: 1, node, place })
     }
 
-    /// Services start and stop with their node. A dropped node ends at once, without time to drain.
+    /// Services start and stop with their node. A dropped node stops immediately, without draining.
     async fn start_and_stop(lifetimes: Lifetimes) -> Result<()> {
         let identity = Identity::issued_by(&Authority::ephemeral("bench")?);
         let builder = node::builder::<P>("only", scenarios::find("local-start")?)
@@ -113,15 +113,14 @@ impl Client for Caller {
         Ok(self.peer.echo(payload).await?)
     }
 
-    /// A single sender uses the service that is also called. Several senders each use their own
-    /// service of the shelf.
+    /// A single sender uses the same service as the calls. With several senders, each uses its own service
+    /// from the shelf.
     async fn send_all(&mut self, service: usize, mut flow: Flow) -> Result<()> {
         if self.services > 1 {
             let send = shelf::SENDERS.get(service).context("no such service")?;
             return send(self.node.clone(), flow).await;
         }
-        // Only a pinned client keeps messages in order: others change the session when it is
-        // replaced.
+        // Only a pinned client preserves message order: an unpinned client switches to a replacement session.
         let peer = self.peer.pinned();
         while let Some(bytes) = flow.next() {
             peer.tell(Message::new(*message(bytes)?)).await?;

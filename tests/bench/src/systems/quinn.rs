@@ -1,4 +1,4 @@
-//! Pipelines over QUIC streams of quinn, with mutual TLS 1.3.
+//! Pipelines over quinn's QUIC streams, with mutual TLS 1.3.
 
 mod endpoint;
 
@@ -30,7 +30,7 @@ pub(super) async fn serve(host: Host, handling: Handling, acknowledging: Acknowl
     Ok(())
 }
 
-/// Connects to all servers. Each connection has its own socket, as in its server.
+/// Connects to all servers. Each connection has its own socket, as on the server side.
 pub(super) async fn connect(target: Target, acknowledging: Acknowledging) -> Result<Pipelines<Link>> {
     let tuning = Tuning { mtu: target.scenario.mtu, acknowledging };
     let mut links = Vec::new();
@@ -47,7 +47,7 @@ async fn serve_connection(incoming: Incoming, host: Host, handling: Handling) {
         Err(error) => return eprintln!("a handshake failed: {error}"),
     };
     let mut streams = JoinSet::new();
-    // The connection ends with its client.
+    // The loop ends when the client closes the connection.
     while let Ok((writer, reader)) = connection.accept_bi().await {
         streams.spawn(pipeline::serve(reader, writer, host.clone(), handling));
     }
@@ -74,7 +74,7 @@ impl Writer for SendStream {
 
     async fn finish(&mut self) -> Result<()> {
         Self::finish(self)?;
-        // Dropping the stream would finish it too, but its last bytes may still be under way.
+        // Dropping the stream would finish it too, but its last bytes may still be in flight.
         self.stopped().await?;
         Ok(())
     }

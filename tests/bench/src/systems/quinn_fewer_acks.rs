@@ -1,5 +1,5 @@
-//! `quinn-pipelined` with the one setting of QUIC in which qmesh differs from it: fewer
-//! acknowledgements. It shows how much of qmesh's rate comes from that setting.
+//! `quinn-pipelined` with the only QUIC setting that qmesh changes: fewer acknowledgements. It shows how much
+//! of qmesh's rate comes from that setting.
 
 use anyhow::Result;
 use qmesh_bench_harness::{

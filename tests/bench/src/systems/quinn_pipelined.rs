@@ -1,5 +1,4 @@
-//! What is possible over QUIC: quinn with nothing but frames on top. Calls are handled in the task
-//! that reads them.
+//! The QUIC baseline: quinn with nothing but framing on top. Calls are handled in the task that reads them.
 
 use anyhow::Result;
 use qmesh_bench_harness::{
@@ -18,8 +17,8 @@ pub(super) struct QuinnPipelined;
 
 impl System for QuinnPipelined {
     const NAME: &'static str = "quinn-pipelined";
-    // The driver, the reader and the writer of a connection wake each other all the time. On one
-    // thread, this wakes no other core.
+    // The driver, reader and writer of a connection constantly wake each other. A single thread avoids
+    // cross-core wakeups.
     const THREADS: Threads = Threads::One;
     const SCENARIOS: &'static [&'static str] = OVER_A_NETWORK;
     const MORE_SCENARIOS: &'static [&'static str] = &["idle-channel"];

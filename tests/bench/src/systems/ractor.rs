@@ -15,7 +15,7 @@ pub(super) struct Ractor;
 /// After this many messages, a one-way sender waits for the actor, since the mailbox is unbounded.
 const MESSAGES_PER_WAIT: u64 = 1024;
 
-/// How many actors start and stop in one batch. A node of qmesh has as many services in this
+/// Number of actors that start and stop in one batch. A qmesh node has the same number of services in this
 /// scenario.
 const ACTORS: usize = 16;
 

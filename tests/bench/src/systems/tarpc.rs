@@ -25,7 +25,7 @@ use tokio::{
 /// tarpc.
 pub(super) struct Tarpc;
 
-/// More than any scenario has callers, so that no call waits for another one to end.
+/// Exceeds the number of callers in any scenario, so that no call is queued.
 const IN_FLIGHT: usize = 1024;
 
 #[tarpc::service]

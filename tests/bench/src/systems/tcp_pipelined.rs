@@ -1,5 +1,4 @@
-//! The same pipelines over TCP without TLS, as the cheapest comparison. Each further stream is a
-//! further connection.
+//! The same pipelines over TCP without TLS, as the cheapest comparison. Each stream is a separate connection.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,7 +1,7 @@
 //! gRPC with tonic, over HTTP/2 and mutual TLS.
 //!
-//! The messages are plain bytes without Protobuf. So this measures the transport and the call
-//! alone, as for the other systems.
+//! The messages are plain bytes without Protobuf, so this measures only the transport and the call, as for
+//! the other systems.
 
 mod raw;
 
@@ -41,7 +41,7 @@ pub(super) use self::raw::Raw;
 const ECHO: &str = "/bench.Bench/Echo";
 const COUNT: &str = "/bench.Bench/Count";
 const ITEMS: &str = "/bench.Bench/Items";
-/// More than any scenario has callers. With the default of hyper, some calls would wait.
+/// Exceeds the number of callers in any scenario. With hyper's default, some calls would be queued.
 pub(super) const STREAMS_MAX: u32 = 4096;
 
 /// tonic with mutual TLS.
@@ -55,7 +55,7 @@ pub(super) struct Caller {
 
 impl System for TonicMtls {
     const NAME: &'static str = "tonic-mtls";
-    // One thread halves the processor time of a call, since no work moves between cores.
+    // A single thread halves the CPU time per call, since no work moves between cores.
     const THREADS: Threads = Threads::One;
     const SCENARIOS: &'static [&'static str] = OVER_A_NETWORK;
     type Client = Caller;
@@ -88,7 +88,7 @@ pub(super) async fn channel(target: &Target, identity: Identity) -> Result<Chann
     };
     let channel = match &target.addresses[..] {
         [address] => endpoint(address)?.connect().await?,
-        // The load balancing of tonic.
+        // Use tonic's load balancing.
         addresses => {
             Channel::balance_list(addresses.iter().map(endpoint).collect::<Result<Vec<_>>>()?.into_iter())
         }

@@ -1,28 +1,28 @@
-//! A contract of every shape. Without the feature `node` of qmesh, it is a trait and its types.
+//! A contract with every method shape. Without qmesh's `node` feature, it is only a trait and its types.
 
 use qmesh::prelude::*;
 
 /// A line in the book.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, qmesh::Describe)]
 pub struct Line {
-    /// Who wrote it.
+    /// The author.
     pub by: String,
-    /// What it says.
+    /// The text.
     pub text: String,
 }
 
-/// Why the book takes no line.
+/// An error from adding a line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize, qmesh::Describe)]
 pub enum Refused {
-    /// The line says nothing.
+    /// The line is empty.
     #[error("the line is empty")]
     Empty,
-    /// A service behind the book failed.
+    /// A downstream service failed.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
 
-/// A book for guests.
+/// A guest book.
 #[qmesh::service(name = "guests.Book")]
 pub trait Book {
     /// Adds a line and returns how many there are.

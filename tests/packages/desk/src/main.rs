@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     assert_eq!(book.sign("").await, Err(CallError::Service(Refused::Empty)));
     let lines = book.bookmark().await?.client(&porch).lines().await?.collect().await?;
     assert_eq!(lines, [Line { by: "porch".to_owned(), text: "hello".to_owned() }]);
-    // Both nodes keep the call in one trace.
+    // Both nodes record the call in the same trace.
     let calls = porch.traces(&TraceFilter::default());
     assert!(
         calls.iter().any(|call| !desk.trace(&call.trace).is_empty()),

@@ -94,8 +94,8 @@ async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
         assert_eq!(
             methods,
             [
-                "Total: The price of all items, in cents.",
-                "Count: Counts from 1, with a pause before each number."
+                "Total: Returns the total price, in cents.",
+                "Count: Counts from 1, with a delay before each number."
             ]
         );
         assert!(

@@ -26,8 +26,8 @@ pub(super) fn is_installed(command: &str) -> bool {
     env::split_paths(&path).any(|folder| folder.join(command).is_file())
 }
 
-/// Builds the binary of a package beside this one, with the same profile. Cargo does nothing if the
-/// binary is up to date.
+/// Builds another package's binary next to this one, with the same profile. Cargo does nothing if the binary
+/// is up to date.
 fn built(package: &str, this: &Path) -> Result<PathBuf> {
     let folder = this.parent().context("the binary is in no directory")?;
     let target = folder.parent().context("the binary is in no target directory")?;

@@ -1,4 +1,4 @@
-//! Calls in a closed loop. Each caller waits for its answer before it calls again.
+//! Calls in a closed loop. Each caller waits for its response before it calls again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,12 +10,12 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{scenarios::Scenario, system::Client};
 
-/// The longest latency in the histogram. Longer ones count as this one.
+/// The upper limit of the histogram. Longer latencies are clamped to it.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
-/// How many latencies a caller collects before it takes the lock of the histogram.
+/// Number of latencies that a caller buffers before it locks the histogram.
 const LATENCIES_GATHERED: usize = 256;
 
-/// The time of the measurement. Calls before it are warm-up.
+/// The measurement interval. Earlier calls are warm-up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) begin: Instant,
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
     use crate::scenarios;
 
-    /// Answers at once. Unless it is truthful, all answers from the third one on are wrong.
+    /// Responds immediately. Unless it is truthful, every response from the third onwards is wrong.
     #[derive(Clone)]
     struct Echo {
         calls: u32,

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 
 use crate::load::sequence;
 
-/// A slow receiver pauses each time after this many messages…
+/// Number of messages between the pauses of a slow receiver.
 const MESSAGES_PER_REST: u64 = 200;
-/// …for this long, and until the next tick of the timer.
+/// Length of a slow receiver's pause, which is rounded up to the next timer tick.
 const REST: Duration = Duration::from_millis(1);
 
 /// Counts the messages of one flow.
@@ -32,8 +32,7 @@ pub struct Counter {
 pub struct Tally {
     /// The number of messages.
     pub received: u64,
-    /// How often a message was not the successor of the last one, because messages were lost,
-    /// repeated or swapped.
+    /// The number of messages that arrived out of sequence, because of loss, duplication or reordering.
     pub order_breaks: u64,
 }
 
@@ -51,7 +50,7 @@ impl Counter {
         Self { books, tally: Tally { received: 0, order_breaks: 0 }, expected: 0, slow }
     }
 
-    /// Counts one message. Its payload begins with its number.
+    /// Counts one message. Its payload starts with its sequence number.
     #[inline]
     pub fn count(&mut self, payload: &[u8]) {
         let sequence = sequence(payload);
@@ -61,12 +60,11 @@ impl Counter {
         }
         self.expected = sequence.map_or(self.expected, |sequence| sequence + 1);
         self.tally.received += 1;
-        // There is only one writer, so a plain store is enough. It costs less than an atomic
-        // addition.
+        // There is only one writer, so a plain store is enough, and cheaper than an atomic addition.
         self.books.received.store(self.tally.received, Relaxed);
     }
 
-    /// Counts one message in a handler. A slow receiver pauses here now and then.
+    /// Counts one message in a handler. A slow receiver periodically pauses here.
     #[inline]
     pub async fn handle(&mut self, payload: &[u8]) {
         self.count(payload);
@@ -75,7 +73,7 @@ impl Counter {
         }
     }
 
-    /// How many messages were sent, according to the number of the last one.
+    /// The number of messages sent, according to the last sequence number.
     pub(crate) const fn sent(&self) -> u64 {
         self.expected
     }

@@ -1,4 +1,4 @@
-//! Numbered messages, for a time or up to a number.
+//! Generates numbered messages, for a fixed duration or up to a count.
 
 use std::{
     sync::{
@@ -12,12 +12,12 @@ use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
 
-/// How many small messages a flow makes before it reads the clock again.
-const MESSAGES_PER_LOOK: u64 = 64;
-/// From this size on, a flow reads the clock for each message.
+/// Number of small messages that a flow generates between reads of the clock.
+const MESSAGES_PER_CLOCK_READ: u64 = 64;
+/// For messages of at least this size, a flow reads the clock every time.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// Messages that carry their number.
+/// A source of messages that carry their sequence number.
 #[derive(Debug)]
 pub struct Flow {
     end: End,
@@ -27,14 +27,14 @@ pub struct Flow {
     made: Arc<AtomicU64>,
 }
 
-/// When a flow ends.
+/// The condition that ends a flow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum End {
     At(Instant),
     After(u64),
 }
 
-/// An order of a driver to a server, for items of a size and for a time.
+/// A driver's request that a server stream items of a given size for a given duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Order {
     /// The size of an item.
@@ -43,7 +43,7 @@ pub struct Order {
     pub length_ms: u32,
 }
 
-/// The number that [`Flow`] put into a message.
+/// Returns the sequence number that [`Flow`] wrote into a message.
 #[inline]
 pub(crate) fn sequence(payload: &[u8]) -> Option<u64> {
     payload.first_chunk().copied().map(u64::from_le_bytes)
@@ -52,11 +52,11 @@ pub(crate) fn sequence(payload: &[u8]) -> Option<u64> {
 // === impl Flow ===
 
 impl Flow {
-    /// A flow of messages of this size, and a counter of the messages that it has made.
+    /// Creates a flow of messages of this size, and a counter of the messages that it has generated.
     pub(crate) fn new(payload_bytes: usize, end: End) -> Result<(Self, Arc<AtomicU64>)> {
         ensure!(payload_bytes >= size_of::<u64>(), "a message is too small for its number");
         let made = Arc::<AtomicU64>::default();
-        let messages_per_look = if payload_bytes < LARGE_BYTES { MESSAGES_PER_LOOK } else { 1 };
+        let messages_per_look = if payload_bytes < LARGE_BYTES { MESSAGES_PER_CLOCK_READ } else { 1 };
         let message = vec![0x5a; payload_bytes];
         Ok((Self { end, next: 0, message, messages_per_look, made: made.clone() }, made))
     }
@@ -91,16 +91,16 @@ impl Order {
         Ok(Self { item_bytes: item_bytes.try_into()?, length_ms: length.as_millis().try_into()? })
     }
 
-    /// The items of the order. The time begins now.
+    /// Returns the flow of requested items. Its duration starts now.
     ///
     /// # Errors
-    /// The items are too small for their number.
+    /// Fails if the items are too small to hold a sequence number.
     pub fn flow(self) -> Result<Flow> {
         let end = Instant::now() + Duration::from_millis(self.length_ms.into());
         Ok(Flow::new(self.item_bytes as usize, End::At(end))?.0)
     }
 
-    /// The order as bytes, for systems without types.
+    /// Encodes the order, for systems that carry only bytes.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(8);
@@ -112,7 +112,7 @@ impl Order {
     /// The reverse of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// The bytes are not an order.
+    /// Fails if the bytes are not an encoded order.
     pub fn decode(mut bytes: &[u8]) -> Result<Self> {
         let fields = || -> Result<_, bytes::TryGetError> { Ok((bytes.try_get_u32()?, bytes.try_get_u32()?)) };
         let (item_bytes, length_ms) = { fields }().context("no order")?;

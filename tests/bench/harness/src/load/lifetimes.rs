@@ -1,18 +1,18 @@
-//! Records when actors start and end.
+//! Records when actors start and stop.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-/// Records when the actors of one batch start and end.
+/// Records when the actors of one batch start and stop.
 #[derive(Clone, Debug, Default)]
 pub struct Lifetimes {
     notes: Arc<Mutex<Notes>>,
     ended: Arc<Notify>,
 }
 
-/// A value that an actor holds from its start to its end.
+/// A guard that an actor holds while it runs.
 #[derive(Debug)]
 pub struct Life(Lifetimes);
 
@@ -22,7 +22,7 @@ struct Notes {
     deaths: Moments,
 }
 
-/// The first and the last of some moments, and their number.
+/// The times of the first and last event, and the number of events.
 #[derive(Debug, Default)]
 struct Moments {
     ends: Option<(Instant, Instant)>,
@@ -39,7 +39,7 @@ impl Lifetimes {
         Life(self.clone())
     }
 
-    /// Waits until every started actor has ended.
+    /// Waits until every started actor has stopped.
     pub async fn all_ended(&self) {
         loop {
             let ended = self.ended.notified();
@@ -55,8 +55,8 @@ impl Lifetimes {
         notes.deaths.count == notes.births.count
     }
 
-    /// The number of actors after the first one, and the time to start and stop them. This is the
-    /// time from the first to the last start, plus the time from the first to the last end.
+    /// Returns the number of actors after the first, and the time to start and stop them: the time from the
+    /// first to the last start, plus the time from the first to the last stop.
     pub(crate) fn took(&self) -> (u64, Duration) {
         let notes = self.notes.lock();
         (notes.births.count.saturating_sub(1), notes.births.span() + notes.deaths.span())

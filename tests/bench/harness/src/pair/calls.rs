@@ -1,4 +1,4 @@
-//! Calls in a closed loop, with or without another stream that is busy meanwhile.
+//! Calls in a closed loop, optionally with a concurrent bulk stream.
 
 use std::time::Duration;
 

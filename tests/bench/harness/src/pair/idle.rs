@@ -20,7 +20,7 @@ const SESSIONS: usize = 64;
 const CLIENTS: usize = 4;
 /// The number of idle services.
 const SERVICES: usize = 16;
-/// How long to wait until everything is idle.
+/// The time to wait for everything to become idle.
 const REST: Duration = Duration::from_secs(3);
 
 pub(super) async fn measure<S: System>(scenario: &'static Scenario, resource: Resource) -> Result<Sample> {
@@ -50,7 +50,7 @@ struct Idle<'a> {
     certificates: Certificates,
 }
 
-/// The memory of the server before and after, and the number of things that were added.
+/// The server's memory before and after, and the number of resources that were added.
 type Growth = (u64, u64, usize);
 
 // === impl Idle ===
@@ -58,7 +58,7 @@ type Growth = (u64, u64, usize);
 impl Idle<'_> {
     async fn sessions<S: System>(&self) -> Result<Growth> {
         let server = self.server::<S>(0).await?;
-        // The first session also needs memory that all sessions share, so it is not counted.
+        // The first session also allocates memory that all sessions share, so it is not counted.
         let mut clients = vec![self.connect::<S>(&server, 0).await?];
         let before = settled(&server).await?;
         for index in 1..=SESSIONS {

@@ -1,4 +1,4 @@
-//! Measures one-way messages, for a time or up to a number. The receiver counts them.
+//! Measures one-way messages, for a fixed duration or up to a count. The receiver counts them.
 
 use std::sync::{Arc, atomic::AtomicU64, atomic::Ordering::Relaxed};
 
@@ -39,8 +39,7 @@ pub(super) async fn measure(client: impl Client, pair: &mut Pair) -> Result<Samp
     Ok(Sample { figures, delivery: Some(Delivery { sent, received, order_breaks }) })
 }
 
-/// Has each sender of the scenario send its own flow to its own service. Returns the number of sent
-/// messages.
+/// Runs the scenario's senders, each with its own flow and service. Returns the number of messages sent.
 async fn send(client: &impl Client, scenario: &Scenario, end: End) -> Result<u64> {
     let mut senders = JoinSet::new();
     let mut made: Vec<Arc<AtomicU64>> = Vec::new();

@@ -1,4 +1,4 @@
-//! The driver's handle of a server process: starts it, asks for its counts, and ends it.
+//! The driver's handle to a server process: starts it, queries its counts, and stops it.
 
 use std::{
     env,
@@ -17,13 +17,13 @@ use tokio::{
 
 use crate::{host::Ready, load::Tally, scenarios::Scenario, system::System, usage::Process};
 
-/// How long a server may take to end before it is killed.
+/// The time that a server has to exit before it is killed.
 const END_MAX: Duration = Duration::from_secs(2);
 
-/// A running server. It ends when this value is dropped.
+/// A running server. It is stopped on drop.
 pub(super) struct Server {
     pub(super) address: SocketAddr,
-    /// The process of the server, then its helpers.
+    /// The server process, followed by its helpers.
     pub(super) processes: Vec<Process>,
     child: Child,
     questions: ChildStdin,
@@ -65,7 +65,7 @@ impl Server {
         Ok(serde_json::from_str(&answer)?)
     }
 
-    /// Ends the server by closing its input, so that it can end its helpers.
+    /// Stops the server by closing its input, so that it can stop its helpers.
     pub(super) async fn end(self) -> Result<()> {
         let Self { mut child, questions, .. } = self;
         drop(questions);

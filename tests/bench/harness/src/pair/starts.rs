@@ -13,7 +13,7 @@ use crate::{
     usage::Process,
 };
 
-/// A pause between two batches, in which the node of the last batch can end.
+/// The delay between batches, which lets the previous batch's node stop.
 const REST: Duration = Duration::from_millis(1);
 
 pub(super) async fn measure<S: System>() -> Result<Sample> {

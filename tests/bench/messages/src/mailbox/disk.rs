@@ -1,4 +1,4 @@
-//! What the disk's own syncs allow: one write and one `fdatasync` for all messages in flight.
+//! The baseline set by the disk: one write and one `fdatasync` for all messages in flight.
 
 use std::{fs::File, io::Write};
 

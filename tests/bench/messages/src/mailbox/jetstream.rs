@@ -1,4 +1,4 @@
-//! A work queue of NATS JetStream in files, which syncs each write.
+//! A file-backed NATS JetStream work queue that syncs every write.
 
 use anyhow::{Context, Result, ensure};
 use async_nats::{Client, Subscriber};

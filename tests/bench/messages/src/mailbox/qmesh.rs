@@ -1,4 +1,4 @@
-//! A qmesh mailbox in the embedded store, with bounds that no load reaches.
+//! A qmesh mailbox in the embedded store, with limits that no load reaches.
 
 use std::{fs, future::pending, path::Path};
 
@@ -23,7 +23,7 @@ pub(super) struct Qmesh {
     server: Child,
 }
 
-/// Serves mailboxes, and tells the driver the port.
+/// Serves mailboxes, and reports the port to the driver.
 pub(crate) async fn serve(system: &str, folder: &Path) -> Result<()> {
     fs::create_dir(data(folder))?;
     let service = MailboxService::new(Embedded::file(data(folder).join("mailboxes.db"))).limits(|limits| {
@@ -43,7 +43,7 @@ impl System for Qmesh {
     async fn start(Trial { system, folder, .. }: Trial<'_>) -> Result<Self> {
         let mut server = Child::start(&Role::Mailbox { system: system.into(), folder: folder.into() })?;
         let port = server.hear().await?;
-        // A mailbox belongs to the node of its name.
+        // A mailbox belongs to the node with the same name.
         let node = node::joining(NAME, system, folder, port)?.start().await?;
         node::wait_for(&node, system, SERVICE, 1).await;
         Ok(Self { mailboxes: Mailboxes::new(&node), _node: node, server })

@@ -1,4 +1,4 @@
-//! A Redis stream with `appendfsync always`, and as much of a client as that needs.
+//! A Redis stream with `appendfsync always`, and a minimal client for it.
 
 use std::{
     collections::VecDeque,
@@ -28,7 +28,7 @@ pub(crate) const PROGRAM: Program = Program {
     ready: "Ready to accept connections",
 };
 
-/// Snapshots and rewrites of the log are off: they would only cost Redis time.
+/// Snapshots and log rewrites are disabled, since they would only slow Redis down.
 const SETTINGS: &str = "--bind 127.0.0.1 --appendonly yes --appendfsync always --appenddirname data --auto-aof-rewrite-percentage 0";
 const KEY: &[u8] = NAME.as_bytes();
 
@@ -37,8 +37,8 @@ pub(super) struct Redis {
     server: Server,
 }
 
-/// Each sender has its own. Redis syncs once for all connections that it has read in a turn, and
-/// reads only 16 KiB of each.
+/// Each sender has its own connection. Redis syncs once per event loop iteration for all connections, and
+/// reads only 16 KiB from each.
 pub(super) struct Connection(Mutex<BufReader<TcpStream>>);
 
 /// A member of a consumer group.
@@ -50,8 +50,7 @@ struct Consumer {
 }
 
 impl Connection {
-    /// Sends commands in one write. Returns the strings and numbers of their answers, without the
-    /// nesting.
+    /// Sends commands in one write. Returns the strings and numbers in their replies, flattened.
     async fn ask(&self, commands: &[&[&[u8]]]) -> Result<VecDeque<Bytes>> {
         let mut request = Vec::new();
         for words in commands {
@@ -92,7 +91,7 @@ impl System for Redis {
     type Sender = Connection;
 
     async fn start(trial: Trial<'_>) -> Result<Self> {
-        // Redis cannot choose a port. If another process takes this one first, Redis ends.
+        // Redis cannot pick a free port. If another process binds this one first, Redis exits.
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let number = port.to_string();
         let args: Vec<_> = SETTINGS.split(' ').chain(["--save", "", "--port", &number]).collect();

@@ -1,4 +1,4 @@
-//! fjall, with large bodies apart from their keys, as it advises.
+//! fjall, with key-value separation for large bodies, as its documentation recommends.
 
 use std::{ops::Range, path::Path};
 

@@ -1,4 +1,4 @@
-//! redb, with the tables and the pieces of the mailbox's embedded store.
+//! redb, with the same tables and body chunking as the mailbox's embedded store.
 
 use std::{iter, ops::Range, path::Path};
 
@@ -10,14 +10,14 @@ use crate::payload::Head;
 
 const ENTRIES: TableDefinition<'_, (&str, u64, u32), &[u8]> = TableDefinition::new("entries");
 const BODIES: TableDefinition<'_, (&str, u64, u32, u8), &[u8]> = TableDefinition::new("bodies");
-/// A page of redb has a power of two of bytes, and at least this many.
+/// The minimum size of a redb page. Page sizes are powers of two.
 const PAGE_BYTES: usize = 4096;
-/// What a page needs beside a piece of a body.
+/// The space that a page needs in addition to a chunk of a body.
 const PAGE_OVERHEAD: usize = 192;
 
 pub(super) struct Redb(Database);
 
-/// Cuts a body into pieces that fill their pages.
+/// Splits a body into chunks that fill their pages.
 fn pieces(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
     iter::from_fn(move || {
         let page = 1 << (body.len() + PAGE_OVERHEAD).ilog2();

@@ -14,13 +14,13 @@ pub(super) struct Nats {
     server: Server,
 }
 
-/// The subscriptions of one process, once the server has them.
+/// Creates the subscriptions of one process, and waits until the server has registered them.
 pub(super) async fn subscribe(client: &Client, load: Load) -> Result<Vec<Subscriber>> {
     let mut subscriptions = Vec::new();
     for _ in 0..load.subscribers_each {
         subscriptions.push(client.subscribe(TOPIC).await?);
     }
-    // `flush` only writes. A message that comes back shows that the server has read all before it.
+    // `flush` only writes. A round trip proves that the server has read everything sent before it.
     let inbox = client.new_inbox();
     let mut echo = client.subscribe(inbox.clone()).await?;
     client.publish(inbox, Bytes::new()).await?;

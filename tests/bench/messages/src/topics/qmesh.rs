@@ -16,7 +16,7 @@ pub(super) struct Qmesh {
 }
 
 impl Qmesh {
-    /// A node that knows the driver's.
+    /// Starts a node that joins the driver's node.
     pub(super) async fn join(system: &str, folder: &Path, port: u16) -> Result<Self> {
         let topics = Topics::new();
         let builder = node::joining(&format!("subscribers-{}", process::id()), system, folder, port)?;
@@ -25,7 +25,7 @@ impl Qmesh {
         Ok(Self { topics, node })
     }
 
-    /// The subscriptions of one process, once the driver's node has them.
+    /// Creates the subscriptions of one process, and waits until the driver's node has registered them.
     pub(super) async fn subscribe(&self, load: Load) -> Result<Vec<topics::Subscription>> {
         let request = Subscribe::to(TOPIC).when_slow(WhenSlow::Wait).capacity(window::size(load));
         let mut subscriptions = Vec::new();

@@ -12,23 +12,23 @@ use super::{
 };
 use crate::child::tell;
 
-/// What the process says to its driver.
+/// A report from the process to its driver.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Word {
     Ready,
-    /// All subscribers have done this many further steps of the window.
+    /// All subscribers have completed this many more steps of the window.
     Steps(usize),
     Done(Vec<Tally>),
 }
 
-/// What one subscriber got.
+/// The results of one subscriber.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub(super) received: u64,
     pub(super) times_ns: Vec<u64>,
 }
 
-/// Does the work of the process.
+/// Runs the subscriber process.
 pub(crate) async fn subscribe(system: &str, folder: &Path, load: Load, port: u16) -> Result<()> {
     if system == "nats" {
         let client = crate::nats::connect(port).await?;
@@ -50,7 +50,7 @@ async fn read_all(subscriptions: Vec<impl Subscription>, load: Load) -> Result<(
         tallies.push(tally??);
     }
     tell(&Word::Done(tallies))?;
-    // The driver still reads this process's clock.
+    // Stay alive, because the driver still has to read this process's CPU clock.
     pending().await
 }
 

@@ -1,4 +1,4 @@
-//! Keeps publishers from running away from the slowest subscriber, which core NATS does not do.
+//! Flow control that keeps publishers from outrunning the slowest subscriber. Core NATS has none.
 
 use std::cell::RefCell;
 
@@ -7,29 +7,29 @@ use tokio::sync::Semaphore;
 
 use super::Load;
 
-/// The most messages on their way to a subscriber.
+/// Maximum number of messages in flight to a subscriber.
 const MESSAGES_MAX: usize = 32 << 10;
-/// The most bytes on their way to the subscribers of one process, if each gets a copy.
+/// Maximum bytes in flight to the subscribers of one process, assuming that each gets a copy.
 const BYTES_MAX: usize = 32 << 20;
-/// Subscribers report this often for each window.
+/// Number of progress reports that subscribers send per window.
 const STEPS: usize = 8;
 
-/// The room for messages that some subscriber does not have yet.
+/// Limits the number of messages that have not yet reached every subscriber.
 pub(super) struct Window {
     room: Semaphore,
     step: usize,
     progress: RefCell<Progress>,
 }
 
-/// How many steps each of several readers has done.
+/// The number of steps that each reader has completed.
 pub(super) struct Progress(Vec<usize>);
 
-/// After how many messages a subscriber reports.
+/// Returns the number of messages between a subscriber's reports.
 pub(super) fn step(load: Load) -> usize {
     (BYTES_MAX / load.bytes / load.subscribers_each).min(MESSAGES_MAX) / STEPS
 }
 
-/// How many messages may be on their way.
+/// Returns the maximum number of messages in flight.
 pub(super) fn size(load: Load) -> usize {
     step(load) * STEPS
 }
@@ -45,13 +45,13 @@ impl Window {
         }
     }
 
-    /// Waits for room for one message.
+    /// Waits for capacity for one message.
     pub(super) async fn take(&self) -> Result<()> {
         self.room.acquire().await?.forget();
         Ok(())
     }
 
-    /// Notes that all subscribers of a process have done further steps.
+    /// Records that all subscribers of a process have completed more steps.
     pub(super) fn advance(&self, process: usize, steps: usize) {
         self.room.add_permits(self.progress.borrow_mut().advance(process, steps) * self.step);
     }
@@ -62,7 +62,7 @@ impl Progress {
         Self(vec![0; readers])
     }
 
-    /// Adds steps of a reader. Returns by how many steps the slowest reader is further than before.
+    /// Adds steps to a reader. Returns the number of steps by which the slowest reader advanced.
     pub(super) fn advance(&mut self, reader: usize, steps: usize) -> usize {
         let before = self.slowest();
         self.0[reader] += steps;

@@ -14,18 +14,18 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// How long the server may take to listen, and how often to check.
+/// Timeout and poll interval for the server to start listening.
 const START_MAX: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A running server. It ends when this value is dropped.
+/// A running server. It is stopped on drop.
 pub(super) struct Broker {
     pub(super) port: u16,
     pub(super) process: u32,
     _child: Child,
 }
 
-/// The file that the server writes about its ports.
+/// The ports file that the server writes.
 #[derive(Deserialize)]
 struct Ports {
     nats: Vec<String>,
@@ -51,7 +51,7 @@ impl Broker {
     }
 }
 
-/// The port in the file, once the server has written it.
+/// Waits until the server has written the file, and returns the port.
 async fn port(file: &PathBuf) -> Result<u16> {
     let begin = Instant::now();
     loop {
@@ -61,6 +61,6 @@ async fn port(file: &PathBuf) -> Result<u16> {
             return Ok(port.parse()?);
         }
         ensure!(begin.elapsed() < START_MAX, "nats-server does not listen");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -18,7 +18,7 @@ use super::{
     outbox::Outbox,
 };
 
-/// How many streams to open in the scenario of idle channels.
+/// Number of streams to open in the idle channels scenario.
 const IDLE_STREAMS: usize = 16;
 
 /// A stream to each server. Many calls share a stream.
@@ -27,7 +27,7 @@ pub(in crate::systems) struct Pipelines<W> {
     servers: Vec<(W, Pipeline)>,
     /// The server of the next call.
     next: usize,
-    /// Further streams, which stay open for as long as the client lives.
+    /// Additional streams, which stay open for the lifetime of the client.
     further: Arc<Mutex<Vec<Pipeline>>>,
 }
 
@@ -39,7 +39,7 @@ struct Pipeline {
     _tasks: Arc<JoinSet<Result<()>>>,
 }
 
-/// The calls that wait for an answer, by id.
+/// The calls in flight, by id.
 type Waiting = Mutex<Slab<oneshot::Sender<Bytes>>>;
 
 // === impl Pipelines ===
@@ -99,7 +99,7 @@ impl<W: Wire> Client for Pipelines<W> {
 
     async fn open_channels(&mut self) -> Result<usize> {
         for _ in 0..IDLE_STREAMS {
-            // The other side sees a stream only once it has data.
+            // The peer sees a stream only once data has been sent on it.
             self.open_further().await?.call(b"hello").await?;
         }
         Ok(IDLE_STREAMS)
@@ -129,7 +129,7 @@ impl Pipeline {
     }
 }
 
-/// Passes answers to the waiting calls until the stream ends. The remaining calls fail then.
+/// Dispatches responses to their callers until the stream ends. Any remaining calls then fail.
 async fn deliver(reader: impl AsyncRead + Unpin, waiting: Arc<Waiting>) -> Result<()> {
     let mut frames = Frames::new(reader);
     while frames.fill().await.unwrap_or(false) {

@@ -7,13 +7,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The id of a one-way message.
 pub(super) const ONE_WAY: u32 = u32::MAX;
-/// The id of an order of items. The items are the only frames of their stream.
+/// The id of a request for items. The items are the only frames on their stream.
 pub(super) const ORDER: u32 = u32::MAX - 1;
 
 const HEADER_BYTES: usize = 8;
 /// The size of the buffer for reads.
 const BUFFER_BYTES: usize = 128 * 1024;
-/// With less free space than this, a new buffer is made before the next read.
+/// If less space than this is free, a new buffer is allocated before the next read.
 const ROOM_MIN: usize = 32 * 1024;
 
 /// Appends one frame.
@@ -30,7 +30,7 @@ pub(super) fn put(buffer: &mut BytesMut, id: u32, payload: &[u8]) {
     buffer.put_slice(payload);
 }
 
-/// Reads frames. All frames of one read are taken before the next read.
+/// Reads frames. All buffered frames are consumed before the next read.
 pub(super) struct Frames<R> {
     reader: R,
     buffer: BytesMut,

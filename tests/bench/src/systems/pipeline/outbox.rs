@@ -1,5 +1,4 @@
-//! A queue of frames to write. Any task can append a frame, and one task writes all waiting frames
-//! at once.
+//! A queue of frames to write. Any task can append a frame, and one task writes all queued frames in a batch.
 
 use anyhow::Result;
 use bytes::{Bytes, BytesMut};
@@ -11,7 +10,7 @@ use super::{Writer, frames};
 /// A sender of one-way messages waits while more than this is queued.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 
-/// The frames that wait to be written. The busier the connection, the larger the writes.
+/// The frames queued for writing. The busier the connection, the larger the writes.
 #[derive(Default)]
 pub(super) struct Outbox {
     queued: Mutex<BytesMut>,

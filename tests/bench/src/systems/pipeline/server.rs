@@ -16,7 +16,7 @@ use super::{
     outbox::{self, Outbox},
 };
 
-/// Items are written once this many bytes wait.
+/// Items are written once this many bytes are buffered.
 const WRITE_BYTES: usize = 64 * 1024;
 /// The id of an item. It has no meaning.
 const ITEM: u32 = 0;
@@ -30,7 +30,7 @@ pub(in crate::systems) enum Handling {
     InTask,
 }
 
-/// Serves one stream to its end. The client may also end it by closing the connection.
+/// Serves one stream until the client finishes it or closes the connection.
 pub(in crate::systems) async fn serve(
     reader: impl AsyncRead + Unpin,
     writer: impl Writer,

@@ -1,6 +1,6 @@
-//! The gateway on the node that serves, called by gRPC or GraphQL.
+//! A gateway on the serving node, called over gRPC or GraphQL.
 //!
-//! The channel is that of `tonic-mtls`, with a client certificate of the mesh.
+//! It uses the same channel as `tonic-mtls`, with a client certificate from the mesh's CA.
 
 use std::{future::pending, net::Ipv4Addr, str::from_utf8};
 
@@ -34,11 +34,11 @@ use super::{
 };
 use crate::systems::tonic_mtls::{self, Raw};
 
-/// The method `echo` of `bench.Peer` as a field of GraphQL's queries.
+/// The GraphQL query field for the `echo` method of `bench.Peer`.
 const ECHO_FIELD: &str = "benchPeer_echo";
 
-/// gRPC to the service of the other cells of qmesh. Its contract is a Rust trait, so the gateway converts each
-/// message.
+/// gRPC to the same service as in the other qmesh cells. Its contract is a Rust trait, so the gateway
+/// transcodes each message.
 pub(crate) struct GrpcGateway;
 
 /// gRPC to a service whose contract is a `.proto` file.
@@ -56,7 +56,7 @@ pub(crate) struct GrpcCaller {
     field: u32,
 }
 
-/// One connection of HTTP/2.
+/// One HTTP/2 connection.
 #[derive(Clone)]
 pub(crate) struct GraphQlCaller {
     channel: Channel,
@@ -120,7 +120,7 @@ impl System for ProtoGateway {
 // === impl GrpcCaller ===
 
 impl GrpcCaller {
-    /// A caller of the method `Echo` of this service.
+    /// Connects a caller for the `Echo` method of this service.
     async fn connect(description: Description, target: Target) -> Result<Self> {
         let contract = Contract::new(description, &Lock::default())?;
         let echo =
@@ -140,7 +140,7 @@ impl Client for GrpcCaller {
         self.grpc.ready().await?;
         let request = tonic::Request::new(message.freeze());
         let answer = self.grpc.unary(request, self.path.clone(), Raw).await?.into_inner();
-        // The answer has one field, too.
+        // The response also has one field.
         ensure!(answer.ends_with(&payload), "the answer is not the payload");
         Ok(payload)
     }

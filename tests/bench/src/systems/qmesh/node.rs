@@ -9,7 +9,7 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::placement::Placement;
 
-/// How long a node may take to find its servers.
+/// Timeout for a node to discover its servers.
 const JOINING_MAX: Duration = Duration::from_secs(10);
 
 /// The builder of a node, with defaults except for what the scenario sets. A setting for all nodes
@@ -23,8 +23,8 @@ pub(super) fn builder<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuil
     Node::builder(name).config(config).telemetry(P::TRACING.telemetry())
 }
 
-/// As [`builder`], for a node that talks to others. Nodes of one host take their Unix sockets by
-/// themselves, so a node that is to use QUIC or TCP listens on nothing else.
+/// Like [`builder`], for a node with peers. Nodes on one host prefer Unix sockets, so a node that must use
+/// QUIC or TCP listens on nothing else.
 pub(super) fn member<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuilder {
     let builder = builder::<P>(name, scenario);
     let any_port = (Ipv4Addr::LOCALHOST, 0).into();
@@ -45,7 +45,7 @@ pub(super) fn seeds(target: &Target) -> SeedSource {
     SeedSource::Addresses(target.addresses.iter().copied().map(Address::quic).collect())
 }
 
-/// Reads the traffic of a node every second until the node ends, if `is_watched` is set.
+/// If `is_watched` is set, reads a node's traffic every second until the node stops.
 pub(super) fn look_at(node: &Node, is_watched: bool) {
     if !is_watched {
         return;
@@ -73,7 +73,7 @@ pub(super) async fn wait_for(node: &Node, service: &str, endpoints: usize) -> Re
     timeout(JOINING_MAX, all_there).await.with_context(|| format!("no {endpoints} endpoints of {service}"))
 }
 
-/// Waits until no session takes another path than this one.
+/// Waits until every session uses `path`.
 pub(super) async fn wait_for_path(node: &Node, path: &str) -> Result<()> {
     let moved = async {
         while node.nodes().into_iter().filter_map(|peer| peer.path).any(|taken| taken != path) {

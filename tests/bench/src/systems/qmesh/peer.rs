@@ -33,7 +33,7 @@ pub(crate) trait Peer {
     async fn items(&self, item_bytes: u32, length_ms: u32) -> Result<Receiver<Bytes>, BadOrder>;
 }
 
-/// An order that is malformed.
+/// The error for a malformed order.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BadOrder(String);
 
@@ -52,8 +52,8 @@ pub(super) fn message(bytes: &[u8]) -> Result<&[u8; 64]> {
     bytes.first_chunk().context("a message of another size")
 }
 
-/// A factory that works only once. The service must not restart after a panic, since the
-/// measurement is spoilt then.
+/// Returns a single-use factory. The service must not restart after a panic, since that would invalidate the
+/// measurement.
 pub(super) fn once<S>(counter: Counter, make: fn(Counter) -> S) -> impl Fn() -> S + Send + Sync + 'static
 where
     S: 'static,

@@ -1,4 +1,4 @@
-//! The threads that qmesh runs on. Each placement counts as a system of its own.
+//! The threads that qmesh runs on. Each placement is measured as a separate system.
 
 use qmesh_bench_harness::{scenarios::OVER_A_NETWORK, system::Threads};
 
@@ -22,13 +22,13 @@ pub(crate) trait Placement: Send + Sync + 'static {
 /// Everything on one thread, which suits a process that does little else.
 pub(crate) enum OneThread {}
 
-/// Like [`OneThread`], on the path that two processes of one host take by themselves.
+/// Like [`OneThread`], over the default path between two processes on one host.
 pub(crate) enum Unix {}
 
-/// Like [`OneThread`], on the path of two hosts between which UDP is blocked.
+/// Like [`OneThread`], over the fallback path for hosts that cannot use UDP.
 pub(crate) enum Tcp {}
 
-/// A runtime with a worker for each core, as `#[tokio::main]` makes it, and no shard.
+/// A runtime with one worker per core, as `#[tokio::main]` creates, and no shard.
 pub(crate) enum Workers {}
 
 /// Like [`Workers`], with one shard that runs the services and their callers.

@@ -27,7 +27,7 @@ pub(super) struct Shelved {
     _life: Option<Life>,
 }
 
-/// Makes a contract for each name, and tables of functions that use the services.
+/// Generates a contract for each name, and tables of functions that use the services.
 macro_rules! shelf {
     ($($module:ident = $name:literal),+ $(,)?) => {
         $(mod $module {
@@ -100,7 +100,7 @@ pub(super) fn idle(builder: NodeBuilder, count: usize) -> NodeBuilder {
     ADDERS.iter().take(count).fold(builder, |builder, add| add(builder, Arc::new(Shelved::default)))
 }
 
-/// Adds all services. Each holds a life of `lifetimes`.
+/// Adds all services. Each holds a guard from `lifetimes`.
 pub(super) fn living(builder: NodeBuilder, lifetimes: &Lifetimes) -> NodeBuilder {
     ADDERS.iter().fold(builder, |builder, add| {
         let lifetimes = lifetimes.clone();

@@ -1,4 +1,4 @@
-//! Which calls qmesh traces. Each setting counts as a system of its own, on one thread.
+//! The tracing settings of qmesh. Each is measured as a separate system, on one thread.
 
 use opentelemetry_sdk::{
     error::OTelSdkResult,
@@ -12,11 +12,11 @@ use super::placement::Placement;
 /// Which calls are traced.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tracing {
-    /// The default: the node keeps some traces itself.
+    /// The default: the node retains some traces itself.
     ByDefault,
     /// No calls.
     Off,
-    /// This share of the calls, with the SDK of OpenTelemetry. The node itself keeps no traces.
+    /// This fraction of the calls, with the OpenTelemetry SDK. The node itself retains no traces.
     Sampled(f64),
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum SampledInPart {}
 /// Nodes with a tracer that samples all calls.
 pub(crate) enum Sampled {}
 
-/// An exporter that takes batches of spans and drops them.
+/// An exporter that discards all spans.
 #[derive(Debug)]
 struct Nowhere;
 

@@ -1,4 +1,4 @@
-//! The endpoints of quinn, tuned like the transport of qmesh.
+//! quinn endpoints, tuned like qmesh's transport.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -18,18 +18,18 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use qmesh_bench_harness::certificates::{Certificates, HOST_NAME, Side};
 
-/// The size of both buffers of the UDP socket. With the default of the kernel, 208 KiB, a burst
-/// loses packets.
+/// The size of the UDP socket's send and receive buffers. With the kernel default of 208 KiB, bursts lose
+/// packets.
 const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// The largest UDP payload that an endpoint of quinn receives by default.
 const UDP_PAYLOAD_DEFAULT: u16 = 1472;
-/// How long a peer of qmesh may hold an acknowledgement back.
+/// The maximum ACK delay that qmesh requests from its peers.
 const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
 
 /// The settings in which systems and scenarios differ.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tuning {
-    /// The largest UDP payload to try, unless that is left to quinn.
+    /// The largest UDP payload to probe, or `None` for quinn's default.
     pub(super) mtu: Option<u16>,
     pub(super) acknowledging: Acknowledging,
 }
@@ -39,7 +39,7 @@ pub(super) struct Tuning {
 pub(in crate::systems) enum Acknowledging {
     /// Every second packet.
     AsQuinn,
-    /// As the default settings of qmesh ask for.
+    /// At the frequency that qmesh requests by default.
     AsQmesh,
 }
 
@@ -76,8 +76,8 @@ pub(super) async fn connect(
     Ok((endpoint, connection))
 }
 
-/// The settings of a connection. Windows and congestion control have the defaults of quinn, since
-/// larger windows make no difference on loopback. Segmentation offload stays on.
+/// Returns the connection settings. Windows and congestion control use quinn's defaults, since larger windows
+/// make no difference on loopback. Segmentation offload stays on.
 fn transport(tuning: Tuning) -> Arc<TransportConfig> {
     let mut discovery = MtuDiscoveryConfig::default();
     if let Some(mtu) = tuning.mtu {
