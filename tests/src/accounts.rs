@@ -1,7 +1,7 @@
 //! A service with an entity for each account, and the store in which the entities save their state.
 //!
-//! The store stands for a database that all nodes reach. It refuses what an older life of an entity
-//! writes, and notes when two lives of one entity overlap.
+//! The store simulates a database that all nodes can reach. It rejects writes from an older activation of an
+//! entity (fencing), and records when two activations of one entity overlap.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,19 +18,19 @@ use crate::{EXPECTED, secs};
 /// The receipts of an account, each counted once.
 #[qmesh::service(name = "tests.Account")]
 pub trait Account {
-    /// Adds a receipt, and returns the name of the node that did.
+    /// Adds a receipt, and returns the name of the node that handled the call.
     #[idempotent]
     async fn pay(&mut self, cx: &Context, receipt: u64) -> String;
-    /// Adds a receipt, and saves it at once.
+    /// Adds a receipt, and saves it immediately.
     #[idempotent]
     async fn pay_safely(&mut self, cx: &Context, receipt: u64) -> Result<String, String>;
-    /// How many receipts there are.
+    /// Returns the number of receipts.
     #[idempotent]
     async fn count(&self) -> usize;
-    /// The node, and the epoch of this life.
+    /// Returns the node and the epoch of this activation.
     #[idempotent]
     async fn life(&self, cx: &Context) -> (String, u64);
-    /// Returns after `millis` milliseconds, in which no other call runs.
+    /// Blocks the entity for `millis` milliseconds.
     async fn work(&mut self, millis: u64);
     /// Calls `count` of the account with this key.
     async fn ask(&mut self, cx: &Context, key: String) -> Result<usize, String>;
@@ -38,22 +38,22 @@ pub trait Account {
     async fn fall(&mut self);
 }
 
-/// The store that all nodes reach. Cheap to clone.
+/// The store that all nodes share. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Store(Arc<Mutex<Saved>>);
 
 #[derive(Debug, Default)]
 struct Saved {
     accounts: BTreeMap<String, SavedAccount>,
-    /// The lives that there are now, by key: node and epoch.
+    /// The current activations by key, as node and epoch.
     alive: BTreeMap<String, BTreeSet<(String, u64)>>,
-    /// Lives of one entity that overlapped.
+    /// Activations of one entity that overlapped.
     overlaps: Vec<String>,
-    /// How many writes were refused, since a later life had written.
+    /// Number of writes rejected because a later activation had already written.
     refused: usize,
-    /// How many further writes fail.
+    /// Number of upcoming writes that will fail.
     broken: usize,
-    /// The beginning of the keys for which all writes fail.
+    /// All writes fail for keys with this prefix.
     refused_keys: Option<String>,
     /// How long each write takes.
     slowness: Duration,
@@ -65,16 +65,16 @@ struct SavedAccount {
     receipts: BTreeSet<u64>,
 }
 
-/// One life of an account.
+/// One activation of an account.
 #[derive(Debug)]
 pub struct Ledger {
     store: Store,
     receipts: BTreeSet<u64>,
-    /// Set when it has begun: key, node and epoch.
+    /// The key, node and epoch. Set on activation.
     life: Option<(String, String, u64)>,
 }
 
-/// A server whose entities load their state from the store, and save it there at their end.
+/// Creates a server whose entities load their state from the store, and save it when they stop.
 #[must_use]
 pub fn server(store: &Store) -> Server<AccountContract, Ledger> {
     let store = store.clone();
@@ -89,35 +89,35 @@ impl Store {
         self.0.lock().accounts.get(key).map(|account| account.receipts.clone()).unwrap_or_default()
     }
 
-    /// How many entities live now.
+    /// Returns the number of active entities.
     #[must_use]
     pub fn alive(&self) -> usize {
         self.0.lock().alive.values().map(BTreeSet::len).sum()
     }
 
-    /// The lives of one entity that overlapped.
+    /// Returns the activations of one entity that overlapped.
     #[must_use]
     pub fn overlaps(&self) -> Vec<String> {
         self.0.lock().overlaps.clone()
     }
 
-    /// How many writes of earlier lives were refused.
+    /// Returns the number of rejected writes from earlier activations.
     #[must_use]
     pub fn refused(&self) -> usize {
         self.0.lock().refused
     }
 
-    /// Lets the next writes fail.
+    /// Makes the next `writes` writes fail.
     pub fn fail(&self, writes: usize) {
         self.0.lock().broken = writes;
     }
 
-    /// Lets all writes fail for keys that begin so, or for none.
+    /// Makes all writes fail for keys with this prefix. `None` clears the fault.
     pub fn refuse_keys(&self, beginning: Option<&str>) {
         self.0.lock().refused_keys = beginning.map(str::to_owned);
     }
 
-    /// Lets each write take this long.
+    /// Makes each write take `time`.
     pub fn slow_down(&self, time: Duration) {
         self.0.lock().slowness = time;
     }
@@ -146,7 +146,7 @@ impl Store {
 
 impl Ledger {
     async fn load(&mut self, cx: &Context) {
-        // As a real store, it answers a little later.
+        // Like a real store, respond asynchronously.
         yield_now().await;
         let (key, node, epoch) = (cx.key().to_owned(), cx.node().to_owned(), cx.epoch());
         let mut saved = self.store.0.lock();

@@ -14,10 +14,10 @@ use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
 use crate::{Tally, spawn};
 
-/// Callers that each make one call after the other until they are stopped.
+/// Callers that each make calls in a loop until they are stopped.
 #[derive(Debug)]
 pub struct Background {
-    /// What became of their calls.
+    /// The outcomes of their calls.
     pub tally: Arc<Tally>,
     stop: Arc<AtomicBool>,
     callers: Vec<JoinHandle<()>>,
@@ -25,8 +25,8 @@ pub struct Background {
 }
 
 impl Background {
-    /// Starts this many callers. Each call returns the name of the node that served it. A caller
-    /// pauses for `pace` between two calls.
+    /// Starts the callers. Each call returns the name of the node that served it. A caller waits for `pace`
+    /// between calls.
     pub fn start<F>(
         callers: usize,
         pace: Duration,
@@ -73,7 +73,7 @@ impl Background {
         let enough = self.tally.answered() + more;
         let answered = tokio::time::timeout(Duration::from_secs(30), async {
             while self.tally.answered() < enough {
-                // It cannot fail: `self` holds the sender.
+                // This cannot fail, because `self` holds the sender.
                 drop(last.changed().await);
             }
         });
@@ -87,7 +87,7 @@ impl Background {
     /// Stops the callers and waits for their last calls.
     ///
     /// # Panics
-    /// If a caller panicked, or a call does not end.
+    /// If a caller panicked, or a call does not finish.
     pub async fn stop(self) -> Arc<Tally> {
         self.stop.store(true, Relaxed);
         let ended = tokio::time::timeout(Duration::from_secs(60), join_all(self.callers)).await;

@@ -1,6 +1,5 @@
-//! Measures what gossip costs a node, and how soon all directories agree, by the number of nodes.
-//! The nodes do nothing but gossip, in memory and in virtual time, so that hundreds of them run on
-//! one thread.
+//! Measures the per-node cost of gossip and the time for all directories to converge, by mesh size. The nodes
+//! do nothing but gossip, in memory and in virtual time, so hundreds of them can run on one thread.
 
 mod chart;
 mod mesh;
@@ -18,16 +17,16 @@ use tokio::{runtime::Builder, time::sleep};
 pub use self::{chart::chart, table::table};
 use self::{mesh::GossipMesh, processor::processor_time};
 
-/// How many rounds of gossip a new mesh needs until nothing changes.
+/// Number of gossip rounds that a new mesh needs to reach a steady state.
 const SETTLING_ROUNDS: u32 = 10;
 
-/// How many rounds the cost is measured for.
+/// Number of rounds over which the cost is measured.
 const RESTING_ROUNDS: u32 = 20;
 
-/// How many nodes join, and how many are killed, one after the other.
+/// Number of nodes that join, and number that are killed, one at a time.
 const REPETITIONS: usize = 3;
 
-/// A preset of the gossip settings, with this interval between two rounds.
+/// A preset of the gossip settings. Each variant lists its interval between rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Preset {
@@ -59,27 +58,25 @@ pub struct Figures {
     pub shape: Shape,
     /// Milliseconds between two rounds of gossip.
     pub interval_ms: u64,
-    /// Bytes that a node sends per second while nothing changes.
+    /// Bytes that a node sends per second in the steady state.
     pub bytes_per_node_s: f64,
-    /// Messages that a node sends per second while nothing changes.
+    /// Messages that a node sends per second in the steady state.
     pub messages_per_node_s: f64,
-    /// Processor time that a node takes per second while nothing changes. Only this figure depends
-    /// on the machine.
+    /// CPU time that a node uses per second in the steady state. This is the only machine-dependent figure.
     pub cpu_us_per_node_s: f64,
-    /// Changes in all directories while nothing changed in the mesh. Each one is a false alarm.
+    /// Directory changes in the steady state, across all nodes. Each one is a false alarm.
     pub changes_at_rest: u64,
-    /// Seconds from the start of a node until all directories agree, its own included. The longest
-    /// of three.
+    /// Seconds from starting a node until all directories converge, including its own. The longest of three
+    /// runs.
     pub join_s: f64,
-    /// Seconds from the kill of a node until all directories agree without it. The longest of
-    /// three.
+    /// Seconds from killing a node until all directories converge without it. The longest of three runs.
     pub kill_s: f64,
 }
 
 /// Builds a mesh, and measures it.
 ///
 /// # Errors
-/// The directories do not come to agree.
+/// Fails if the directories do not converge.
 pub fn measure(shape: Shape) -> anyhow::Result<Figures> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let figures = runtime.block_on(measured(shape));

@@ -1,16 +1,16 @@
-//! Three hosts of a mesh on one machine, each with an address and a network of its own.
+//! Three hosts of a mesh on one machine, each with its own address and network namespace.
 //!
-//! The hosts live in private namespaces for network, mounts and processes. The namespaces end with
-//! the program, however it ends, and take every process, link, rule and file with them. A command
-//! line asks host `a` for `clock.Clock`, which `b` and `c` serve. The command line and the watchers
-//! of the directories have a network card of their own on the bridge, so they are never cut off.
+//! The hosts run in private network, mount and PID namespaces. When the program exits for any reason, the
+//! namespaces are destroyed along with every process, link, rule and file in them. A CLI client calls
+//! `clock.Clock` through host `a`; `b` and `c` serve it. The CLI client and the directory watchers have their
+//! own interface on the bridge, so they are never partitioned.
 //!
-//! - `network`: the bridge, the hosts' namespaces, and the rules that cut links
+//! - `network`: the bridge, the hosts' namespaces, and the rules that partition them
 //! - `host`: one `qmesh serve`
 //! - `directory`: the history of a host's directory
-//! - `callers`: calls without end, and their results
+//! - `callers`: continuous calls, and their results
 //! - `world`: all of these together
-//! - `scenarios`: the faults, and what must hold
+//! - `scenarios`: the faults and the checks
 
 mod callers;
 mod directory;
@@ -26,20 +26,20 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Stalls, millis};
 
-/// The argument that tells the program that it runs inside its namespaces.
+/// The argument that indicates that the program is running inside its namespaces.
 pub const INSIDE: &str = "--inside";
-/// How long all scenarios together may take.
+/// Timeout for all scenarios together.
 const RUN_MAX: Duration = Duration::from_secs(150);
-/// A pause of the machine of this length may end sessions, since their limit of silence is a
-/// second, and it delays all that is timed.
+/// A machine pause of this length can close sessions, whose idle timeout is one second, and it skews all
+/// timings.
 const DISTURBANCE: Duration = Duration::from_millis(300);
 
-/// Something did not hold while the machine paused, so the failure says nothing about the mesh.
+/// A check failed while the machine was paused, so the failure is inconclusive.
 #[derive(Debug, thiserror::Error)]
 #[error("the machine paused for {0:?}: {1:#}")]
 pub struct Disturbed(Duration, Error);
 
-/// Replaces this process by the same program inside new namespaces. Returns only if that fails.
+/// Re-executes this program inside new namespaces. Returns only if that fails.
 #[must_use]
 pub fn enter() -> Error {
     let program = match std::env::current_exe() {
@@ -54,8 +54,8 @@ pub fn enter() -> Error {
 /// Runs all scenarios, and prints their figures.
 ///
 /// # Errors
-/// The network cannot be set up, or something does not hold. The error is [`Disturbed`] if the
-/// machine paused meanwhile. The namespaces end with the process in any case.
+/// Fails if the network cannot be set up or a check fails. The error is [`Disturbed`] if the machine paused
+/// during the check. In any case, the namespaces are destroyed when the process exits.
 pub async fn run() -> Result<()> {
     tokio::select! {
         biased;
@@ -64,11 +64,11 @@ pub async fn run() -> Result<()> {
     }
 }
 
-/// Runs a scenario. Turns its error into [`Disturbed`] if the machine paused meanwhile.
+/// Runs a scenario. Converts its error to [`Disturbed`] if the machine paused while it ran.
 async fn unless_disturbed(what: &'static str, scenario: impl Future<Output = Result<()>>) -> Result<()> {
     let stalls = Stalls::watch();
     let ran = scenario.await.context(what);
-    // After a pause, this task may wake before the one that measures it.
+    // After a pause, this task may wake before the task that measures pauses.
     sleep(millis(30)).await;
     let longest = stalls.longest();
     ran.map_err(|error| if longest < DISTURBANCE { error } else { Disturbed(longest, error).into() })

@@ -1,19 +1,18 @@
-//! What the tests of whole meshes share.
+//! Shared fixtures for the tests of whole meshes.
 //!
 //! - [`TestMesh`]: nodes in this process, over memory or QUIC
 //! - [`watch`]: waits for a state of the directory, for events and for sessions
-//! - [`work`]: a service that answers with the name of its node
+//! - [`work`]: a service that responds with the name of its node
 //! - [`accounts`]: a service with an entity for each account, and a store for their states
-//! - [`shapes`]: a service with a method for each shape of call, and a record of what its handlers
-//!   saw
+//! - [`shapes`]: a service with a method for each shape of call, and a log of what its handlers observed
 //! - [`Tally`]: counts calls by outcome
 //! - [`Background`]: callers that keep calling while a test injects faults
 //! - [`Stalls`]: measures how long the machine itself paused
-//! - [`Process`]: a node in a process of its own, which a test can kill
+//! - [`Process`]: a node in a separate process, which a test can kill
 //! - [`swarm`]: a mesh with random load and random faults, all derived from one seed
-//! - [`gossip`]: measures what gossip costs, by the number of nodes
-//! - [`scale`]: measures a mesh of many processes at rest
-//! - [`hosts`]: three hosts in network namespaces, whose links can be cut
+//! - [`gossip`]: measures the cost of gossip by mesh size
+//! - [`scale`]: measures an idle mesh of many processes
+//! - [`hosts`]: three hosts in network namespaces, which can be partitioned
 //! - [`spans`]: the spans that nodes recorded, as a tree
 //! - [`stranger`]: a peer with valid credentials that can send any bytes
 
@@ -56,7 +55,7 @@ pub const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Runs `work` as a task beside the test.
+/// Runs `work` as a task alongside the test.
 #[expect(clippy::disallowed_methods, reason = "a user of the library spawns as usual")]
 pub fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,

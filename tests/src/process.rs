@@ -1,4 +1,4 @@
-//! A node in a process of its own.
+//! A node in a separate process.
 
 use std::{path::Path, process::Stdio};
 
@@ -11,12 +11,11 @@ use tokio::{
 /// The line that the process prints when its node is up.
 const READY: &str = "ready";
 
-/// The argument for a process that keeps its sessions when the machine pauses.
+/// The argument for a process whose sessions survive pauses of the machine.
 pub const PATIENT: &str = "patient";
 
 /// A process that serves [`work`](crate::work) and [`shapes`](crate::shapes), or calls
-/// [`shapes`](crate::shapes). The process ends when this value is dropped or its standard input is
-/// closed.
+/// [`shapes`](crate::shapes). The process exits when this value is dropped or its standard input is closed.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -34,7 +33,7 @@ pub enum Over {
 }
 
 impl Over {
-    /// Each of them.
+    /// All paths.
     pub const ALL: [Self; 3] = [Self::Quic, Self::Tcp, Self::Unix];
 
     /// An address of this kind for the node `name` to listen on.
@@ -52,15 +51,15 @@ impl Process {
     /// Starts `binary` as the node `name` with a data directory, and waits until the node is up.
     ///
     /// # Errors
-    /// The process ended, or printed something else than expected.
+    /// Fails if the process exits or prints something unexpected.
     pub async fn start(binary: &str, data_dir: &Path, name: &str) -> Result<Self> {
         Self::run(Command::new(binary).arg(data_dir).arg(name), name).await
     }
 
-    /// Like [`start`](Self::start), with a node that listens on this path alone.
+    /// Like [`start`](Self::start), with a node that listens only on this path.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub async fn start_over(binary: &str, data_dir: &Path, name: &str, over: Over) -> Result<Self> {
         Self::run(Command::new(binary).arg(data_dir).args([name, &over.address(data_dir, name)]), name).await
     }
@@ -69,16 +68,16 @@ impl Process {
     /// [`TestMesh::quic_config`](crate::TestMesh::quic_config).
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub async fn start_patient(binary: &str, data_dir: &Path, name: &str) -> Result<Self> {
         Self::run(Command::new(binary).arg(data_dir).args([name, PATIENT]), name).await
     }
 
-    /// Starts `binary` as the node `name`, which calls the method `shape` of
-    /// [`shapes`](crate::shapes) without end.
+    /// Starts `binary` as the node `name`, which makes an endless call to the method `shape` of
+    /// [`shapes`](crate::shapes).
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub async fn call(binary: &str, data_dir: &Path, name: &str, shape: &str, over: Over) -> Result<Self> {
         Self::run(Command::new(binary).arg(data_dir).args([name, shape, &over.address(data_dir, name)]), name)
             .await
@@ -96,25 +95,24 @@ impl Process {
     /// The resident memory of the process.
     ///
     /// # Errors
-    /// The process has ended, or the system does not report its memory.
+    /// Fails if the process has exited, or the operating system does not report its memory.
     pub fn resident_bytes(&self) -> Result<u64> {
         let id = self.child.id().context("the process has ended")?;
         resident_bytes_of(&id.to_string())
     }
 
-    /// Kills the process (SIGKILL) and waits for its end.
+    /// Kills the process (SIGKILL) and waits for it to exit.
     ///
     /// # Errors
-    /// The system refused.
+    /// Fails if the process cannot be killed.
     pub async fn kill(mut self) -> Result<()> {
         Ok(self.child.kill().await?)
     }
 
-    /// Closes the standard input of the process, so that its node shuts down in order, and waits
-    /// for its end.
+    /// Closes the process's standard input, so that its node shuts down gracefully, and waits for it to exit.
     ///
     /// # Errors
-    /// The process ended with an error.
+    /// Fails if the process exits with an error.
     pub async fn end(mut self) -> Result<()> {
         drop(self.child.stdin.take());
         let status = self.child.wait().await?;
@@ -126,7 +124,7 @@ impl Process {
 /// The resident memory of this process.
 ///
 /// # Errors
-/// The system does not report it.
+/// Fails if the operating system does not report it.
 pub fn resident_bytes() -> Result<u64> {
     resident_bytes_of("self")
 }

@@ -1,6 +1,5 @@
-//! Measures what a mesh of real processes on one host costs without calls: how soon all nodes know
-//! each other, the processor time at rest, how soon they notice that one was killed, and how soon they
-//! recover from an overload.
+//! Measures an idle mesh of real processes on one host: the time to converge, the idle CPU time, the time to
+//! detect a killed node, and the time to recover from an overload.
 
 use std::{
     fmt,
@@ -24,29 +23,28 @@ use tokio::{
 /// The first argument of a process that is one of the nodes.
 pub const MEMBER: &str = "--member";
 
-/// How long the nodes may take to know each other.
+/// Timeout for the nodes to discover each other.
 const AGREEMENT_MAX: Duration = Duration::from_secs(300);
-/// How long the nodes may take to notice a death.
+/// Timeout for the nodes to detect a killed node.
 const DEATH_MAX: Duration = Duration::from_secs(60);
 
 /// During an overload, a process runs for one burst in each round.
 const BURST: Duration = Duration::from_millis(400);
 const BURSTS_PER_ROUND: usize = 20;
 
-/// The unit of processor time in `/proc` on Linux.
+/// The unit of CPU time in `/proc` on Linux.
 const TICKS_PER_S: u64 = 100;
 
-/// What to measure.
+/// The parameters of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// The number of processes, each with one node.
     pub nodes: usize,
-    /// How long the mesh rests before its processor time is measured. Sessions that nobody needs end
-    /// meanwhile.
+    /// The time that the mesh idles before its CPU time is measured. Unused sessions close during this time.
     pub settle: Duration,
-    /// For how long the processor time is measured.
+    /// The duration of the CPU time measurement.
     pub measure: Duration,
-    /// For how long the host is overloaded at the end.
+    /// The duration of the final overload.
     pub overload: Duration,
 }
 
@@ -57,15 +55,15 @@ pub struct Figures {
     pub nodes: usize,
     /// Seconds from the start of the last process until each node knows all others.
     pub agree_s: f64,
-    /// Processor time of all processes together, in milliseconds per second at rest.
+    /// Total idle CPU time of all processes, in milliseconds per second.
     pub cpu_ms_per_s: f64,
-    /// Resident memory of a process at rest, in MiB, on average.
+    /// Average resident memory of an idle process, in MiB.
     pub resident_mib: f64,
     /// Milliseconds from the kill of a process until the first node no longer lists it.
     pub first_notice_ms: f64,
     /// Milliseconds until no node lists the killed one.
     pub last_notice_ms: f64,
-    /// Seconds from the end of an overload until each node lists all others for good.
+    /// Seconds from the end of an overload until every node stably lists all others.
     pub recover_s: f64,
 }
 
@@ -74,12 +72,13 @@ struct Member {
     number: usize,
     child: Child,
     _stdin: ChildStdin,
-    /// How many nodes it lists, and since when, in nanoseconds since 1970.
+    /// The number of nodes that it lists, and the time of the last change in nanoseconds since the Unix
+    /// epoch.
     lists: usize,
     since: u64,
 }
 
-/// A line of a member.
+/// A line of output from a member.
 struct Said {
     member: usize,
     lists: usize,
@@ -89,7 +88,7 @@ struct Said {
 /// Starts the processes from this binary, and measures them.
 ///
 /// # Errors
-/// The nodes do not come to agree, or a process ends.
+/// Fails if the nodes do not converge, or a process exits.
 pub async fn measure(plan: Plan) -> Result<Figures> {
     let data_dir = tempfile::tempdir()?;
     let (say, mut said) = mpsc::channel(1024);
@@ -116,7 +115,7 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     let noticed = until_all_list(&mut members, &mut said, plan.nodes - 1, DEATH_MAX).await;
     let last_notice = noticed.context("a death is not noticed")?;
     let first_notice = members.iter().map(|member| member.since).min().unwrap_or(last_notice);
-    // Late signs of life must not bring the killed node back.
+    // Delayed heartbeats must not bring the killed node back.
     sleep(plan.settle).await;
     if let Ok(said) = said.try_recv() {
         bail!("after the kill, a node lists {} nodes, not {}", said.lists, plan.nodes - 1);
@@ -134,8 +133,8 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     })
 }
 
-/// Overloads the host, as its processes feel that: each one runs for a twentieth of the time, in
-/// bursts that are seconds apart. Returns how long the mesh then takes until it agrees for good.
+/// Simulates an overloaded host: each process runs for a twentieth of the time, in bursts that are seconds
+/// apart. Returns the time that the mesh then takes to converge permanently.
 async fn recovery(members: &mut [Member], said: &mut mpsc::Receiver<Said>, plan: Plan) -> Result<Duration> {
     let signal_all = |members: &[Member], signal| members.iter().try_for_each(|member| member.signal(signal));
     signal_all(members, Signal::STOP)?;
@@ -150,7 +149,8 @@ async fn recovery(members: &mut [Member], said: &mut mpsc::Receiver<Said>, plan:
     }
     signal_all(members, Signal::CONT)?;
     let (relieved_at, nodes) = (now(), members.len());
-    // A false death shows only after a long silence, so the calm has to last longer than that.
+    // A node is falsely declared dead only after a long silence, so the quiet period must be longer than
+    // that.
     let calm = plan.settle.max(plan.overload);
     let calming = async {
         loop {
@@ -164,11 +164,11 @@ async fn recovery(members: &mut [Member], said: &mut mpsc::Receiver<Said>, plan:
     timeout(AGREEMENT_MAX + calm, calming).await.context("the mesh does not recover from an overload")?
 }
 
-/// The `main` of a process that is one of the nodes. It prints how many nodes it lists, whenever that
-/// changes, and ends with its standard input.
+/// The `main` of a member process. It prints the number of nodes that it lists whenever that changes, and
+/// exits when its standard input closes.
 ///
 /// # Errors
-/// The node does not start.
+/// Fails if the node does not start.
 pub async fn member(data_dir: &str, name: &str) -> Result<()> {
     let node = Node::builder(name).identity(Identity::dev(data_dir)?).start().await?;
     let (mut watch, mut stdin, mut ignored) = (node.directory().watch(), tokio::io::stdin(), Vec::new());
@@ -179,7 +179,7 @@ pub async fn member(data_dir: &str, name: &str) -> Result<()> {
             let now_lists = node.directory().snapshot().nodes().len();
             if now_lists != lists {
                 lists = now_lists;
-                // The reader is gone only if the measurement was given up.
+                // The reader is gone only if the measurement was abandoned.
                 if writeln!(std::io::stdout(), "{lists} {}", now()).is_err() {
                     return;
                 }
@@ -212,7 +212,7 @@ fn start(data_dir: &Path, number: usize, say: mpsc::Sender<Said>) -> Result<Memb
     Ok(Member { number, child, _stdin: stdin.context("its input is piped")?, lists: 0, since: 0 })
 }
 
-/// Waits until each member lists this many nodes. Returns when the last one did.
+/// Waits until each member lists this many nodes. Returns the time at which the last member did.
 async fn until_all_list(
     members: &mut [Member],
     said: &mut mpsc::Receiver<Said>,
@@ -234,7 +234,7 @@ async fn until_all_list(
     Ok(members.iter().map(|member| member.since).max().unwrap_or(0))
 }
 
-/// The processor time that all members have used so far.
+/// Returns the total CPU time of all members so far.
 fn processor_time(members: &[Member]) -> Result<Duration> {
     let ticks = |member: &Member| -> Result<u64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.id()?))?;
@@ -252,7 +252,7 @@ fn resident_bytes(member: &Member) -> Result<u64> {
     crate::process::resident_bytes_of(&member.id()?.to_string())
 }
 
-/// Nanoseconds since 1970, by a clock that all processes share.
+/// Nanoseconds since the Unix epoch, from a clock that all processes share.
 fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)

@@ -1,5 +1,5 @@
-//! A service with a method for each shape of call. The calls last until their callers end them, and
-//! a [`Witness`] records what the handlers saw.
+//! A service with a method for each shape of call. The calls last until their callers end them, and a
+//! [`Witness`] records what the handlers observed.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use tokio::{sync::watch, time::sleep};
 /// One method for each shape of call.
 #[qmesh::service(name = "tests.Shapes")]
 pub trait Shapes {
-    /// Never answers.
+    /// Never responds.
     async fn ask(&self) -> u64;
-    /// Answers only once the call is cancelled.
+    /// Responds only once the call is cancelled.
     async fn alter(&mut self, cx: &Context, number: u64) -> u64;
     /// Takes 50 ms.
     #[oneway]
     async fn tell(&mut self, number: u64);
     /// Returns the sum of the numbers.
     async fn upload(&mut self, numbers: Receiver<u64>) -> u64;
-    /// Sends numbers without end.
+    /// Returns an endless stream of numbers.
     async fn download(&self, cx: &Context) -> Receiver<u64>;
     /// Sends back each number that it receives.
     async fn both(&self, cx: &Context, numbers: Receiver<u64>) -> Receiver<u64>;
 }
 
-/// Something that a handler saw.
+/// An event that a handler observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// A call began.
+    /// A call started.
     Began,
     /// A one-way send with this number arrived.
     Told(u64),
     /// An item of the caller's stream arrived.
     Item,
-    /// The caller's stream broke off.
+    /// The caller's stream was aborted.
     Cut(Reason),
-    /// The caller's stream ended in order.
+    /// The caller's stream finished normally.
     Whole,
     /// The caller stopped reading the service's stream.
     Gone(Reason),
@@ -45,7 +45,7 @@ pub enum Seen {
     Cancelled,
 }
 
-/// Records what the handlers of a service saw, in order.
+/// Records the events that the handlers of a service observed, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Witness(watch::Sender<Vec<Seen>>);
 
@@ -56,7 +56,7 @@ pub fn server(witness: Witness) -> qmesh::Server<ShapesContract, impl Shapes> {
 
 struct Shaped(Witness);
 
-/// Reports the end of a handler that never answers: the value is dropped with the handler.
+/// A guard that reports when a handler that never responds is dropped.
 struct Running(Witness);
 
 impl Shapes for Shaped {
@@ -94,7 +94,7 @@ impl Shapes for Shaped {
         cx.spawn(async move {
             for number in 0.. {
                 sleep(Duration::from_millis(1)).await;
-                // The caller's stream has an end of its own, whatever becomes of this one.
+                // Keep reading: the caller's stream ends independently of this one.
                 witness.send(&sender, number).await;
             }
         });
@@ -107,10 +107,10 @@ impl Shapes for Shaped {
         let witness = self.0.clone();
         cx.spawn(async move {
             while let Some(number) = witness.next(&mut numbers).await {
-                // The caller's stream has an end of its own, whatever becomes of this one.
+                // Keep reading: the caller's stream ends independently of this one.
                 witness.send(&sender, number).await;
             }
-            // Reports `Gone` in any case, even if the caller still read when its own stream ended.
+            // Always report `Gone`, even if the caller was still reading when its own stream ended.
             sender.closed().await;
             witness.send(&sender, 0).await;
         });
@@ -119,15 +119,15 @@ impl Shapes for Shaped {
 }
 
 impl Witness {
-    /// All that the handlers saw so far.
+    /// Returns all events so far.
     #[must_use]
     pub fn seen(&self) -> Vec<Seen> {
         self.0.borrow().clone()
     }
 
-    /// Waits until `holds` is true for what the handlers saw.
+    /// Waits until `holds` is true for the recorded events.
     pub async fn until(&self, holds: impl Fn(&[Seen]) -> bool) {
-        // It cannot fail: `self` holds the sender.
+        // This cannot fail, because `self` holds the sender.
         drop(self.0.subscribe().wait_for(|seen| holds(seen)).await);
     }
 
@@ -146,7 +146,7 @@ impl Witness {
         next.unwrap_or_default()
     }
 
-    /// Sends an item. Returns whether the caller still reads.
+    /// Sends an item. Returns whether the caller is still reading.
     async fn send(&self, to: &Sender<u64>, number: u64) -> bool {
         let sent = to.send(number).await;
         if let Err(failure) = &sent {

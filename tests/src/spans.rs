@@ -16,7 +16,7 @@ pub struct Spans {
 }
 
 impl Spans {
-    /// Has the node record its spans here.
+    /// Configures the node to record its spans here.
     pub fn record(&mut self, name: &str, builder: NodeBuilder, sampling: Sampling) -> NodeBuilder {
         let exporter = InMemorySpanExporter::default();
         let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
@@ -28,7 +28,7 @@ impl Spans {
     /// The tracer provider of a node.
     ///
     /// # Panics
-    /// If the node records nothing here.
+    /// If the node was not configured to record here.
     #[must_use]
     pub fn provider(&self, name: &str) -> &SdkTracerProvider {
         let node = self.nodes.iter().find(|(node, ..)| node == name);
@@ -55,8 +55,8 @@ impl Spans {
         }
     }
 
-    /// The spans as lines, each below its parent: `  node kind name, attributes`. Siblings are in
-    /// the order of their start.
+    /// Renders the spans as lines, each below its parent: `node kind name, attributes`, indented by depth.
+    /// Siblings are ordered by start time.
     ///
     /// # Panics
     /// If the spans belong to several traces, a parent is missing, or a span ends before it starts.

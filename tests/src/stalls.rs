@@ -1,5 +1,5 @@
-//! Measures how long the machine paused this process. A test with a limit in real time subtracts
-//! the pauses, so that it fails only for delays of the mesh.
+//! Measures how long the machine paused this process. A test with a real-time limit subtracts these pauses,
+//! so that it fails only on delays caused by the mesh.
 
 use std::{
     sync::{
@@ -18,10 +18,10 @@ use crate::{millis, spawn};
 
 /// How long the task sleeps each time.
 const STEP: Duration = millis(10);
-/// A timer may be inaccurate by this much. Any longer delay is a pause.
+/// The tolerated timer inaccuracy. Any longer delay counts as a pause.
 const LATE: Duration = millis(5);
 
-/// A task that sleeps for short times and records how much too late it wakes.
+/// A task that repeatedly sleeps briefly and records how late it wakes.
 #[derive(Debug)]
 pub struct Stalls {
     seen: Arc<Seen>,

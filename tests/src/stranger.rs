@@ -1,7 +1,6 @@
 //! A peer with valid credentials that can send any bytes.
 //!
-//! The bytes are written by hand after the documentation of the protocol, so a change of the
-//! protocol fails these tests.
+//! The bytes are hand-written from the protocol documentation, so that a protocol change fails these tests.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ pub mod kind {
     pub const OPEN: u8 = 0x10;
     /// Accepts an [`OPEN`].
     pub const OPENED: u8 = 0x11;
-    /// Refuses an [`OPEN`].
+    /// Rejects an [`OPEN`].
     pub const REFUSED: u8 = 0x12;
     /// A call.
     pub const CALL: u8 = 0x20;
@@ -38,15 +37,15 @@ pub mod kind {
     pub const ITEM: u8 = 0x24;
     /// The end of a stream.
     pub const END: u8 = 0x25;
-    /// The end of a stream before its time.
+    /// Aborts a stream.
     pub const CUT: u8 = 0x26;
     /// The result of a call.
     pub const REPLY: u8 = 0x28;
-    /// Counts what became of all one-way sends so far.
+    /// The cumulative outcome counts of one-way sends.
     pub const ACKNOWLEDGE: u8 = 0x29;
-    /// A question about a node.
+    /// A query about a node.
     pub const QUESTION: u8 = 0x30;
-    /// The answer to a [`QUESTION`].
+    /// The response to a [`QUESTION`].
     pub const ANSWER: u8 = 0x31;
 }
 
@@ -60,29 +59,28 @@ pub struct Stranger {
 }
 
 impl Stranger {
-    /// A stranger with the certificate of a node, which dials `target` in a network in memory.
+    /// Creates a peer with a node certificate that dials `target` in an in-memory network.
     ///
     /// # Errors
-    /// The name is taken.
+    /// Fails if the name is taken.
     pub fn in_memory(network: &MemoryNetwork, identity: &Identity, target: &str) -> Result<Self> {
         let endpoint = network.bind("stranger", identity.credentials("stranger")?)?;
         Ok(Self { dialer: endpoint.dialer(), target: Address::memory(target), _socket: None })
     }
 
-    /// A stranger with the certificate of a command line, which dials `target` in a network in
-    /// memory.
+    /// Creates a peer with a CLI client certificate that dials `target` in an in-memory network.
     ///
     /// # Errors
-    /// The name is taken.
+    /// Fails if the name is taken.
     pub fn guest_in_memory(network: &MemoryNetwork, identity: &Identity, target: &str) -> Result<Self> {
         let endpoint = network.bind("stranger", identity.client_credentials("stranger")?)?;
         Ok(Self { dialer: endpoint.dialer(), target: Address::memory(target), _socket: None })
     }
 
-    /// A stranger with the certificate of a node, which dials over QUIC on this host.
+    /// Creates a peer with a node certificate that dials over QUIC on this host.
     ///
     /// # Errors
-    /// No socket can be opened.
+    /// Fails if no socket can be opened.
     pub fn over_quic(identity: &Identity, target: Address) -> Result<Self> {
         let here = "quic://127.0.0.1:0".parse()?;
         let endpoint =
@@ -90,10 +88,10 @@ impl Stranger {
         Ok(Self { dialer: endpoint.dialer(), target, _socket: Some(endpoint) })
     }
 
-    /// A stranger with the certificate of a command line, which dials over QUIC on this host.
+    /// Creates a peer with a CLI client certificate that dials over QUIC on this host.
     ///
     /// # Errors
-    /// No socket can be opened.
+    /// Fails if no socket can be opened.
     pub fn command_line(identity: &Identity, target: Address) -> Result<Self> {
         let endpoint =
             QuicEndpoint::client(identity.client_credentials("stranger")?, TestMesh::quic_config().quic)?;
@@ -103,7 +101,7 @@ impl Stranger {
     /// Dials, and sends nothing.
     ///
     /// # Errors
-    /// The handshake failed.
+    /// Fails if the handshake fails.
     pub async fn knock(&self) -> Result<Arc<dyn Session>> {
         Ok(self.dialer.dial(&self.target, None).await?)
     }
@@ -111,18 +109,17 @@ impl Stranger {
     /// Dials, and sends `bytes` on the first channel.
     ///
     /// # Errors
-    /// The session ended.
+    /// Fails if the session closes.
     pub async fn say(&self, bytes: impl Into<Bytes>) -> Result<(Arc<dyn Session>, Channel)> {
         let session = self.knock().await?;
         let channel = open(&*session, bytes).await?;
         Ok((session, channel))
     }
 
-    /// Dials, and introduces itself as the protocol says. Returns the session and its control
-    /// channel.
+    /// Dials, and sends a valid hello. Returns the session and its control channel.
     ///
     /// # Errors
-    /// The introduction was refused.
+    /// Fails if the hello is rejected.
     pub async fn introduce(&self, mesh: &str) -> Result<(Arc<dyn Session>, Channel)> {
         let (session, mut control) = self.say(frame(kind::HELLO, &hello(1, mesh))).await?;
         let (kind, _) = read_frame(&mut control).await?.context("no hello came back")?;
@@ -131,16 +128,16 @@ impl Stranger {
     }
 }
 
-/// Sends a question on the control channel of a command line, and waits for the answer.
+/// Sends a query on a CLI client's control channel, and waits for the response.
 ///
 /// # Errors
-/// The session ended, or the answer is malformed.
+/// Fails if the session closes or the response is malformed.
 pub async fn ask(control: &mut Channel, question: &serde_json::Value) -> Result<serde_json::Value> {
     let request = [vec![0x08, 1], field(2, question.to_string().as_bytes())].concat();
     control.writer.write_all(frame(kind::CONTROL, &field(4, &request))).await?;
     let (kind, answer) = read_frame(control).await?.context("the control channel ended")?;
     ensure!(kind == kind::CONTROL, "a frame of kind {kind:#04x} on the control channel");
-    // The answer's JSON is the last field of the message.
+    // The JSON is the last field of the response.
     let begin = answer.iter().position(|byte| *byte == b'{').context("an answer without JSON")?;
     Ok(serde_json::from_slice(&answer[begin..])?)
 }
@@ -148,21 +145,21 @@ pub async fn ask(control: &mut Channel, question: &serde_json::Value) -> Result<
 /// Opens a channel of the session and sends `bytes` on it.
 ///
 /// # Errors
-/// The session ended.
+/// Fails if the session closes.
 pub async fn open(session: &dyn Session, bytes: impl Into<Bytes>) -> Result<Channel> {
     let mut channel = session.open().await?;
     channel.writer.write_all(bytes.into()).await?;
     Ok(channel)
 }
 
-/// A frame.
+/// Encodes a frame.
 #[must_use]
 pub fn frame(kind: u8, payload: &[u8]) -> Bytes {
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     header(kind, length, payload)
 }
 
-/// A frame whose header states any length.
+/// Encodes a frame whose header declares an arbitrary length.
 #[must_use]
 pub fn header(kind: u8, length: u32, payload: &[u8]) -> Bytes {
     let mut bytes = BytesMut::new();
@@ -172,13 +169,13 @@ pub fn header(kind: u8, length: u32, payload: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The introduction of a node in its first life, in Protobuf.
+/// Encodes the hello of a node in its first incarnation, in Protobuf.
 #[must_use]
 pub fn hello(protocol: u8, mesh: &str) -> Vec<u8> {
     [&[0x08, protocol][..], &text(2, mesh), &text(3, "stranger"), &[0x20, 1]].concat()
 }
 
-/// Tells that the sender has the list of revoked certificates with this number.
+/// Encodes the announcement that the sender has the revocation list with this number.
 #[must_use]
 pub fn told_list(authority: NodeId, number: u64) -> Bytes {
     let mut list = field(1, authority.as_bytes());
@@ -192,7 +189,7 @@ pub fn told_list(authority: NodeId, number: u64) -> Bytes {
     frame(kind::CONTROL, &field(6, &field(1, &list)))
 }
 
-/// The opening of a call channel, in Protobuf. Each method is a name and a signature.
+/// Encodes the request to open a call channel, in Protobuf. Each method is a name and a signature.
 #[must_use]
 pub fn opening(service: &str, codec: &str, methods: &[(&str, &str)]) -> Vec<u8> {
     let method = |(name, signature): &(&str, &str)| field(3, &[text(1, name), text(2, signature)].concat());
@@ -216,11 +213,10 @@ fn field(tag: u8, bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reads the next frame. Returns `None` at the end of the channel, whether it ended in order or
-/// not.
+/// Reads the next frame. Returns `None` at the end of the channel, whether it was finished or reset.
 ///
 /// # Errors
-/// The channel ended in the middle of a frame.
+/// Fails if the channel ends in the middle of a frame.
 pub async fn read_frame(channel: &mut Channel) -> Result<Option<(u8, Bytes)>> {
     let Some(mut head) = read_exactly(channel, 5).await? else { return Ok(None) };
     let kind = head.get_u8();

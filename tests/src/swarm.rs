@@ -1,12 +1,12 @@
-//! One run of the swarm: a mesh with random load and random faults, all derived from one seed, and
-//! the rules that must hold in every run.
+//! One run of the swarm: a mesh with random load and random faults, all derived from one seed, and the
+//! invariants that must hold in every run.
 //!
 //! This follows TigerBeetle's VOPR and FoundationDB's simulation. Each seed uses only some of the
 //! features and faults. The seeds together reach combinations that one test with everything at once
 //! would miss.
 //!
-//! In virtual time, a second mesh follows the first one. It has gray faults (`gray.rs`). In every third
-//! seed, a further one moves mailboxes (`mailboxes.rs`).
+//! In virtual time, the first mesh is followed by a second with gray faults (`gray.rs`). For every third
+//! seed, a third mesh tests mailbox handover (`mailboxes.rs`).
 
 mod callers;
 mod gray;
@@ -46,17 +46,17 @@ pub struct Run {
     pub one_way: u64,
     /// Calls under gray faults that had to succeed.
     pub gray_calls: u64,
-    /// How often a mailbox had to answer while a member was away.
+    /// Number of times that a mailbox had to respond while a member was down.
     pub mailbox_checks: u64,
-    /// Calls and one-way sends without a recorded end.
+    /// Calls and one-way sends without a recorded outcome.
     pub unaccounted: u64,
-    /// Seconds until all directories agreed after all faults were repaired.
+    /// Seconds until all directories converged after all faults were repaired.
     pub agreed_after: f64,
     /// The length of the run in virtual seconds.
     pub virtual_seconds: f64,
     /// A hash of all events and their times.
     pub fingerprint: u64,
-    /// The broken rules.
+    /// The violated invariants.
     pub violations: Vec<String>,
 }
 
@@ -80,17 +80,17 @@ impl Run {
     }
 }
 
-/// How long calls that wait for slow services may take after all faults were repaired.
+/// The time that calls queued at slow services have to finish after all faults are repaired.
 const SETTLED_MAX: Duration = Duration::from_secs(180);
-/// How long the load of a run in real time lasts.
+/// The duration of the load in a real-time run.
 const REAL_MAX: Duration = Duration::from_secs(4);
-/// A run that takes longer than this hangs.
+/// A run that takes longer than this is considered hung.
 const VIRTUAL_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Runs one seed, and returns its log too. Gossip uses chitchat if `chitchat` is set.
 ///
 /// # Panics
-/// If the nodes do not find each other, at the start or after all faults were repaired.
+/// If the nodes do not discover each other, at the start or after all faults were repaired.
 #[must_use]
 pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
     let (run, log) = simulate(async move {
@@ -100,17 +100,17 @@ pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
     (Run { fingerprint: log.fingerprint(), ..run }, log)
 }
 
-/// Runs one seed in real time, over sockets of this host: `tcp` or `unix`. The faults of links are left
-/// out. Such a run is short, and cannot be replayed exactly.
+/// Runs one seed in real time, over this host's sockets: `tcp` or `unix`. Link faults are omitted. Such a run
+/// is short, and cannot be replayed exactly.
 ///
 /// # Panics
-/// As [`run`].
+/// See [`run`].
 #[must_use]
 pub fn run_over(seed: u64, path: &'static str) -> Run {
     let folder = tempfile::tempdir().expect("a folder for sockets can be made");
     let (sockets, starts) = (folder.path().to_owned(), AtomicU64::new(0));
     let listen = move |site: &Site| {
-        // A node that was killed in this process has its socket for a moment longer.
+        // A node that was killed in this process holds on to its socket for a moment.
         let name = format!("{}.{}", site.name(), starts.fetch_add(1, Relaxed));
         let address = match path {
             "unix" => format!("unix://{}", sockets.join(name).display()),
@@ -133,7 +133,7 @@ async fn run_both(seed: u64, chitchat: bool) -> Run {
     run.gray_calls = gray.calls;
     run.virtual_seconds += gray.virtual_seconds;
     run.violations.extend(gray.violations);
-    // A pause does not stop the tasks of chitchat.
+    // Pausing a node does not stop chitchat's tasks.
     if !chitchat && seed.is_multiple_of(3) {
         let mailboxes = Box::pin(mailboxes::run(seed)).await;
         run.faults += mailboxes.faults;
@@ -146,7 +146,7 @@ async fn run_both(seed: u64, chitchat: bool) -> Run {
 
 async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Run {
     let (serving, panics) = (scenario.serving.clone(), scenario.panics);
-    // Made before the mesh, since the handlers of its services write into the same ledger.
+    // Created before the mesh, since the handlers of its services write to the same ledger.
     let ledger = qmesh::testing::Ledger::default();
     let handlers_ledger = ledger.clone();
     let mut config = Config::local();
@@ -161,7 +161,7 @@ async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBui
     let callers = (0..scenario.callers).map(|number| callers::run(&mesh, &scenario, number));
     join(mesh.play(&scenario.plan), join_all(callers)).await;
     let agreed_after = mesh.mend().await.as_secs_f64();
-    // Accepted one-way sends may still wait for their handlers.
+    // Accepted one-way sends may still be queued.
     let mut broken = mesh.settle(SETTLED_MAX).await;
     for number in 0..mesh.len() {
         broken.extend(probe(&mesh, number).await);
@@ -193,7 +193,7 @@ async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBui
     }
 }
 
-/// Checks that every node gets an answer once all faults were repaired.
+/// Checks that every node gets a response once all faults are repaired.
 async fn probe(mesh: &Mesh, number: usize) -> Option<String> {
     let (client, limit) = (mesh.client::<WorkClient>(number), Duration::from_secs(10));
     let answer =
@@ -203,8 +203,8 @@ async fn probe(mesh: &Mesh, number: usize) -> Option<String> {
         .map(|failure| format!("node {number} gets no answer after all faults were repaired: {failure}"))
 }
 
-/// Checks that no node acknowledges a one-way send that was not accepted, or counts one as handled
-/// that no handler began.
+/// Checks that no node acknowledges a one-way send that was never accepted, or counts a send as handled when
+/// no handler started it.
 fn acknowledged_wrongly(sums: &Sums, told: &OneWayCounts) -> Option<String> {
     let wrong = told.handled > sums.one_way_handled || told.accepted > sums.one_way;
     wrong.then(|| format!("one-way sends: the nodes count {told:?}, the test counts {sums:?}"))

@@ -20,7 +20,7 @@ impl Tally {
     /// Counts one call and returns its answer.
     ///
     /// # Errors
-    /// The failure that was counted.
+    /// Returns the failure after counting it.
     pub fn count<T>(&self, answer: Result<T, Failure>) -> Result<T, Failure> {
         let mut counts = self.0.lock();
         match &answer {
@@ -56,7 +56,7 @@ impl Tally {
     /// Checks that no call failed.
     ///
     /// # Panics
-    /// If one did; the message lists all failures.
+    /// If any call failed. The message lists all failures.
     pub fn assert_no_failure(&self) {
         let counts = self.0.lock();
         assert!(

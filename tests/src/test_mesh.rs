@@ -6,26 +6,25 @@ use tokio::time::{Instant, sleep};
 
 use crate::{millis, secs, watch};
 
-/// Makes nodes of one mesh: with any name and settings, over memory or QUIC.
+/// Creates the nodes of one mesh, with any name and settings, in memory or over QUIC.
 ///
-/// [`qmesh::testing::Mesh`] starts all nodes of a mesh at once and checks it in the end, but has
-/// numbers for names and no QUIC.
+/// [`qmesh::testing::Mesh`] starts all nodes of a mesh at once and checks the mesh at the end, but its nodes
+/// are numbered rather than named, and it does not support QUIC.
 #[derive(Clone, Debug)]
 pub struct TestMesh {
-    /// The network of the nodes that [`node`](Self::node) makes. A node's address there is its
-    /// name.
+    /// The network of the nodes that [`node`](Self::node) creates. A node's address in it is its name.
     pub network: MemoryNetwork,
-    /// The authority of the mesh.
+    /// The certificate authority of the mesh.
     pub authority: Authority,
-    /// Issues the certificates of the nodes. A node that is made twice under one name keeps its id.
+    /// Issues the nodes' certificates. A node that is recreated with the same name keeps its id.
     pub identity: Identity,
 }
 
 impl TestMesh {
-    /// A mesh without nodes.
+    /// Creates an empty mesh.
     ///
     /// # Panics
-    /// If no authority can be made.
+    /// If the CA cannot be created.
     #[must_use]
     pub fn new() -> Self {
         let authority = Authority::ephemeral("tests").expect("an authority needs nothing but random numbers");
@@ -33,17 +32,17 @@ impl TestMesh {
         Self { network: MemoryNetwork::new(7), authority, identity }
     }
 
-    /// The builder of a node in the network in memory. Its seed is `node-0`.
+    /// Returns a builder for a node in the in-memory network. Its seed is `node-0`.
     pub fn node(&self, name: &str) -> NodeBuilder {
         let builder = Node::builder(name).identity(self.identity.clone()).memory(&self.network);
         builder.config(Config::local()).seed(Address::memory("node-0"))
     }
 
-    /// Starts the node `node-0` as `furnish` completes it, and a node `guest` that serves nothing.
-    /// Waits until both agree.
+    /// Starts `node-0`, configured by `furnish`, and a node `guest` that serves nothing. Waits until their
+    /// directories converge.
     ///
     /// # Panics
-    /// If a node does not start, or they do not agree within ten seconds.
+    /// If a node does not start, or they do not converge within ten seconds.
     pub async fn host_and_guest(&self, furnish: impl FnOnce(NodeBuilder) -> NodeBuilder) -> [Node; 2] {
         let host = furnish(self.node("node-0")).start().await.expect("the host starts");
         let guest = self.node("guest").start().await.expect("the guest starts");
@@ -52,8 +51,8 @@ impl TestMesh {
         nodes
     }
 
-    /// Starts a node on an address that an ended node is about to free: tries again until the
-    /// address is free.
+    /// Starts a node on an address that a stopped node is about to release, retrying until the address is
+    /// free.
     ///
     /// # Panics
     /// If that takes longer than ten seconds.
@@ -74,7 +73,7 @@ impl TestMesh {
         join_all(nodes.iter().map(Node::shutdown)).await;
     }
 
-    /// The builder of a node that listens on QUIC on this host, with [`TestMesh::quic_config`]. Its
+    /// Returns a builder for a node that listens on QUIC on this host, with [`TestMesh::quic_config`]. Its
     /// seeds are the addresses of `seed`.
     pub fn quic_node(&self, name: &str, seed: Option<&Node>) -> NodeBuilder {
         let mut builder = Node::builder(name).identity(self.identity.clone()).config(Self::quic_config());
@@ -84,9 +83,8 @@ impl TestMesh {
         builder
     }
 
-    /// [`Config::local`], except that no session and no node is given up when the machine pauses
-    /// for some seconds. Other tests show how lost nodes are found: over memory, and with processes
-    /// that are killed.
+    /// [`Config::local`], except that sessions and nodes do not time out when the machine pauses for a few
+    /// seconds. Failure detection is tested elsewhere: in memory, and by killing processes.
     #[must_use]
     pub fn quic_config() -> Config {
         let mut config = Config::local();

@@ -6,16 +6,16 @@ use futures_util::future::join_all;
 use qmesh::{Events, Happened, MeshEvent, Node, NodeState, Snapshot};
 use tokio::time::{Instant, sleep, timeout};
 
-/// After this time, a session that this one replaced has ended, unless calls on it take long.
+/// The age of a session after which its predecessor has closed, unless long calls keep it open.
 const SETTLED: Duration = Duration::from_millis(800);
 
-/// How often [`within`] checks its condition.
+/// The poll interval of [`within`].
 const STEP: Duration = Duration::from_millis(1);
 
 /// Waits until `holds` returns true.
 ///
 /// # Panics
-/// If that takes longer than `limit`. The message has `what`.
+/// If that takes longer than `limit`. The message includes `what`.
 pub async fn within(limit: Duration, what: &str, holds: impl Fn() -> bool) {
     let waits = async {
         while !holds() {
@@ -28,7 +28,7 @@ pub async fn within(limit: Duration, what: &str, holds: impl Fn() -> bool) {
 /// Waits until `holds` is true for the directory of `node`, and returns how long that took.
 ///
 /// # Panics
-/// If that takes longer than `limit`. The message has `what` and the nodes in the directory.
+/// If that takes longer than `limit`. The message includes `what` and the nodes in the directory.
 pub async fn until(node: &Node, limit: Duration, what: &str, holds: impl Fn(&Snapshot) -> bool) -> Duration {
     let start = Instant::now();
     let mut watch = node.directory().watch();
@@ -43,8 +43,8 @@ pub async fn until(node: &Node, limit: Duration, what: &str, holds: impl Fn(&Sna
     start.elapsed()
 }
 
-/// Waits until the directory of each of `nodes` has exactly these nodes, all ready and none in an
-/// earlier life. Returns how long that took.
+/// Waits until the directory of each of `nodes` lists exactly these nodes, all ready and in their current
+/// incarnation. Returns how long that took.
 ///
 /// # Panics
 /// If they do not agree within `limit`.
@@ -67,8 +67,8 @@ pub async fn endpoints(node: &Node, service: &str, count: usize) {
     until(node, Duration::from_secs(30), &what, |snapshot| snapshot.endpoints(service).len() == count).await;
 }
 
-/// Waits until the session of `node` with `peer` has been up for a while. A session that it
-/// replaced has ended by then, so all calls use the same one.
+/// Waits until the session of `node` with `peer` has been up for a while. Any session that it replaced has
+/// closed by then, so all calls use the same session.
 ///
 /// # Panics
 /// If that takes longer than thirty seconds.
@@ -93,7 +93,7 @@ pub fn session_age(node: &Node, peer: &str) -> Option<Duration> {
 /// that one.
 ///
 /// # Panics
-/// If no such event comes within thirty seconds, or the node ends first.
+/// If no such event arrives within thirty seconds, or the node stops first.
 pub async fn events_until(
     events: &mut Events,
     kinds: &[&str],
@@ -118,7 +118,7 @@ pub async fn events_until(
     seen
 }
 
-/// The names of the living nodes in the directory of `node`.
+/// The names of the live nodes in the directory of `node`.
 #[must_use]
 pub fn view(node: &Node) -> Vec<String> {
     let mut names: Vec<_> = node.directory().snapshot().nodes().map(|record| record.name.clone()).collect();
@@ -126,7 +126,7 @@ pub fn view(node: &Node) -> Vec<String> {
     names
 }
 
-/// Name, life and services of each node that is ready.
+/// The name, incarnation and services of each ready node.
 fn records(snapshot: &Snapshot) -> Vec<(String, u64, Vec<String>)> {
     let ready = snapshot.nodes().filter(|record| record.state == NodeState::Ready);
     let mut records: Vec<_> = ready
@@ -139,7 +139,7 @@ fn records(snapshot: &Snapshot) -> Vec<(String, u64, Vec<String>)> {
     records
 }
 
-/// Name, life and services of each node, as the node itself announces them.
+/// The name, incarnation and services of each node, as the node itself announces them.
 fn own_records(nodes: &[Node]) -> Vec<(String, u64, Vec<String>)> {
     let own = |node: &Node| {
         let snapshot = node.directory().snapshot();

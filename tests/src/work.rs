@@ -1,10 +1,10 @@
-//! A service that answers with the name of its node.
+//! A service that responds with the name of its node.
 
 use std::time::Duration;
 
 use qmesh::Context;
 
-/// Calls that take as long as the caller says.
+/// Methods whose duration the caller chooses.
 #[qmesh::service(name = "tests.Work")]
 pub trait Work {
     /// Returns the name of the node that serves the call.
@@ -14,10 +14,9 @@ pub trait Work {
     /// overlap.
     #[idempotent]
     async fn pause(&self, cx: &Context, millis: u64) -> String;
-    /// Returns the sum of all amounts so far, after `millis` milliseconds in which no other call
-    /// runs.
+    /// Blocks the service for `millis` milliseconds, then returns the sum of all amounts so far.
     async fn add(&mut self, amount: u64, millis: u64) -> u64;
-    /// Returns a text of `bytes` bytes after `millis` milliseconds. Such calls overlap.
+    /// Returns a string of `bytes` bytes after `millis` milliseconds. Such calls overlap.
     async fn text(&self, bytes: usize, millis: u64) -> String;
 }
 

@@ -1,10 +1,10 @@
 // A small qtalk client for Node.js and browsers: qtalk's qmux over a WebSocket, and calls in JSON.
 
 const [OPEN, CONFIRMATION, REFUSAL, ADJUST, DATA, EOF, CLOSE] = [100, 101, 102, 103, 104, 105, 106];
-// The window of a channel, and also the largest DATA message that this client takes.
+// The flow control window of a channel, and the largest DATA message that this client accepts.
 const WINDOW = 1 << 20;
 const FRAME_BYTES_MAX = 1 << 24;
-// Begins the last frame of a stream that failed.
+// The first byte of the last frame of a failed stream.
 const FAILURE_MARK = 0x1c;
 
 /**
@@ -35,7 +35,7 @@ export class Session {
   }
 
   /**
-   * Calls a method, and returns its answer.
+   * Calls a method, and returns its response.
    * @param {string} selector
    * @param {unknown[]} args
    */
@@ -88,7 +88,7 @@ export class Session {
     await channel.until(() => channel.remoteId !== undefined || channel.closed);
     if (channel.remoteId === undefined) throw new Error("the peer refused the channel");
     try {
-      // A peer that refuses a call may close before all is sent. Its answer says why.
+      // A peer that rejects a call may close the channel early. Its response gives the reason.
       await channel.send({ Selector: selector }, args).catch((error) => {
         if (!channel.closed) throw error;
       });
@@ -135,7 +135,7 @@ export class Channel {
   sendPacket = 0;
   /** @type {Uint8Array} */
   received = new Uint8Array();
-  /** Bytes that have arrived, and are not yet added to the peer's window again. */
+  /** Received bytes that have not yet been credited back to the peer's window. */
   owed = 0;
   sentEof = false;
   gotEof = false;
@@ -182,13 +182,13 @@ export class Channel {
     return JSON.parse(new TextDecoder().decode(body));
   }
 
-  /** Tells the peer that no more frames follow. */
+  /** Signals to the peer that no more frames follow. */
   closeWrite() {
     if (!this.sentEof) this.#send(EOF);
     this.sentEof = true;
   }
 
-  /** Ends the call, and cancels it if it still runs. */
+  /** Closes the call, cancelling it if it is still running. */
   close() {
     this.closeWrite();
     this.#send(CLOSE);

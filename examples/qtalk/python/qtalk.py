@@ -1,4 +1,4 @@
-"""A small qtalk client for one thread: qtalk's qmux over TCP, and calls in JSON."""
+"""A small single-threaded qtalk client: qtalk's qmux over TCP, and calls in JSON."""
 
 import contextlib
 import itertools
@@ -9,21 +9,21 @@ from collections.abc import Iterator
 from typing import Any, Self
 
 OPEN, CONFIRMATION, REFUSAL, ADJUST, DATA, EOF, CLOSE = range(100, 107)
-# How many 32-bit numbers follow the type of a message.
+# The number of 32-bit fields that follow each message type.
 NUMBERS = {OPEN: 3, CONFIRMATION: 4, REFUSAL: 1, ADJUST: 2, DATA: 2, EOF: 1, CLOSE: 1}
-# The window of a channel, and also the largest DATA message that this client takes.
+# The flow control window of a channel, and the largest DATA message that this client accepts.
 WINDOW = 1 << 20
 FRAME_BYTES_MAX = 1 << 24
-# Begins the last frame of a stream that failed.
+# The first byte of the last frame of a failed stream.
 FAILURE_MARK = b"\x1c"
 
 
 class RemoteError(Exception):
-    """A call failed with this text."""
+    """The peer failed the call with this message."""
 
 
 class Session:
-    """A connection to HOST:PORT. It is of no use after a `TimeoutError` or a `ConnectionError`."""
+    """A connection to HOST:PORT. It is unusable after a `TimeoutError` or a `ConnectionError`."""
 
     def __init__(self, address: str, timeout: float = 30) -> None:
         host, port = address.removeprefix("tcp://").rsplit(":", 1)
@@ -41,7 +41,7 @@ class Session:
         self.socket.close()
 
     def call(self, selector: str, *arguments: object) -> Any:
-        """Calls a method, and returns its answer."""
+        """Calls a method, and returns its response."""
         with self._start(selector, arguments, is_stream=False) as channel:
             return channel.receive()
 
@@ -60,7 +60,7 @@ class Session:
                 raise RemoteError("the peer refused the channel")
             self._receive()
         try:
-            # A peer that refuses a call may close before all is sent. Its answer says why.
+            # A peer that rejects a call may close the channel early. Its response gives the reason.
             with contextlib.suppress(BrokenPipeError):
                 channel.send({"Selector": selector}, arguments)
             header = channel.receive()
@@ -117,7 +117,7 @@ class Channel:
         self.remote_id: int | None = None
         self.send_window = self.send_packet = 0
         self.received = bytearray()
-        # Bytes that have arrived, and are not yet added to the peer's window again.
+        # Received bytes that have not yet been credited back to the peer's window.
         self.owed = 0
         self.sent_eof = self.got_eof = self.closed = False
 
@@ -157,13 +157,13 @@ class Channel:
         return json.loads(body)
 
     def close_write(self) -> None:
-        """Tells the peer that no more frames follow."""
+        """Signals to the peer that no more frames follow."""
         if not self.sent_eof:
             self.sent_eof = True
             self._send(EOF)
 
     def close(self) -> None:
-        """Ends the call, and cancels it if it still runs."""
+        """Closes the call, cancelling it if it is still running."""
         self.close_write()
         self._send(CLOSE)
         self.closed = True

@@ -18,7 +18,7 @@ const rows = new Map();
 const find = (selector, within = document) => within.querySelector(selector);
 const pause = () => new Promise((resolve) => setTimeout(resolve, 200 + 400 * Math.random()));
 
-/** A cut needs no code here. This loop is for the death of a node, which ends the stream. */
+/** The client handles reconnects itself. This loop handles a node crash, which ends the stream. */
 async function watch() {
   for (;;) {
     try {
@@ -38,7 +38,7 @@ async function watch() {
 }
 
 /**
- * Sends the changes in their order, each until the service has answered. Repeating a change does no harm.
+ * Sends the changes in order, retrying each until the service responds. Changes are idempotent.
  * @param {() => Promise<void>} send
  */
 function change(send) {
@@ -64,7 +64,7 @@ function change(send) {
   });
 }
 
-/** Keeps the rows that are there, and with them the focus. @param {WebList.View} view */
+/** Reuses existing rows, which preserves the focus. @param {WebList.View} view */
 function showList({ items, node, process }) {
   const ids = new Set(items.map(({ id }) => id));
   for (const [id, row] of rows) {

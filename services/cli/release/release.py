@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Makes what is handed out of a version of qmesh, for this kind of machine.
+"""Builds the release artifacts of qmesh for this platform.
 
     release.py [--binary QMESH] [--out DIR]
 
-DIR (by default `target/release-files`) gets an archive (binary, completions, manual pages, the unit for systemd, licences), a Debian
-package of the same, and their checksums. Without `--binary`, the binary is built with the profile `dist`. The same binary gives the
-same files. It needs `strip`, and `dpkg-deb` for the package.
+Writes an archive (binary, completions, man pages, systemd unit, licences), a Debian package with the same contents, and
+their checksums to DIR (by default `target/release-files`). Without `--binary`, the binary is built with the `dist`
+profile. The output is reproducible for a given binary. Requires `strip`, and `dpkg-deb` for the package.
 """
 
 import argparse
@@ -45,7 +45,7 @@ Description: services as actors, called by name from anywhere in a mesh
  mutual TLS. The package has a unit for systemd, which is neither enabled nor
  started: systemctl enable --now qmesh
 """
-# A unit that is new or gone is read anew. A node that runs goes on with the old binary until it is restarted.
+# Reload systemd when the unit is added or removed. A running node keeps the old binary until it is restarted.
 RELOAD = """\
 #!/bin/sh
 set -e
@@ -78,7 +78,7 @@ def build() -> Path:
 
 
 def licences() -> str:
-    """What the binary is made of, and under which terms. Texts that are equal appear once."""
+    """Lists the binary's dependencies and their licences. Identical licence texts appear once."""
     listed = run("cargo", "tree", "--locked", "--package", "qmesh-cli", "--edges", "normal", "--prefix", "none", "--format", "{p}")
     used = {tuple(line.split()[:2]) for line in listed.splitlines()}
     packages = json.loads(run("cargo", "metadata", "--locked", "--format-version", "1"))["packages"]
@@ -126,7 +126,7 @@ def archive(prefix: Path, name: str, out: Path, date: int) -> None:
 
 
 def debian(prefix: Path, version: str, out: Path, work: Path) -> None:
-    """The same files in the places of Debian, with the unit."""
+    """Builds a Debian package with the same files, plus the unit."""
     package = work / "debian"
     shutil.copytree(prefix, package / "usr")
     for page in (package / "usr/share/man/man1").iterdir():

@@ -1,4 +1,4 @@
-// One call, from its start to its answer or the end of its streams. A call knows nothing of cuts.
+// The state of one call, until its response arrives or its streams end. A call is unaware of reconnects.
 
 import { encode } from "./cbor.js";
 import { QmeshError } from "./error.js";
@@ -10,9 +10,9 @@ import { ANSWER, CALL, CANCEL, CREDIT, END, FAILED, ITEM, METADATA_ENTRIES_MAX, 
 /**
  * @typedef {object} CallOptions
  * @property {AbortSignal} [signal] Cancels the call and its streams.
- * @property {number} [timeout] Milliseconds for the whole call, with its streams and the time offline.
- * @property {Record<string, string>} [metadata] Texts for the handler's `Context::metadata`.
- * @property {string} [key] All calls for one key run at the same instance.
+ * @property {number} [timeout] Timeout in milliseconds for the whole call, including streams and time offline.
+ * @property {Record<string, string>} [metadata] Entries for the handler's `Context::metadata`.
+ * @property {string} [key] Routes all calls with the same key to the same instance.
  * @property {string} [traceparent] The trace that the call belongs to.
  */
 
@@ -25,18 +25,18 @@ import { ANSWER, CALL, CANCEL, CREDIT, END, FAILED, ITEM, METADATA_ENTRIES_MAX, 
  * @property {CallOptions} options
  */
 
-/** How many bytes of a stream may wait for its reader. */
+/** Maximum bytes of a stream to buffer for its reader. */
 const WINDOW_BYTES = 256 * 1024;
-/** How long after its deadline a call waits for the gateway, which knows the outcome better. */
+/** Extra time after the deadline to wait for the gateway, which can report the outcome more precisely. */
 const GRACE_MS = 1000;
-/** Timers cannot wait longer. */
+/** The maximum delay that timers support. */
 const TIMEOUT_MS_MAX = 2 ** 31 - 1;
 
 export class Call {
-  /** The id in the session, or 0 while the gateway cannot have the call. */
+  /** The call's id in the session, or 0 if the call cannot have reached the gateway. */
   id = 0;
   hasEnded = false;
-  /** The answer, or the service's stream once it is open. @type {Promise<unknown>} */
+  /** The response, or the service's stream once it is open. @type {Promise<unknown>} */
   answer;
   /** @type {AsyncIterableIterator<unknown>} */
   stream = {
@@ -50,7 +50,7 @@ export class Call {
 
   #session;
   #request;
-  /** The end of the first frame. It is encoded at once: the arguments may change. @type {Uint8Array | undefined} */
+  /** The rest of the first frame, encoded eagerly because the arguments may change. @type {Uint8Array | undefined} */
   #fields;
   #deadline = Infinity;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -59,15 +59,15 @@ export class Call {
   #resolve = () => {};
   /** @type {(error: QmeshError) => void} */
   #reject = () => {};
-  /** What the stream throws after its items. @type {Error | undefined} */
+  /** The error that the stream throws after its items. @type {Error | undefined} */
   #failure;
   /** @type {{ value: unknown, cost: number }[]} */
   #items = [];
-  /** The cost of the items that were read since the last grant. */
+  /** The flow control credit consumed by items read since the last grant. */
   #owed = 0;
-  /** What the upload may still send. @type {number | undefined} */
+  /** The upload's remaining flow control credit. @type {number | undefined} */
   #credit;
-  /** Who waits for an item, for credit, or for the end. @type {(() => void)[]} */
+  /** Callbacks waiting for an item, for credit, or for the end of the call. @type {(() => void)[]} */
   #sleepers = [];
   #abort = () => this.fail("CANCELLED", "the call was aborted", this.#request.options.signal?.reason);
 
@@ -78,7 +78,7 @@ export class Call {
     this.answer = new Promise((resolve, reject) => ([this.#resolve, this.#reject] = [resolve, reject]));
   }
 
-  /** Checks the request, and hands the call to the session. */
+  /** Validates the request, and passes the call to the session. */
   start() {
     const { signal, timeout } = this.#request.options;
     try {
@@ -101,7 +101,7 @@ export class Call {
   }
 
   /**
-   * The frame that begins the call. Fails the call, and returns nothing, if the call cannot begin.
+   * Returns the call's first frame. If the call cannot start, fails it and returns nothing.
    * @param {number} id
    */
   firstFrame(id) {
@@ -114,7 +114,7 @@ export class Call {
   }
 
   /**
-   * Takes a frame of the gateway.
+   * Handles a frame from the gateway.
    * @param {number} kind @param {any} value @param {number} valueBytes
    */
   receive(kind, value, valueBytes) {
@@ -153,7 +153,7 @@ export class Call {
     return undefined;
   }
 
-  /** Ends the call, and the stream without an error. @param {string} why */
+  /** Ends the call, and closes the stream without an error. @param {string} why */
   #stop(why) {
     this.answer.catch(() => {});
     this.fail("CANCELLED", why);
@@ -168,7 +168,7 @@ export class Call {
     if (error) this.#reject(error);
     clearTimeout(this.#timer);
     this.#request.options.signal?.removeEventListener?.("abort", this.#abort);
-    // As `break` does. The source may be in the middle of making an item, so it is told afterwards.
+    // Close the source as `break` would. It may be busy producing an item, so it is closed afterwards.
     const { upload } = this.#request;
     if (upload) Promise.resolve().then(() => upload.return?.());
     this.#wake();
@@ -215,7 +215,7 @@ export class Call {
     }
   }
 
-  /** Fails the call if the gateway would not take the frame. @param {Uint8Array} frame */
+  /** Fails the call if the gateway would reject the frame. @param {Uint8Array} frame */
   #fits(frame) {
     const most = this.#session.frameBytesMax;
     if (frame.length > most) this.fail("RESOURCE_EXHAUSTED", `a message has ${frame.length} bytes; the limit is ${most}`);
@@ -233,7 +233,7 @@ export class Call {
 }
 
 /**
- * A wrong option would make the frame malformed, and that would end all calls of the session.
+ * An invalid option would produce a malformed frame, which would fail every call in the session.
  * @param {CallOptions} options
  */
 function check({ signal, timeout, metadata = {}, key = "", traceparent = "", ...others }) {

@@ -1,27 +1,27 @@
-// The part of CBOR (RFC 8949) that frames and their values are written in.
+// The subset of CBOR (RFC 8949) that frames and their values use.
 
 const [UNSIGNED, NEGATIVE, BYTES, TEXT, LIST, MAP, TAG] = [0, 1, 2, 3, 4, 5, 6];
 const [FALSE, TRUE, NULL, FLOAT] = [0xf4, 0xf5, 0xf6, 0xfb];
 const [TAG_UNSIGNED, TAG_NEGATIVE] = [2, 3];
-/** How deep the gateway lets a value be nested. */
+/** The maximum nesting depth that the gateway accepts. */
 const DEPTH_MAX = 64;
 
 const encoder = new TextEncoder();
-// Without `ignoreBOM`, a text would lose a leading U+FEFF.
+// Without `ignoreBOM`, a string would lose a leading U+FEFF.
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Writes items one after the other.
+ * Encodes a sequence of items.
  * @param {unknown[]} items
- * @param {Uint8Array} [last] An item that is encoded already.
- * @throws {TypeError} An item is no plain data.
+ * @param {Uint8Array} [last] An item that is already encoded.
+ * @throws {TypeError} If an item is not plain data.
  */
 export function encode(items, last) {
   let bytes = new Uint8Array(64);
   let view = new DataView(bytes.buffer);
   let length = 0;
 
-  /** Makes room, and returns where the room begins. @param {number} count */
+  /** Reserves `count` bytes, and returns their offset. @param {number} count */
   function reserve(count) {
     if (length + count > bytes.length) {
       const old = bytes;
@@ -89,10 +89,10 @@ export function encode(items, last) {
 }
 
 /**
- * Reads all items of a message.
+ * Decodes all items of a message.
  * @param {Uint8Array} bytes
  * @returns {{ items: any[], lastBytes: number }} The items, and the size of the last one.
- * @throws {Error} The bytes are malformed.
+ * @throws {Error} If the bytes are malformed.
  */
 export function decode(bytes) {
   let at = 0;

@@ -1,4 +1,4 @@
-// The connection to a gateway: holds a WebSocket, notices when it is cut, and connects again.
+// The connection to a gateway: holds a WebSocket, detects disconnects, and reconnects.
 
 import { Call } from "./call.js";
 import { decode, encode } from "./cbor.js";
@@ -11,26 +11,26 @@ import { Session } from "./session.js";
 /**
  * @typedef {object} ConnectionOptions
  * @property {string | URL} [address] The gateway, such as `https://api.example.com`. The default is the page's origin.
- * @property {string | (() => string | undefined | Promise<string | undefined>)} [token] A bearer token, or a
- *   function that is asked for one at each attempt to connect.
+ * @property {string | (() => string | undefined | Promise<string | undefined>)} [token] A bearer token, or a function
+ * that is called to get one for each connection attempt.
  * @property {new (url: string, protocol: string) => unknown} [WebSocket] For Node.js 20, which has none by default.
  */
 
-/** How long the handshake may take, and the answer to a ping. */
+/** Timeout for the handshake, and for the response to a ping. */
 const PATIENCE_MS = 10_000;
-/** How many times longer than usual a silence may last, while a large frame may be on its way. */
+/** Maximum factor by which the timeout grows while a large frame may be in transit. */
 const STRETCH_MAX = 16;
-/** The pause before an attempt is random up to a bound, which doubles from the first to the last of these. */
+/** The reconnect backoff is random up to a limit, which doubles from the first value to the second. */
 const [PAUSE_MS_FIRST, PAUSE_MS_MAX] = [500, 30_000];
-/** The bound while the gateway still keeps the session. */
+/** The backoff limit while the gateway still retains the session. */
 const RESUMING_PAUSE_MS_MAX = 4000;
-/** Close codes. After `GOODBYE` the gateway forgets the session, and after `CUT` it keeps the session. */
+/** Close codes. The gateway discards the session after `GOODBYE`, and retains it after `CUT`. */
 const [GOODBYE, CUT] = [1000, 4000];
 
 /** @type {Connection | undefined} */
 let ofThePage;
 
-/** The connection to the page's own origin, which clients use by default. */
+/** Returns the connection to the page's own origin, which clients use by default. */
 export function defaultConnection() {
   if (!ofThePage || ofThePage.state === "closed") ofThePage = new Connection();
   return ofThePage;
@@ -40,8 +40,8 @@ export function defaultConnection() {
 export let startCall;
 
 /**
- * A connection to a gateway. It connects at once, and again after each cut, until it is closed. It fires the event
- * `statechange` when `state` or `error` has changed.
+ * A connection to a gateway. It connects immediately, and reconnects after every disconnect until it is closed. It
+ * fires a `statechange` event when `state` or `error` changes.
  */
 export class Connection extends EventTarget {
   /** @type {"connecting" | "online" | "offline" | "closed"} */
@@ -59,12 +59,12 @@ export class Connection extends EventTarget {
   #isPausing = false;
   #isRefused = false;
   #silenceMs = 0;
-  /** A WebSocket shows only whole frames. So each silence doubles the next one, until a frame gets through. */
+  /** A WebSocket exposes only complete frames, so each timeout doubles the next until a frame arrives. */
   #stretch = 1;
   #parkedMs = 0;
-  /** Ends a pause, or a connection that is silent. @type {ReturnType<typeof setTimeout> | undefined} */
+  /** The timer for the backoff, or for an unresponsive connection. @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
-  /** Gives the session up. @type {ReturnType<typeof setTimeout> | undefined} */
+  /** The timer that abandons the session. @type {ReturnType<typeof setTimeout> | undefined} */
   #expiry;
   #listening = new AbortController();
 
@@ -73,7 +73,7 @@ export class Connection extends EventTarget {
       const call = new Call(connection.#session, request);
       call.start();
       if (connection.#state === "closed") call.fail("CANCELLED", "the connection is closed");
-      // The token may be good by now. Otherwise the call learns at once that it is not.
+      // Retry now: either the token has become valid, or the call fails fast.
       else if (connection.#isRefused && connection.#isPausing) connection.#connect();
       return call;
     };
@@ -81,7 +81,7 @@ export class Connection extends EventTarget {
 
   /**
    * @param {ConnectionOptions} [options]
-   * @throws {TypeError} The address is wrong, or there is no WebSocket.
+   * @throws {TypeError} If the address is invalid, or WebSocket is unavailable.
    */
   constructor({ address, token, WebSocket = globalThis.WebSocket } = {}) {
     super();
@@ -96,17 +96,17 @@ export class Connection extends EventTarget {
     this.#connect();
   }
 
-  /** `connecting` lasts until the first attempt has ended. Calls wait while the state is not `online`. */
+  /** The state is `connecting` until the first attempt finishes. Calls are queued unless it is `online`. */
   get state() {
     return this.#state;
   }
 
-  /** Why the connection is offline. */
+  /** The reason why the connection is offline. */
   get error() {
     return this.#error;
   }
 
-  /** Ends all calls, and the connection for good. */
+  /** Ends all calls, and closes the connection permanently. */
   close() {
     this.#drop(GOODBYE);
     clearTimeout(this.#expiry);
@@ -161,20 +161,20 @@ export class Connection extends EventTarget {
     this.#become("online");
   }
 
-  /** Waiting calls fail, unless the gateway is only busy or about to stop. @param {QmeshError} error */
+  /** Fails the queued calls, unless the gateway is only busy or shutting down. @param {QmeshError} error */
   #refuse(error) {
     this.#isRefused = error.code !== "UNAVAILABLE";
     if (this.#isRefused) this.#session.refuse(error.code, error.message);
     this.#lose(error);
   }
 
-  /** Drops the connection, and pauses before the next attempt. @param {string | QmeshError} why */
+  /** Drops the connection, and backs off before the next attempt. @param {string | QmeshError} why */
   #lose(why) {
     this.#drop(CUT);
     if (this.#state === "online") {
       this.#expiry = setTimeout(() => {
         this.#session.abandon("the gateway was out of reach for too long");
-        // An attempt that is under way may have named the session.
+        // An attempt in progress may already have sent the old session id.
         if (!this.#isPausing) this.#connect();
       }, this.#parkedMs);
     }
@@ -188,7 +188,7 @@ export class Connection extends EventTarget {
     this.#become("offline", why);
   }
 
-  /** Ends the present attempt or pause. Its later events are ignored. @param {number} code */
+  /** Ends the current attempt or backoff, and ignores its later events. @param {number} code */
   #drop(code) {
     const socket = this.#socket;
     clearTimeout(this.#timer);
@@ -199,7 +199,7 @@ export class Connection extends EventTarget {
     socket?.close(code);
   }
 
-  /** The network has changed, or the tab is visible again. */
+  /** Checks the connection after the network changes or the tab becomes visible again. */
   #probe() {
     if (this.#isPausing) this.#connect();
     else if (this.#state === "online") {
@@ -208,7 +208,7 @@ export class Connection extends EventTarget {
     }
   }
 
-  /** The gateway has to say something within this time. @param {number} milliseconds */
+  /** Requires a frame from the gateway within this time. @param {number} milliseconds */
   #expect(milliseconds) {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => {

@@ -1,4 +1,4 @@
-// The numbers of the protocol. A frame is its kind and its fields, as CBOR items one after the other.
+// The protocol constants. A frame is a sequence of CBOR items: its kind, then its fields.
 
 export const SUBPROTOCOL = "qmesh.v1";
 export const VERSION = 1;
@@ -8,7 +8,7 @@ export const WELCOME = 1;
 export const REFUSED = 2;
 export const PING = 3;
 export const ACK = 4;
-// Both sides count the frames from here on.
+// Both sides count frames of this and all following kinds.
 export const CALL = 5;
 export const CANCEL = 6;
 export const CREDIT = 7;
@@ -18,6 +18,6 @@ export const OPEN = 10;
 export const ANSWER = 11;
 export const FAILED = 12;
 
-/** What an item or a frame costs beside its bytes. */
+/** The fixed overhead charged for each item or frame, in addition to its size. */
 export const OVERHEAD_BYTES = 64;
 export const METADATA_ENTRIES_MAX = 64;

@@ -1,4 +1,4 @@
-// The client's side of a session: counts frames, keeps those that the gateway may lack, and resumes after a cut.
+// The client side of a session: counts frames, retains unacknowledged ones, and resumes after a disconnect.
 
 import { encode } from "./cbor.js";
 import { ACK, ANSWER, CALL, END, FAILED, OVERHEAD_BYTES, PING } from "./protocol.js";
@@ -6,34 +6,34 @@ import { ACK, ANSWER, CALL, END, FAILED, OVERHEAD_BYTES, PING } from "./protocol
 /** @import { Call } from "./call.js" */
 /** @import { Code } from "./error.js" */
 
-/** How many calls may wait to be sent. */
+/** Maximum number of calls queued for sending. */
 const WAITING_MAX = 4096;
-/** After how many bytes the client acknowledges without being asked. */
+/** Number of received bytes after which the client sends an unsolicited acknowledgement. */
 const ACK_BYTES = 64 * 1024;
 
 export class Session {
-  /** The gateway's name for the session. @type {Uint8Array | null} */
+  /** The session id that the gateway assigned. @type {Uint8Array | null} */
   id = null;
-  /** How many counted frames have come. */
+  /** The number of counted frames received. */
   received = 0;
   frameBytesMax = 0;
 
   #callsMax = 0;
   #lastId = 0;
-  /** The calls that the gateway cannot have. @type {Set<Call>} */
+  /** The calls that cannot have reached the gateway. @type {Set<Call>} */
   #waiting = new Set();
-  /** The calls whose last frame has not come. @type {Map<number, Call>} */
+  /** The calls whose last frame has not arrived. @type {Map<number, Call>} */
   #sent = new Map();
   /** The counted frames that the gateway has not acknowledged. @type {{ call: Call, frame: Uint8Array }[]} */
   #kept = [];
-  /** How many frames came before `#kept`. */
+  /** The number of frames sent before the first one in `#kept`. */
   #acknowledged = 0;
-  /** The cost of the frames that have come since the last acknowledgement. */
+  /** The total size, with overhead, of the frames received since the last acknowledgement. */
   #unacknowledgedBytes = 0;
   /** @type {((frame: Uint8Array) => void) | undefined} */
   #write;
 
-  /** Sends a call as soon as there is a connection, and room in the session. @param {Call} call */
+  /** Sends a call as soon as the session is connected and has capacity. @param {Call} call */
   add(call) {
     if (this.#waiting.size >= WAITING_MAX) return call.fail("RESOURCE_EXHAUSTED", `${WAITING_MAX} calls wait already`);
     this.#waiting.add(call);
@@ -52,7 +52,7 @@ export class Session {
   }
 
   /**
-   * Goes on over a new connection.
+   * Resumes the session on a new connection.
    * @param {{ id: Uint8Array, received: number, callsMax: number, frameBytesMax: number }} welcome
    * @param {(frame: Uint8Array) => void} write
    */
@@ -61,7 +61,7 @@ export class Session {
     [this.id, this.#callsMax, this.frameBytesMax] = [id, callsMax, frameBytesMax];
     this.#acknowledge(received);
     this.#unacknowledgedBytes = 0;
-    // A call whose first frame was lost waits again: its time has run on, or it was cancelled meanwhile.
+    // Requeue calls whose first frame was lost: they now have less time left, or may have been cancelled.
     const lost = this.#kept.filter(({ frame }) => frame[0] === CALL).map(({ call }) => call);
     for (const call of lost) {
       this.#sent.delete(call.id);
@@ -74,12 +74,12 @@ export class Session {
     this.#beginCalls();
   }
 
-  /** Notes that the connection is lost. */
+  /** Records that the connection is lost. */
   detach() {
     this.#write = undefined;
   }
 
-  /** Gives the session up. Calls that may have been sent fail, and the others go on. @param {string} why */
+  /** Abandons the session. Calls that may have been sent fail; the rest stay queued. @param {string} why */
   abandon(why) {
     this.detach();
     for (const call of this.#sent.values()) call.fail("UNKNOWN", `${why}, so the call may or may not have run`);
@@ -95,9 +95,9 @@ export class Session {
   }
 
   /**
-   * Takes a frame of the gateway.
+   * Handles a frame from the gateway.
    * @param {{ items: any[], lastBytes: number }} frame
-   * @throws {Error} The gateway has broken the protocol.
+   * @throws {Error} If the gateway violated the protocol.
    */
   receive({ items: [kind, number, value], lastBytes }) {
     if (kind === PING) return this.#sendAck();

@@ -1,6 +1,6 @@
 //! A node that has a session with its parent over standard input and output: `qmesh-tests-child DIR`. It
-//! answers one word with the word and the name of the parent, and ends with the parent. At the word
-//! `exit`, it ends at once.
+//! responds to a word with that word and the parent's name, and exits when the parent does. The word `exit`
+//! makes it exit immediately.
 
 use std::{env, process::exit};
 

@@ -1,10 +1,10 @@
 //! A node in a process of its own:
 //! `qmesh-tests-endpoint <data directory> <name> [<shape>] [patient] [<address>]`.
 //!
-//! The node serves `tests.Work` and `tests.Shapes`. With a shape, it serves nothing and calls that
-//! method of `tests.Shapes` without end. It has the local preset; with `patient`, it keeps its
-//! sessions when the machine pauses. With an address, it listens there alone. The process prints
-//! `ready` when the node is up, and shuts down when its standard input is closed.
+//! The node serves `tests.Work` and `tests.Shapes`. With a shape, it serves nothing and makes an endless call
+//! to that method of `tests.Shapes`. It uses the local preset; with `patient`, its sessions survive pauses of
+//! the machine. With an address, it listens only there. The process prints `ready` when the node is up, and
+//! shuts down when its standard input is closed.
 
 use anyhow::{Context, Result, bail};
 use qmesh::{prelude::*, stream};
@@ -60,7 +60,7 @@ async fn call(shapes: ShapesClient, shape: &str) -> Result<()> {
     };
     match shape {
         "ask" => drop(shapes.ask().await?),
-        // Two calls, since the second one waits in the queue until the first has ended.
+        // Two calls, so that the second is queued behind the first.
         "alter" => drop(tokio::try_join!(shapes.alter(1_u64), shapes.alter(2_u64))?),
         "tell" => {
             for number in 0_u64.. {

@@ -1,5 +1,5 @@
-//! A program that does work of its own beside its node: `qmesh-tests-gateway`. Its settings in the
-//! table `[gateway]` say how the work ends.
+//! A program that does its own work alongside its node: `qmesh-tests-gateway`. The `[gateway]` table of its
+//! settings determines how the work ends.
 
 use std::{future::pending, process::ExitCode, time::Duration};
 
@@ -23,11 +23,11 @@ struct Gateway {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Ends {
-    /// At once.
+    /// Immediately.
     Now,
-    /// At once, with an error.
+    /// Immediately, with an error.
     Failing,
-    /// When the program has to end, after one more call.
+    /// On shutdown, after one more call.
     Asked,
     /// Never.
     Never,

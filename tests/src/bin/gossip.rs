@@ -29,7 +29,7 @@ Measures what gossip costs a node and how soon all directories agree, by the num
   --chart FILE       also write a chart to FILE, as SVG
   -o json            print a last line of JSON";
 
-/// The options of the command line.
+/// The command-line options.
 #[derive(Clone, Debug)]
 struct Options {
     nodes: Vec<usize>,
@@ -132,7 +132,7 @@ fn listed<T>(text: &str, item: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Re
 
 fn nodes(text: &str) -> anyhow::Result<usize> {
     let nodes = text.parse().with_context(|| format!("`{text}` is not a number of nodes"))?;
-    // Three nodes join and three are killed, and the rest must still be able to agree.
+    // Three nodes join and three are killed, and the remaining nodes must still be able to converge.
     if nodes < 2 { bail!("a mesh needs at least two nodes") } else { Ok(nodes) }
 }
 

@@ -1,5 +1,5 @@
-//! Runs three hosts, each in a network namespace of its own, while links are cut, UDP is blocked, an address
-//! changes, a certificate is revoked and a process is killed. Ends with an error if something does not hold.
+//! Runs three hosts, each in its own network namespace, while links are partitioned, UDP is blocked, an
+//! address changes, a certificate is revoked and a process is killed. Exits with an error if a check fails.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Measures what a mesh of real processes on this host costs while nobody calls.
+//! Measures the idle cost of a mesh of real processes on this host.
 
 use std::{io::Write as _, time::Duration};
 
@@ -17,7 +17,7 @@ soon the nodes notice that one was killed.
   --overload SECONDS  for how long the processes hardly run, at the end (default: 30)
   -o json             print one line of JSON";
 
-/// More processes than these would measure the machine.
+/// Maximum number of processes. Beyond it, the results would reflect the machine rather than the mesh.
 const NODES_MAX: usize = 1000;
 
 #[tokio::main(flavor = "current_thread")]

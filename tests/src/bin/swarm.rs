@@ -1,5 +1,5 @@
-//! Runs many seeds of whole meshes under load and faults, on all cores. Ends with an error if a
-//! seed fails.
+//! Simulates whole meshes under load and faults for many seeds, on all cores. Exits with an error if a seed
+//! fails.
 
 use std::{
     cell::RefCell,
@@ -35,7 +35,7 @@ Runs many seeds of whole meshes under load and faults, in virtual time, with one
   --over PATH     connect the nodes by sockets of this host, in real time; one seed at a time
   -o json         print a last line of JSON";
 
-/// The options of the command line.
+/// The command-line options.
 #[derive(Clone, Copy, Debug)]
 struct Options {
     seeds: u64,
@@ -116,7 +116,7 @@ impl Options {
     }
 }
 
-/// Runs a seed. A panic counts as a broken rule.
+/// Runs a seed. A panic counts as an invariant violation.
 fn run(seed: u64, options: Options) -> Run {
     let ran = panic::catch_unwind(|| match options.over {
         Some(path) => swarm::run_over(seed, path),

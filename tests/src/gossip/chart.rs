@@ -1,5 +1,4 @@
-//! Draws the figures as two diagrams over the number of nodes: the traffic of a node, and the time
-//! until a death is known.
+//! Plots two charts against the number of nodes: the traffic per node, and the time to detect a failure.
 
 use std::path::Path;
 
@@ -33,10 +32,10 @@ struct Line<'a> {
     figures: Vec<&'a Figures>,
 }
 
-/// Writes the diagrams into an SVG file.
+/// Writes the charts to an SVG file.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn chart(all: &[Figures], path: &Path) -> anyhow::Result<()> {
     let area = SVGBackend::new(path, SIZE).into_drawing_area();
     area.fill(&WHITE)?;
@@ -106,7 +105,7 @@ where
     Ok(())
 }
 
-/// Draws the legend, with three lines in a row.
+/// Draws the legend, with three entries per row.
 fn legend(area: &Area<'_>, lines: &[Line<'_>]) -> anyhow::Result<()> {
     for (line, cell) in lines.iter().zip(area.split_evenly((WIDTHS.len(), COLOURS.len()))) {
         cell.draw(&PathElement::new([(60, 10), (90, 10)], line.style))?;

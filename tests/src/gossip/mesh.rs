@@ -12,13 +12,13 @@ use tokio::{
 
 use super::network::{Link, Network};
 
-/// How often the directories are compared. All times have this resolution.
+/// Interval for comparing the directories, and therefore the resolution of all times.
 const STEP: Duration = Duration::from_millis(10);
 
-/// How long the directories may take to agree.
+/// Timeout for the directories to converge.
 const AGREEMENT_MAX: Duration = Duration::from_mins(2);
 
-/// The seed of the nodes' keys, and so of their ids.
+/// The seed for the nodes' keys, which determine their ids.
 const SEED: u64 = 4;
 
 /// A mesh of nodes on one thread.
@@ -37,7 +37,7 @@ struct Node {
     supervisor: AbortHandle,
 }
 
-/// Counts of all living nodes together.
+/// Counters summed over all live nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sums {
     pub(super) bytes: u64,
@@ -46,7 +46,7 @@ pub(super) struct Sums {
 }
 
 impl GossipMesh {
-    /// Starts this many nodes within two intervals, and waits until they know each other.
+    /// Starts the nodes within two intervals, and waits until they have discovered each other.
     pub(super) async fn of(config: Config, nodes: usize) -> anyhow::Result<Self> {
         let identity = Identity::seeded(&Authority::ephemeral("scale")?, SEED);
         let (network, mut tasks) = (Arc::new(Network::default()), JoinSet::new());
@@ -82,7 +82,7 @@ impl GossipMesh {
         Ok(())
     }
 
-    /// Ends a node without a farewell, as if its process were killed.
+    /// Stops a node without notifying its peers, as if its process were killed.
     pub(super) fn kill_one(&mut self) {
         // The ids are hashes, so the first one is a random node.
         if let Some((id, node)) = self.nodes.pop_first() {
@@ -91,7 +91,7 @@ impl GossipMesh {
         }
     }
 
-    /// Waits until every directory has exactly the living nodes. Returns how long that took.
+    /// Waits until every directory lists exactly the live nodes. Returns how long that took.
     pub(super) async fn agreed(&self) -> anyhow::Result<Duration> {
         let began = Instant::now();
         while !self.agree() {

@@ -1,5 +1,4 @@
-//! Carries gossip between nodes on one thread. Every message to a living node arrives, always after
-//! the same delay.
+//! Carries gossip between nodes on one thread. Every message to a live node arrives after a fixed delay.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +18,7 @@ use tokio::{
 /// The delay of each message.
 const DELAY: Duration = Duration::from_millis(1);
 
-/// The messages under way, and the living nodes.
+/// The messages in flight, and the live nodes.
 #[derive(Default)]
 pub(super) struct Network {
     queue: Mutex<VecDeque<Message>>,
@@ -49,7 +48,7 @@ impl Network {
         self.up.lock().remove(&id);
     }
 
-    /// Delivers messages without end.
+    /// Delivers messages forever.
     pub(super) async fn deliver(self: Arc<Self>) {
         loop {
             let next = self.queue.lock().pop_front();

@@ -1,10 +1,10 @@
-//! The processor time of a thread.
+//! The CPU time of a thread.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// The processor time that this thread has used so far, in nanoseconds.
+/// Returns the CPU time that this thread has used so far, with nanosecond resolution.
 pub(super) fn processor_time() -> anyhow::Result<Duration> {
     Ok(clock_gettime(ClockId::ThreadCPUTime).try_into()?)
 }

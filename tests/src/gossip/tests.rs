@@ -13,7 +13,7 @@ fn a_small_mesh_costs_what_is_documented_and_tells_the_truth() {
         assert_eq!((figures.interval_ms, figures.changes_at_rest), (200, 0), "{figures:?}");
         assert!(figures.bytes_per_node_s > 100.0 && figures.messages_per_node_s > 10.0, "{figures:?}");
         assert!(figures.cpu_us_per_node_s > 0.0, "{figures:?}");
-        // Silence of 1.2 s is no death, and a node speaks every 0.2 s.
+        // A node is not declared dead before 1.2 s of silence, and it gossips every 0.2 s.
         assert!((1.0..2.0).contains(&figures.kill_s), "{figures:?}");
         assert!((0.01..1.5).contains(&figures.join_s), "{figures:?}");
     }

@@ -1,4 +1,4 @@
-//! Calls without end through one host, and their results.
+//! Continuous calls through one host, and their results.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -14,8 +14,7 @@ use tokio::{
 use super::world::GUEST;
 use crate::{Tally, millis, secs, spawn};
 
-/// Callers that each call an idempotent method, one call after the other. They stop when this value
-/// is dropped.
+/// Callers that each call an idempotent method in a loop. They stop when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Callers {
     calls: Arc<Mutex<Vec<Call>>>,
@@ -31,7 +30,7 @@ struct Call {
     served_by: Result<String, Failure>,
 }
 
-/// The calls that finished since a moment.
+/// The calls that finished after a given instant.
 #[derive(Debug)]
 pub(super) struct Calls {
     since: Instant,
@@ -40,14 +39,13 @@ pub(super) struct Calls {
 
 /// The number of callers.
 const CALLERS: usize = 4;
-/// How long a handler works. This is most of a caller's time, so that every fault hits calls under
-/// way.
+/// The duration of a handler. It takes up most of a caller's time, so that every fault hits calls in flight.
 const WORK_MS: u64 = 50;
-/// The pause of a caller between two calls.
+/// The delay between a caller's calls.
 const PACE: Duration = millis(10);
 /// The timeout of a call.
 const DEADLINE: Duration = secs(2);
-/// How much later than its timeout a call may end, since the machine may be busy.
+/// The time by which a call may overrun its timeout, since the machine may be busy.
 const LATENESS_MAX: Duration = millis(500);
 /// A call that takes longer than this was disturbed by a fault.
 const SMOOTH_MAX: Duration = millis(250);
@@ -55,7 +53,7 @@ const SMOOTH_MAX: Duration = millis(250);
 // === impl Callers ===
 
 impl Callers {
-    /// Starts the callers, who call through the node at `through`.
+    /// Starts the callers, which call through the node at `through`.
     pub(super) async fn start(through: &Address, identity: &Identity) -> Result<Self> {
         let (calls, mut callers) = (Arc::default(), Vec::new());
         for _ in 0..CALLERS {
@@ -108,7 +106,7 @@ impl Calls {
         disturbed.map(|call| call.ended - self.since).max().unwrap_or_default()
     }
 
-    /// Counts by host the answered calls that began at least `after` later.
+    /// Counts, per host, the successful calls that started at least `after` into this period.
     pub(super) fn served_after(&self, after: Duration) -> BTreeMap<&str, usize> {
         let later = self.calls.iter().filter(|call| call.began >= self.since + after);
         let mut served = BTreeMap::new();

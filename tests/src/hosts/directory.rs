@@ -19,24 +19,24 @@ pub(super) struct Directory {
     watching: JoinHandle<()>,
 }
 
-/// The nodes in a directory, by name. `None` while the host does not answer.
+/// The nodes in a directory, by name. `None` while the host is unresponsive.
 pub(super) type Sight = Option<BTreeMap<String, Known>>;
 
-/// What a directory says about one node.
+/// A directory's entry for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Known {
     /// Whether the host has a session with the node.
     pub(super) connected: bool,
-    /// Whether the node takes calls.
+    /// Whether the node accepts calls.
     pub(super) ready: bool,
     pub(super) addresses: Vec<String>,
     /// The path of the session.
     pub(super) path: Option<String>,
 }
 
-/// The pause between two readings.
+/// The poll interval.
 const PACE: Duration = millis(10);
-/// How long the host may take to answer.
+/// Timeout for the host's response.
 const ANSWER_MAX: Duration = secs(1);
 
 // === impl Directory ===

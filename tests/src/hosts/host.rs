@@ -38,7 +38,7 @@ pub(super) struct Serving {
     pub(super) qmesh: PathBuf,
     pub(super) service: &'static str,
     pub(super) seeds: Vec<String>,
-    /// Has the certificate, the key and the data directory of the node.
+    /// Contains the node's certificate, key and data directory.
     pub(super) folder: PathBuf,
 }
 
@@ -59,7 +59,7 @@ impl Host {
         format!("quic://{}:{PORT}", self.network.address)
     }
 
-    /// Shuts the node down and starts it again, at the present address of the host.
+    /// Shuts the node down and starts it again, at the host's current address.
     pub(super) async fn restart(&mut self) -> Result<()> {
         let id = self.process.id().context("the process has ended")?;
         tool(&format!("kill -TERM {id}"))?;
@@ -87,8 +87,8 @@ impl Host {
 impl Serving {
     async fn start(&self, network: &Network) -> Result<Child> {
         let (name, url) = (network.name, format!("quic://{}:{PORT}", network.address));
-        // Each host has files of its own at the same path, as real hosts have. Otherwise the nodes would
-        // talk over their Unix sockets.
+        // Like real hosts, each host has its own files at the same path. Otherwise the nodes would talk over
+        // their Unix sockets.
         let data = self.folder.join("data");
         fs::create_dir_all(&data)?;
         let own_files = format!("mount --bind {} {OWN_FILES} && exec \"$@\"", data.display());

@@ -1,14 +1,14 @@
-//! The bridge, the hosts' namespaces, and the rules that cut links.
+//! The bridge, the hosts' namespaces, and the rules that partition them.
 
 use std::{net::Ipv4Addr, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The address of the watchers, which have a network card on the bridge itself.
+/// The address of the watchers, whose interface is the bridge itself.
 const WATCHERS: &str = "10.0.0.254/24";
 const BRIDGE: &str = "cable";
 
-/// A host's network: a namespace with one card on the bridge.
+/// A host's network: a namespace with one interface on the bridge.
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) name: &'static str,

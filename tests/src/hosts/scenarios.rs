@@ -1,4 +1,4 @@
-//! The faults that the hosts go through, and what must hold. Prints how long the hosts took.
+//! The faults injected into the hosts, and the checks for each. Prints how long the hosts took to react.
 
 use std::{io::Write as _, net::Ipv4Addr, time::Duration};
 
@@ -13,19 +13,20 @@ use crate::{millis, secs};
 
 /// How long a killed node may stay in the directories.
 const GONE_MAX: Duration = secs(2);
-/// How long a host that is cut off may stay in the directories. This takes longer than a kill: no
-/// session closes, so only its silence gives the host away.
+/// How long a partitioned host may stay in the directories. Detection is slower than for a kill: no session
+/// closes, so the failure detector has to time out.
 const CUT_OFF_MAX: Duration = secs(3);
 /// How long a revoked host, and its streams, may stay in the mesh.
 const REVOKED_MAX: Duration = secs(5);
-/// How long it may take until TCP is used after UDP was blocked: a second of silence, and a second for
-/// the next path.
+/// Maximum time to fall back to TCP after UDP is blocked: one second to time out, and one to try the next
+/// path.
 const TCP_MAX: Duration = secs(3);
 /// How long a fault lasts after the hosts noticed it.
 const FAULT: Duration = secs(3);
 /// How long the mesh is watched after a repair.
 const CALM: Duration = secs(2);
-/// How long a node learns how often its peers speak, before it notices their deaths in good time.
+/// The time that the failure detector needs to learn its peers' heartbeat intervals, after which it detects
+/// failures promptly.
 const LEARNING: Duration = secs(4);
 /// The second address of `c`.
 const NEW_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 33);
@@ -60,8 +61,8 @@ async fn all(world: &mut World, began: Instant) -> Result<()> {
     print("done", &[("all scenarios", began.elapsed())])
 }
 
-/// Cuts `a` off from both hosts that serve. Calls must fail within their time, and succeed again
-/// after the repair.
+/// Partitions `a` from both serving hosts. Calls must fail within their timeout, and succeed again after the
+/// partition heals.
 async fn cut_both_ways(world: &World) -> Result<()> {
     let cut = world.cut(&[(A, B), (B, A), (A, C), (C, A)])?;
     let a_knows = world.until(cut, "a sees itself alone", |world| world.sees_exactly(A, &[A])).await?;
@@ -80,8 +81,8 @@ async fn cut_both_ways(world: &World) -> Result<()> {
     heal(world, "a is back").await
 }
 
-/// Cuts only the path between `a` and `b`. They lose their session, but no host may count as dead
-/// and no call may fail.
+/// Blocks only the path between `a` and `b`. They lose their session, but no host may be declared dead and no
+/// call may fail.
 async fn cut_a_path(world: &World, what: &str, links: &[(usize, usize)]) -> Result<()> {
     let cut = world.cut(links)?;
     let a_knows = world.until(cut, "a has no session with b", |world| !world.has_session(A, B)).await?;
@@ -101,7 +102,7 @@ async fn cut_a_path(world: &World, what: &str, links: &[(usize, usize)]) -> Resu
     world.check_nobody_missed(cut)
 }
 
-/// Repairs all links. Once all hosts agree, calls must be as smooth as before the fault.
+/// Heals all links. Once the hosts converge, calls must be as fast as before the fault.
 async fn heal(world: &World, what: &str) -> Result<()> {
     let healed = world.heal()?;
     let agreed = world.until_whole(healed).await?;
@@ -117,9 +118,9 @@ async fn heal(world: &World, what: &str) -> Result<()> {
     world.check_nobody_missed(settled)
 }
 
-/// Drops UDP between all hosts. Sessions go on over TCP, also those of a host that starts meanwhile,
-/// and come back to QUIC when UDP passes again. No call may fail after the silence of the first
-/// sessions.
+/// Drops UDP between all hosts. Sessions fall back to TCP, including those of a host that starts during the
+/// fault, and return to QUIC when UDP works again. No call may fail once the original sessions have timed
+/// out.
 async fn block_udp(world: &mut World) -> Result<()> {
     let blocked = world.block_udp()?;
     let moved = world.until(blocked, "all sessions take TCP", |world| world.all_talk_over("tcp")).await?;
@@ -158,7 +159,7 @@ async fn change_address(world: &mut World) -> Result<()> {
     world.hosts[C].restart().await?;
     let restarted = moved.elapsed();
     let agreed = world.until_whole(moved).await?;
-    // A dial that has already begun may last until the timeout of the handshake.
+    // A dial that is already in progress may last until the handshake timeout.
     sleep(secs(5)).await;
     let dialled_then = dialled(world)?;
     sleep(FAULT).await;
@@ -171,13 +172,13 @@ async fn change_address(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// How many packets `a` and `b` have sent to the first address of `c`.
+/// Returns the number of packets that `a` and `b` have sent to the original address of `c`.
 fn dialled(world: &World) -> Result<[u64; 2]> {
     Ok([world.hosts[A].network.counted()?, world.hosts[B].network.counted()?])
 }
 
-/// Revokes the certificate of `c`, which has to be out of the mesh soon, with the streams that it
-/// serves. No call may fail. A new certificate lets `c` in again.
+/// Revokes the certificate of `c`. It must soon be removed from the mesh, along with the streams that it
+/// serves. No call may fail. A new certificate lets `c` rejoin.
 async fn revoke(world: &mut World) -> Result<()> {
     let stream = world.stream(A, C).await?;
     let revoked = world.revoke(C, B)?;
@@ -198,7 +199,7 @@ async fn revoke(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// Kills `b`, so that it cannot say goodbye. No call may fail.
+/// Kills `b`, so that it cannot notify its peers. No call may fail.
 async fn kill(world: &mut World) -> Result<()> {
     let killed = Instant::now();
     world.hosts[B].kill().await?;

@@ -28,13 +28,13 @@ pub(super) const B: usize = 1;
 /// The other host that serves `clock.Clock`.
 pub(super) const C: usize = 2;
 
-/// The folder of all files of the hosts, in the private `/run`.
+/// The directory for all of the hosts' files, in the private `/run`.
 const FOLDER: &str = "/run/mesh";
 /// How long a host may take to open a stream.
 const ANSWER_MAX: Duration = secs(2);
-/// How many streams are opened until the wanted host serves one.
+/// Maximum number of streams to open while trying to reach a specific host.
 const STREAMS_MAX: usize = 32;
-/// How long [`World::until`] waits: longer than the longest pause between two attempts on a blocked path.
+/// Timeout for [`World::until`]. It exceeds the maximum backoff on a blocked path.
 const UNTIL_MAX: Duration = secs(40);
 
 /// The hosts with their watchers and callers.
@@ -60,7 +60,7 @@ impl World {
         network::set_up()?;
         ca("init --mesh hosts")?;
         ca(&format!("issue --out {FOLDER}/{GUEST} {GUEST} --client"))?;
-        // `c` is nobody's seed, so the others learn its address from its record alone.
+        // `c` is not a seed, so the other hosts learn its address only from its record.
         let plans: [(_, _, _, &[usize]); 3] =
             [("a", A, "echo.Echo", &[B]), ("b", B, "clock.Clock", &[A]), ("c", C, "clock.Clock", &[A, B])];
         let mut hosts = Vec::new();
@@ -81,7 +81,7 @@ impl World {
         Ok(Self { hosts, callers, directories, guest })
     }
 
-    /// Revokes the certificates of a host. Another host tells the mesh.
+    /// Revokes the certificates of `host`. The host `by` publishes the revocation to the mesh.
     pub(super) fn revoke(&self, host: usize, by: usize) -> Result<Instant> {
         let now = Instant::now();
         ca(&format!("revoke {} --node {}", self.hosts[host].name(), self.hosts[by].url()))?;
@@ -97,8 +97,8 @@ impl World {
         self.hosts[host].restart().await
     }
 
-    /// Opens a stream of `clock.Clock` through one host that another host serves. Returns when it
-    /// has ended.
+    /// Opens a `clock.Clock` stream through one host, served by another. The returned task yields the time at
+    /// which the stream ended.
     pub(super) async fn stream(&self, through: usize, served_by: usize) -> Result<JoinHandle<Instant>> {
         let through: Address = self.hosts[through].url().parse()?;
         let mut client = ControlClient::connect(&through, &self.guest, GUEST).await?;
@@ -120,8 +120,8 @@ impl World {
         bail!("{} serves no stream", self.hosts[served_by].name())
     }
 
-    /// Drops all packets from the first to the second host of each pair. Returns when all links
-    /// were cut.
+    /// Drops all packets from the first to the second host of each pair. Returns the time at which all links
+    /// were blocked.
     pub(super) fn cut(&self, links: &[(usize, usize)]) -> Result<Instant> {
         for (from, to) in links {
             self.hosts[*to].network.drop_from(&self.hosts[*from].network)?;
@@ -129,7 +129,7 @@ impl World {
         Ok(Instant::now())
     }
 
-    /// Drops all UDP between the hosts. Returns when that was done.
+    /// Drops all UDP between the hosts. Returns the time at which that took effect.
     pub(super) fn block_udp(&self) -> Result<Instant> {
         for (to, host) in self.hosts.iter().enumerate() {
             for (_, other) in self.hosts.iter().enumerate().filter(|(from, _)| *from != to) {
@@ -139,7 +139,7 @@ impl World {
         Ok(Instant::now())
     }
 
-    /// Whether all hosts know each other, and each session takes this path.
+    /// Whether all hosts know each other, and every session uses `path`.
     pub(super) fn all_talk_over(&self, path: &str) -> bool {
         let takes = |who: usize, other: usize| {
             who == other || self.known(who, other).is_some_and(|known| known.path.as_deref() == Some(path))
@@ -149,7 +149,7 @@ impl World {
             .all(|who| self.is_connected(*who) && [A, B, C].iter().all(|other| takes(*who, *other)))
     }
 
-    /// Repairs all links. Returns when it began.
+    /// Heals all links. Returns the time at which it started.
     pub(super) fn heal(&self) -> Result<Instant> {
         let now = Instant::now();
         for host in &self.hosts {
@@ -200,7 +200,7 @@ impl World {
         seen.is_some_and(|seen| seen == wanted)
     }
 
-    /// What the directory of `who` says about `other`.
+    /// Returns the entry for `other` in the directory of `who`.
     pub(super) fn known(&self, who: usize, other: usize) -> Option<Known> {
         self.directories[who].now()?.remove(self.hosts[other].name())
     }
@@ -219,7 +219,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether `who` has a session with each host, and knows its present address.
+    /// Whether `who` has a session with each host, and knows its current address.
     fn is_connected(&self, who: usize) -> bool {
         self.hosts.iter().enumerate().all(|(other, host)| {
             self.known(who, other).is_some_and(|known| {
@@ -229,7 +229,7 @@ impl World {
     }
 }
 
-/// Runs `qmesh ca` with the authority of the hosts.
+/// Runs `qmesh ca` with the hosts' CA.
 fn ca(arguments: &str) -> Result<()> {
     let qmesh = std::env::current_exe()?.with_file_name("qmesh");
     let (action, rest) = arguments.split_once(' ').context("an action has arguments")?;

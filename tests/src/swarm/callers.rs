@@ -1,4 +1,4 @@
-//! The callers. Each makes one call after the other from one node, until the end of the scenario.
+//! The callers. Each makes calls in a loop from one node, until the end of the scenario.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(super) async fn run(mesh: &Mesh, scenario: &Scenario, number: usize) {
         let patience = Duration::from_millis(rng.random_range(0..100));
         let call = work.one(kind, (limit, millis), (&mut pinned, &mut rng));
         if given_up {
-            // The caller gave up, so the answer does not matter.
+            // The caller abandons the call, so the response does not matter.
             drop(timeout(patience, call).await);
         } else {
             call.await;
@@ -78,12 +78,12 @@ impl Work<'_> {
             6 => return pinned.ask(ledger, client, rng, (limit, millis)).await,
             _ => return self.guarded(limit, rng.random_bool(0.5)).await,
         };
-        // The ledger has the end of the call.
+        // The ledger has recorded the outcome.
         drop(answer);
     }
 
-    /// Calls a protected method. A node without the right to call it must learn that the call did
-    /// not begin; a node with that right must never be refused.
+    /// Calls a protected method. An unauthorized node must learn that the call was not executed; an
+    /// authorized node must never be denied.
     async fn guarded(&self, limit: Duration, streams: bool) {
         let Self { ledger, client, trusted } = self;
         let failed = if streams {
@@ -107,11 +107,11 @@ impl Work<'_> {
     }
 }
 
-/// Checks that a download which ends in order has all items.
+/// Checks that a download that finishes normally has all items.
 async fn fetch(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64) {
     let opened = ledger.call(CallKind::Once, limit, |id| client.fetch(id, count).timeout(limit)).await;
     let Ok(items) = opened else { return };
-    // A stream that broke off ends with a failure; its items say nothing.
+    // An aborted stream ends with a failure, so its items prove nothing.
     if let Ok(Ok(items)) = timeout(Duration::from_secs(60), items.collect()).await
         && !items.iter().copied().eq(0..count)
     {
@@ -119,7 +119,7 @@ async fn fetch(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64
     }
 }
 
-/// Checks that an upload which ends in order arrives with all items.
+/// Checks that an upload that finishes normally delivers all items.
 async fn store(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64) {
     let (sender, receiver) = stream(4);
     let sending = async {
@@ -130,8 +130,7 @@ async fn store(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64
         Ok::<_, Failure>(())
     };
     let storing = async {
-        // The timeout of such a call begins when its upload has ended, so the ledger allows more
-        // time.
+        // The timeout of such a call starts when its upload finishes, so the ledger allows more time.
         let ticket = ledger.start(CallKind::Once, Duration::from_secs(60));
         let answer = client.store(ticket.id(), receiver).timeout(limit).await;
         ticket.end(answer.as_ref().map(drop));

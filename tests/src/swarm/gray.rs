@@ -1,11 +1,12 @@
-//! The second half of a seed: gray faults in a mesh with default settings, and whether it still does its work.
+//! The second part of a seed: checks that a mesh with default settings keeps working under gray faults.
 //!
-//! The first half checks that each call is accounted for. This half checks that calls succeed when they could:
+//! The first part checks that each call is accounted for. This part checks that calls succeed when they can:
 //!
-//! - **Availability.** While a healthy instance is reachable, 99 % of idempotent calls succeed, from 2 s after a
-//!   fault began.
-//! - **Recovery.** After a fault has ended, every instance and every key answers every node, with current state.
-//! - **Diagnosis.** A lasting fault is reported, and a healthy mesh has no findings.
+//! - **Availability.** While a healthy instance is reachable, 99 % of idempotent calls succeed, starting 2 s
+//!   after the onset of a fault.
+//! - **Recovery.** After a fault ends, every instance and every key responds to every node, with current
+//!   state.
+//! - **Diagnosis.** A persistent fault is reported, and a healthy mesh has no findings.
 
 mod diagnosis;
 mod load;
@@ -26,12 +27,12 @@ use self::{
 };
 use crate::accounts::{self, Store};
 
-/// How long a mesh runs before its first fault, so that all its nodes have taken their keys.
+/// The time that a mesh runs before its first fault, so that all nodes have taken ownership of their keys.
 const START: Duration = Duration::from_secs(3);
 /// How long calls run before a fault, and after its repair.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// The result of the second half.
+/// The result of the second part.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) faults: u64,
@@ -78,7 +79,7 @@ async fn start(scenario: &Scenario, store: &Store, builder: MeshBuilder) -> Mesh
     builder.build().await
 }
 
-/// Injects the faults of an episode, has them diagnosed, and repairs them. Returns the broken rules.
+/// Injects the faults of an episode, checks their diagnosis, and repairs them. Returns the violations.
 async fn play(mesh: &Mesh, episode: &Episode, load: &Load<'_>) -> Vec<String> {
     sleep(MARGIN).await;
     for fault in episode.troubles.iter().flat_map(|trouble| trouble.faults()) {

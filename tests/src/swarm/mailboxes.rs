@@ -1,9 +1,10 @@
-//! The third part of a seed: mailbox nodes join and leave, and are killed or paused during the hand-over.
+//! The third part of a seed: mailbox nodes join and leave, and are killed or paused during the handover.
 //!
-//! - **Safety.** Each message with a receipt is delivered, first in its turn, and never after its acknowledgement. The
-//!   rule for senders holds at all times.
-//! - **Availability.** A mailbox answers if its rows are on one healthy node alone, unless that node cannot know it:
-//!   the other side of the move has failed between a batch of rows and its confirmation.
+//! - **Safety.** Every message with a receipt is delivered, first deliveries are in order, and no message is
+//!   delivered after its acknowledgement. The access rule for senders always holds.
+//! - **Availability.** A mailbox responds if all of its rows are on one healthy node. The exception is when
+//!   that node cannot know this, because the other side of the handover failed between a batch of rows and
+//!   its confirmation.
 //! - **Recovery.** When all members are back, no mailbox stays half moved.
 
 mod disk;
@@ -24,14 +25,14 @@ use self::{disk::Disk, traffic::Traffic};
 const INSTANCES: [usize; 4] = [2, 3, 4, 5];
 const MAILBOXES: usize = 6;
 const EPISODES: usize = 3;
-/// How long nodes get to notice a fault or its repair, and to end their moves.
+/// The time that nodes get to detect a fault or its repair, and to finish their handovers.
 const SETTLE: Duration = Duration::from_secs(8);
 
 /// The result of the third part.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) faults: u64,
-    /// How often a mailbox had to answer while a member was away.
+    /// Number of times that a mailbox had to respond while a member was down.
     pub(super) checks: u64,
     pub(super) virtual_seconds: f64,
     pub(super) violations: Vec<String>,
@@ -61,7 +62,7 @@ pub(super) async fn run(seed: u64) -> Outcome {
         () = episodes => {}
         _ = join_all(cluster.mailboxes.iter().map(|mailbox| mailbox.run(&cluster.owner, &stranger))) => {}
     }
-    // The leases of a fetch that was dropped run out.
+    // Wait for the leases of any dropped fetch to expire.
     sleep(Duration::from_secs(40)).await;
     join_all(cluster.mailboxes.iter().map(|mailbox| mailbox.drain(&cluster.owner))).await;
     let Cluster { mesh, mailboxes, owner, .. } = cluster;
@@ -82,7 +83,7 @@ impl Cluster {
         let (stores, serving) = (disks.clone(), Arc::clone(&members));
         let mesh = Mesh::builder().nodes(6).seed_nodes(2).seed(seed).link(link).furnish(move |site, node| {
             let service = MailboxService::new(stores[site.number()].clone()).owners("node/node-0", "*");
-            // Kills use up attempts, and the check follows no dead letters.
+            // Kills use up delivery attempts, and the check does not track dead letters.
             let service =
                 service.limits(|limits| (limits.attempts, limits.longest_pause) = (100, limits.first_pause));
             if serving.lock().contains(&site.number()) { node.serve(service.server()) } else { node }
@@ -100,15 +101,16 @@ impl Cluster {
         Self { mesh, disks, members, owner, mailboxes }
     }
 
-    /// Lets a node join or leave, breaks a member meanwhile, checks what has to answer, and repairs all.
+    /// Makes a node join or leave, fails a member during the handover, checks availability, and repairs
+    /// everything.
     async fn play(&self, rng: &mut StdRng, outcome: &mut Outcome) {
         let (mesh, mover) = (&self.mesh, INSTANCES[rng.random_range(0..INSTANCES.len())]);
         let joins = self.members.lock().insert(mover);
         let members = Vec::from_iter(self.members.lock().iter().copied());
         let victim = if rng.random_bool(0.5) { mover } else { members[rng.random_range(0..members.len())] };
-        // A new node that meets no instance takes itself for the first one, as the manual says.
+        // As documented, a new node that finds no instance assumes that it is the first.
         let victim = if joins && members.len() == 2 { mover } else { victim };
-        // A node that joins first waits for the directory.
+        // A joining node waits for the directory before it does anything else.
         let after = Duration::from_millis(
             rng.random_range(0..400) + if joins { rng.random_range(0..500) } else { 0 },
         );
@@ -146,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// Asks each mailbox that lies whole on a healthy node. Returns their number.
+    /// Queries each mailbox that is stored entirely on one healthy node. Returns how many there are.
     async fn check_whole_mailboxes(&self) -> u64 {
         let mut checks = 0;
         for mailbox in &self.mailboxes {

@@ -1,5 +1,4 @@
-//! A client that is pinned to one endpoint and makes several calls at once, which must begin in
-//! order.
+//! A client that is pinned to one endpoint and makes concurrent calls, which must start in order.
 
 use std::time::Duration;
 
@@ -12,18 +11,18 @@ use rand::{RngExt, rngs::StdRng};
 
 use super::service::WorkClient;
 
-/// The most calls at once.
+/// Maximum number of concurrent calls.
 const BURST: u64 = 8;
 
 /// The pinned client of one caller. When its endpoint is lost, a new client replaces it.
 #[derive(Debug)]
 pub(super) struct Pinned {
-    /// The number of the caller.
+    /// The index of the caller.
     caller: usize,
-    /// How many pinned clients the caller had before.
+    /// Number of pinned clients that the caller had before this one.
     former: u64,
     client: Option<WorkClient>,
-    /// The number of the last call.
+    /// The sequence number of the last call.
     asked: u64,
 }
 
@@ -55,8 +54,7 @@ impl Pinned {
     }
 }
 
-/// Whether the endpoint or the caller's own node is gone for good, so that the client is of no more
-/// use.
+/// Whether the endpoint or the caller's own node is permanently gone, which makes the client useless.
 fn is_lost(failure: &Failure) -> bool {
     failure.outcome() == Outcome::NotSent
         && matches!(failure.reason(), Reason::ConnectionLost | Reason::Unavailable)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use qmesh::testing::{FaultPlan, Link};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// How many kinds of calls there are. Each seed uses some of them.
+/// Number of kinds of calls. Each seed uses a subset.
 pub(super) const KINDS: usize = 8;
 
 /// A mesh, its load and its faults.
@@ -16,20 +16,20 @@ pub(super) struct Scenario {
     pub(super) nodes: usize,
     /// For each node, the capacity of its service's queue, if it serves.
     pub(super) serving: Vec<Option<usize>>,
-    /// The share of calls whose handler panics.
+    /// The fraction of calls whose handler panics.
     pub(super) panics: f64,
     pub(super) link: Link,
-    /// One-way sends that may be unacknowledged on a channel. This limits how many still wait for a
-    /// slow service after all faults were repaired.
+    /// Maximum number of unacknowledged one-way sends on a channel. This limits the backlog at a slow service
+    /// after all faults are repaired.
     pub(super) one_way_window: u64,
     pub(super) callers: usize,
-    /// How often each kind of call is made.
+    /// The relative frequency of each kind of call.
     pub(super) weights: [u32; KINDS],
-    /// The longest pause of a caller between two calls.
+    /// The maximum delay between a caller's calls.
     pub(super) pace: Duration,
-    /// The most that a handler takes, in milliseconds.
+    /// The maximum duration of a handler, in milliseconds.
     pub(super) work_ms: u64,
-    /// The share of calls that their caller gives up before the answer.
+    /// The fraction of calls that the caller abandons before the response.
     pub(super) given_up: f64,
     pub(super) duration: Duration,
     pub(super) plan: FaultPlan,
@@ -70,7 +70,7 @@ impl Scenario {
         }
     }
 
-    /// The same scenario in less time, if it takes longer than `duration`.
+    /// Shortens the scenario to at most `duration`.
     pub(super) fn within(mut self, duration: Duration) -> Self {
         let share = duration.as_secs_f64() / self.duration.as_secs_f64();
         if share < 1.0 {
@@ -81,7 +81,7 @@ impl Scenario {
     }
 }
 
-/// The capacity of a queue. Short queues refuse calls, long ones let them wait.
+/// Picks a queue capacity. Short queues shed load, and long queues delay calls.
 fn queue(rng: &mut StdRng) -> usize {
     [1, 2, 8, 64, 1024][rng.random_range(0..5)]
 }

@@ -1,4 +1,4 @@
-//! The service that the swarm calls. Each handler records in the ledger that it began.
+//! The service that the swarm calls. Each handler records in the ledger that it started.
 
 use std::time::Duration;
 
@@ -19,17 +19,17 @@ pub trait Work {
     async fn read(&self, id: u64, millis: u64) -> u64;
     /// Overlaps with other calls, and runs at most once.
     async fn share(&self, id: u64, millis: u64) -> u64;
-    /// Runs alone, and at most once.
+    /// Runs exclusively, and at most once.
     async fn alone(&mut self, id: u64, millis: u64) -> u64;
-    /// Runs alone, without an answer.
+    /// Runs exclusively, without a response.
     #[oneway]
     async fn note(&mut self, id: u64, millis: u64);
     /// Sends the numbers below `count`, in order.
     async fn fetch(&self, id: u64, count: u64) -> Receiver<u64>;
-    /// Returns how many items came in order.
+    /// Returns the number of items that arrived in order.
     async fn store(&self, id: u64, items: Receiver<u64>) -> u64;
-    /// The `number`th call of a pinned client. It begins in order, overlaps with other calls, and
-    /// runs at most once.
+    /// The `number`th call of a pinned client. It starts in order, overlaps with other calls, and runs at
+    /// most once.
     async fn step(&self, id: u64, client: String, number: u64, millis: u64) -> u64;
     /// The `number`th call of a pinned client, as a one-way send.
     #[oneway]
@@ -48,8 +48,7 @@ pub(super) struct Worker {
     panics_every: u64,
 }
 
-/// A server whose queue has the capacity `queue`. Its handlers panic in the share `panics` of the
-/// calls.
+/// Creates a server with queue capacity `queue`. Its handlers panic in the fraction `panics` of calls.
 pub(super) fn server(
     site: &Site,
     ledger: &Ledger,
@@ -66,13 +65,13 @@ pub(super) fn server(
     })
 }
 
-/// Whether the node of that name may call the protected methods: if its number is even.
+/// Whether the named node may call the protected methods, which is true for even-numbered nodes.
 pub(super) fn is_trusted(node: &str) -> bool {
     node.bytes().last().is_some_and(|digit| digit.is_ascii_digit() && digit % 2 == 0)
 }
 
 impl Worker {
-    /// Checks that the caller may call a protected method, now that the handler runs.
+    /// Checks, from inside a protected handler, that the caller is authorized.
     fn check(&self, cx: &Context, id: u64) {
         let caller = cx.caller().name();
         if !is_trusted(caller) {
@@ -151,7 +150,7 @@ impl Work for Worker {
                 Ok(Some(item)) if item == expected => expected += 1,
                 Ok(Some(item)) => self.ledger.violate(format!("call {id}: item {item} came as {expected}")),
                 Ok(None) => return expected,
-                // The stream broke off, so there is no count.
+                // The stream was aborted, so there is no count.
                 Err(_) => return u64::MAX,
             }
         }

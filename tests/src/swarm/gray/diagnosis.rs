@@ -1,4 +1,4 @@
-//! The check of diagnosis: what `qmesh doctor` says during a lasting fault, and without one.
+//! The diagnosis check: what `qmesh doctor` reports during a persistent fault, and in a healthy mesh.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{scenario::Episode, service, trouble::Trouble};
 
-/// A fault is lasting after this time.
+/// A fault counts as persistent after this time.
 const LASTING: Duration = Duration::from_secs(10);
-/// How much longer its finding may take. An ejection needs about 50 calls of one node, and a node may make 3 a second.
+/// The additional time allowed for its finding to appear. An ejection needs about 50 calls from one node, and
+/// a node may make as few as 3 per second.
 const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long findings may outlast their cause.
 const QUIET_WITHIN: Duration = Duration::from_secs(90);
@@ -21,7 +22,7 @@ pub(super) async fn check_quiet(mesh: &Mesh) -> Option<String> {
     findings.first().map(|finding| format!("diagnosis: a healthy mesh has the finding `{}`", finding.what))
 }
 
-/// Checks that the findings end after all faults were repaired.
+/// Checks that the findings clear after all faults are repaired.
 pub(super) async fn check_quiet_again(mesh: &Mesh) -> Option<String> {
     let end = Instant::now() + QUIET_WITHIN;
     loop {
@@ -33,7 +34,7 @@ pub(super) async fn check_quiet_again(mesh: &Mesh) -> Option<String> {
     }
 }
 
-/// Checks that a finding names each fault of an episode that has lasted. It asks a node that is not isolated.
+/// Checks that each persistent fault of an episode appears in a finding. Queries a node that is not isolated.
 pub(super) async fn check_reported(mesh: &Mesh, episode: &Episode) -> Vec<String> {
     let is_connected = |node| (0..mesh.len()).any(|other| other != node && episode.connects(node, other));
     let asked = (0..mesh.len()).rev().find(|node| is_connected(*node));
@@ -65,7 +66,7 @@ fn is_reported(mesh: &Mesh, trouble: Trouble, findings: &[Finding]) -> bool {
         Trouble::FailsFast(node) | Trouble::Hangs(node) => vec![service::NAME.to_owned(), name(node)],
         Trouble::PoisonCalls(_) => vec![service::NAME.to_owned()],
         Trouble::SeedLost { .. } => vec![name(0)],
-        // Backpressure is no fault of the mesh, and no call may fail for it.
+        // Backpressure is not a fault of the mesh, and must not cause any call to fail.
         Trouble::Saturated { .. } | Trouble::StalledReaders { .. } => return true,
     };
     findings.iter().any(|finding| names.iter().all(|name| finding.what.contains(name)))

@@ -1,6 +1,7 @@
-//! The calls of an episode, and the check of availability.
+//! The calls of an episode, and the availability check.
 //!
-//! Each node calls at a fixed rate. Callers that waited for each answer would make fewer calls just when calls hang.
+//! Each node calls at a fixed rate (open loop). Callers that waited for each response would make fewer calls
+//! exactly when calls hang.
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,20 +19,21 @@ use super::{
 };
 use crate::accounts::AccountClient;
 
-/// How long after the begin of a fault calls may still fail.
+/// The grace period after the onset of a fault, during which calls may still fail.
 const GRACE: Duration = Duration::from_secs(2);
-/// Of this many calls, one may fail.
+/// One in this many calls may fail.
 const CALLS_PER_FAILURE: u64 = 100;
-/// Of this many calls, one is for a key.
+/// One in this many calls is keyed.
 const CALLS_PER_KEYED: u64 = 3;
-/// How many accounts all nodes pay into.
+/// Number of accounts that the nodes pay into.
 pub(super) const ACCOUNTS: u64 = 12;
 
 pub(super) struct Load<'a> {
     mesh: &'a Mesh,
     scenario: &'a Scenario,
     episode: &'a Episode,
-    /// The number of the last call. It is also the receipt of a payment, and no two episodes share one.
+    /// The sequence number of the last call. It doubles as the payment receipt, and is unique across
+    /// episodes.
     number: Cell<u64>,
     counts_from: Cell<Option<Instant>>,
     writes: Cell<bool>,
@@ -69,7 +71,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Calls from all nodes until [`stop`](Self::stop), and waits for the last answers.
+    /// Calls from all nodes until [`stop`](Self::stop), then waits for the last responses.
     pub(super) async fn run(&self) {
         let calls_of = |caller| {
             let ticks = stream::unfold((), async |()| {
@@ -85,7 +87,8 @@ impl<'a> Load<'a> {
         self.counts_from.set(Some(Instant::now() + GRACE));
     }
 
-    /// A write after the repair would correct a stale entity before the check of recovery sees it.
+    /// Stops the writes. A write after the repair would refresh a stale entity before the recovery check sees
+    /// it.
     pub(super) fn stop_writes(&self) {
         self.writes.set(false);
     }
@@ -119,7 +122,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Pays into an account, reads one, or reads a key that has never lived.
+    /// Pays into an account, reads an account, or reads a key that has never been activated.
     async fn call_account(&self, node: &Node, receipt: u64, hash: u64) -> Result<(), String> {
         let (kind, timeout) = (hash / ACCOUNTS % 4, self.scenario.timeout);
         let account = if kind == 0 { format!("new-{receipt}") } else { (hash % ACCOUNTS).to_string() };
@@ -140,7 +143,7 @@ impl<'a> Load<'a> {
         self.tallies.borrow().values().map(|tally| tally.calls).sum()
     }
 
-    /// Returns the broken rules.
+    /// Returns the violations.
     pub(super) fn check_availability(&self) -> Vec<String> {
         let tallies = self.tallies.borrow();
         let broken = tallies.iter().filter_map(|(service, Tally { calls, failures })| {

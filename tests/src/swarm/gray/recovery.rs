@@ -1,4 +1,4 @@
-//! The check of recovery: after a repair, everything answers, and with current state.
+//! The recovery check: after a repair, everything responds, and with current state.
 
 use qmesh::{ServiceClient as _, testing::Mesh};
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::accounts::{AccountClient, Store};
 
-/// Returns the broken rules: the first of each kind, since one cause breaks many.
+/// Returns the first violation of each kind, since one cause produces many.
 pub(super) async fn check(
     mesh: &Mesh,
     scenario: &Scenario,
@@ -35,7 +35,7 @@ async fn check_instances(mesh: &Mesh, scenario: &Scenario) -> Result<(), String>
 async fn check_keys(mesh: &Mesh, store: &Store) -> Result<(), String> {
     for caller in 0..mesh.len() {
         for key in (0..ACCOUNTS).map(|key| key.to_string()) {
-            // A write whose caller has given up may still be under way.
+            // A write whose caller timed out may still be in flight.
             let stored = store.receipts(&key).len();
             let count = mesh.client::<AccountClient>(caller).by_key(&key).count().await;
             let count =

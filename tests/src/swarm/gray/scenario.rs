@@ -18,7 +18,7 @@ pub(super) struct Scenario {
     pub(super) link: Link,
     /// How long a handler takes.
     pub(super) work: Duration,
-    /// The time between two calls of a node, whether or not the first has ended.
+    /// The interval between a node's calls, whether or not the previous call has finished.
     pub(super) pace: Duration,
     pub(super) timeout: Duration,
     pub(super) episodes: Vec<Episode>,
@@ -31,7 +31,7 @@ pub(super) enum Preset {
     Wan,
 }
 
-/// Faults that begin together and end together.
+/// Faults that start and end together.
 #[derive(Clone, Debug)]
 pub(super) struct Episode {
     pub(super) troubles: Vec<Trouble>,
@@ -59,14 +59,14 @@ impl Scenario {
         }
     }
 
-    /// Whether this node runs, and reaches a healthy instance.
+    /// Whether this node is running and can reach a healthy instance.
     pub(super) fn reaches_an_instance(&self, episode: &Episode, caller: usize) -> bool {
         let is_healthy = |node| episode.troubles.iter().all(|trouble| !trouble.sickens(node));
         self.instances.iter().any(|node| episode.connects(caller, *node) && is_healthy(*node))
     }
 
-    /// Whether this node runs, and reaches the owner of every key. A key has one instance, which no other one
-    /// replaces before the failure detector has given it up.
+    /// Whether this node is running and can reach the owner of every key. A key has one owner, which is not
+    /// replaced until the failure detector declares it dead.
     pub(super) fn reaches_all_keys(&self, episode: &Episode, caller: usize) -> bool {
         self.instances.iter().all(|node| episode.connects(caller, *node))
     }
@@ -85,7 +85,7 @@ impl Preset {
 impl Episode {
     fn draw(rng: &mut StdRng, nodes: usize, instances: &[usize]) -> Self {
         let mut troubles = vec![Trouble::draw(rng, nodes, instances)];
-        // One fault would hide another one of the same node.
+        // Two faults on the same node would mask each other.
         let second = Trouble::draw(rng, nodes, instances);
         if rng.random_bool(0.5) && second.nodes().iter().all(|node| !troubles[0].nodes().contains(node)) {
             troubles.push(second);
@@ -93,12 +93,12 @@ impl Episode {
         Self { troubles, length: millis(rng.random_range(500..20_000)) }
     }
 
-    /// Whether the process of this node runs.
+    /// Whether this node's process is running.
     pub(super) fn runs(&self, node: usize) -> bool {
         self.troubles.iter().all(|trouble| !trouble.stops(node))
     }
 
-    /// Whether both nodes run, and have a path.
+    /// Whether both nodes are running and have a path to each other.
     pub(super) fn connects(&self, one: usize, other: usize) -> bool {
         let is_cut = one != other && self.troubles.iter().any(|trouble| trouble.separates(one, other));
         self.runs(one) && self.runs(other) && !is_cut

@@ -1,4 +1,4 @@
-//! The service without state that gray faults affect. It has no settings but the defaults.
+//! The stateless service that gray faults affect. It uses the default settings.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ static CHUNK: [u8; 1 << 16] = [7; 1 << 16];
 
 #[qmesh::service(name = "swarm.Stock")]
 pub(super) trait Stock {
-    /// Asks the node's dependency, and returns the item.
+    /// Queries the node's dependency, and returns the item.
     #[idempotent]
     async fn level(&self, item: u64) -> Result<u64, Status>;
-    /// Sends without end.
+    /// Returns an endless stream.
     async fn export(&self) -> Receiver<Bytes>;
     /// Reads the first chunk.
     async fn import(&self, chunks: Receiver<Bytes>) -> bool;
@@ -36,7 +36,7 @@ pub(super) fn server(site: &Site, work: Duration) -> Server<StockContract, Shelf
     StockServer::new(move || shelf.clone())
 }
 
-/// A stream without end.
+/// Returns an endless stream of chunks.
 pub(super) fn chunks() -> Receiver<Bytes> {
     Receiver::of(std::iter::repeat(Bytes::from_static(&CHUNK)))
 }

@@ -1,4 +1,4 @@
-//! The faults of an episode: what is injected, which traffic belongs to it, and whom it affects.
+//! The faults of an episode: how each is injected, the traffic that it needs, and the nodes that it affects.
 
 use std::{future::pending, num::NonZeroU64};
 
@@ -13,9 +13,10 @@ use tokio::time::sleep;
 use super::service::{self, StockClient};
 use crate::{millis, secs};
 
-/// How many downloads saturate a link.
+/// Number of downloads that saturate a link.
 const DOWNLOADS: usize = 4;
-/// How many streams stall in each direction. Without flow control of their own, they would fill a session's window.
+/// Number of stalled streams in each direction. Without per-stream flow control, they would fill a session's
+/// window.
 const STALLED_STREAMS: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
@@ -25,13 +26,13 @@ pub(super) enum Trouble {
     Isolated(usize),
     Cut(usize, usize),
     CutOneWay(usize, usize),
-    /// The caller downloads from the instance without pause, over a link of this many bytes per second.
+    /// The caller downloads continuously from the instance, over a link of this many bytes per second.
     Saturated {
         caller: usize,
         instance: usize,
         bandwidth: u64,
     },
-    /// The instance reads no upload of the caller, and the caller reads no download.
+    /// The instance stops reading the caller's uploads, and the caller stops reading its downloads.
     StalledReaders {
         caller: usize,
         instance: usize,
@@ -84,7 +85,7 @@ impl Trouble {
         }]
     }
 
-    /// Makes the calls without which the fault would do no harm, until it is dropped.
+    /// Generates the traffic that the fault needs to have an effect, until the future is dropped.
     pub(super) async fn traffic(self, mesh: &Mesh) {
         let stock = |caller, instance| mesh.client::<StockClient>(caller).at(mesh.site(instance).name());
         match self {
@@ -153,7 +154,7 @@ impl Trouble {
     }
 }
 
-/// Reads one endless download. A full link is no reason for it to end.
+/// Reads one endless download. A saturated link must not end it.
 async fn download(mesh: &Mesh, stock: &StockClient) {
     let reading = async {
         let mut chunks = stock.export().await?;

@@ -1,4 +1,4 @@
-//! A store in memory that takes time, and loses what it has not synced when its node is killed.
+//! An in-memory store with simulated latency. It loses unsynced writes when its node is killed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use qmesh_services::store::{Applied, Batch, Change, Row, RowKey, Seq, Store, StoreError};
 use tokio::time::sleep;
 
-/// The rows of one node, over all its lives. Each clone is a store on them.
+/// The rows of one node, across all of its incarnations. Clones share the rows.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     id: u64,
@@ -54,7 +54,7 @@ impl Disk {
         !self.rows(mailbox).is_empty()
     }
 
-    /// Whether the node has noted that the mailbox is half moved.
+    /// Whether the node has marked the mailbox as partly handed over.
     pub(super) fn has_mark(&self, mailbox: &str) -> bool {
         self.rows("")
             .iter()

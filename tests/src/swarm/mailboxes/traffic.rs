@@ -1,4 +1,4 @@
-//! The senders and the receiver of one mailbox, and what they have seen.
+//! The senders and the receiver of one mailbox, and their observations.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,13 +10,13 @@ use futures_util::future::{join, join_all};
 use qmesh_services::mailbox::{Delivery, MailboxError, Mailboxes, Message, Receive, Settings};
 use tokio::time::sleep;
 
-/// The pause between two sends, and between two fetches.
+/// The delay between sends, and between fetches.
 const PAUSE: Duration = Duration::from_millis(1500);
 
-/// Without a key, later messages may pass one whose delivery a fault has cut off.
+/// Without a key, later messages could overtake a message whose delivery was interrupted by a fault.
 const KEY: &str = "in order";
 
-/// One mailbox. Its messages are numbers in order.
+/// One mailbox. Its messages are consecutive numbers.
 #[derive(Debug)]
 pub(super) struct Traffic {
     pub(super) name: String,
@@ -29,7 +29,7 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Makes a mailbox to which only its owner may send, with a backlog of messages of this size.
+    /// Creates a mailbox to which only its owner may send, with a backlog of messages of this size.
     pub(super) async fn begin(name: String, owner: &Mailboxes, backlog: u32, bytes: usize) -> Self {
         owner.configure(&name, Settings::default().sender("node/shop")).await.expect("the mesh is healthy");
         for number in 0..backlog {
@@ -40,7 +40,7 @@ impl Traffic {
         Self { name, stored, delivered, acked: RefCell::default(), broken: RefCell::default() }
     }
 
-    /// Sends and receives for ever. A `stranger` tries to send, too.
+    /// Sends and receives forever. The unauthorized `stranger` also tries to send.
     pub(super) async fn run(&self, owner: &Mailboxes, stranger: &Mailboxes) {
         let send = async {
             loop {
@@ -57,7 +57,8 @@ impl Traffic {
         let receive = async {
             loop {
                 sleep(PAUSE).await;
-                // Faults make it fail, and the checks after them tell whether rightly.
+                // Faults can make this fail. The checks after each fault decide whether a failure was
+                // allowed.
                 let _failed = self.receive(owner).await;
             }
         };
@@ -86,7 +87,7 @@ impl Traffic {
         Ok(!join_all(batch.into_iter().map(handle)).await.is_empty())
     }
 
-    /// Takes all messages from a healthy mesh, and checks that none is missing.
+    /// Receives all remaining messages from a healthy mesh, and checks that none is missing.
     pub(super) async fn drain(&self, owner: &Mailboxes) {
         loop {
             match self.receive(owner).await {
