@@ -10,7 +10,7 @@ FIRST = 11_000
 
 
 def candidates() -> Iterator[int]:
-    """Each port once, and none that the system gives to a socket that names no port."""
+    """Yields each port once, excluding the system's ephemeral port range."""
     with open("/proc/sys/net/ipv4/ip_local_port_range") as file:
         low, high = map(int, file.read().split())
     ports = [port for port in range(FIRST, 1 << 16) if not low <= port <= high]

@@ -41,9 +41,8 @@ impl Store {
         let path = directory.join("list.json");
         let content = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Content::default(),
-            read => {
-                serde_json::from_slice(&read?).with_context(|| format!("{} is not a valid list", path.display()))?
-            }
+            read => serde_json::from_slice(&read?)
+                .with_context(|| format!("{} is not a valid list", path.display()))?,
         };
         let (lock, content) = (Mutex::new(lock), watch::Sender::new(content));
         Ok(Arc::new(Self { directory: directory.to_owned(), lock, content }))

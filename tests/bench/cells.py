@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reads what `compare -o json` prints, and ends with an error if a cell is missing, did nothing, or lost a message."""
+"""Reads the output of `compare -o json`, and fails if a cell is missing, did nothing, or lost a message."""
 
 import json
 import shutil

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The console in a real browser, over a real mesh under a load of known rate.
+"""Tests the console in a real browser, against a real mesh under a load of known rate.
 
     console.py QMESH [SCREENSHOTS]
 
-QMESH is the binary. It needs `chromium` and the package `playwright`. With SCREENSHOTS, a folder, it leaves pictures there.
+QMESH is the binary. Requires `chromium` and the package `playwright`. Screenshots are saved in the directory SCREENSHOTS, if given.
 """
 
 import json
@@ -31,14 +31,14 @@ Found = TypeVar("Found")
 
 CALLS_PER_SECOND = 20
 PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "traces", "events"]
-# Such a sign is no escape of an address.
+# This percent sign is not a valid URL escape.
 TOKEN = "a-token-that-nobody-guesses-100%"
 CONTRAST = 4.5
-# What users write has to stay text.
+# User input must be shown as plain text.
 MARKUP = "<b>pear</b><img/src=x>"
-# The browser talks to the console alone.
+# The browser may only connect to the console.
 BROWSER = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-# The texts of a page with too little contrast: what is painted behind a text is painted on a canvas, and then the text's colour.
+# Finds text with too little contrast, by painting first its backgrounds and then its colour on a canvas.
 TOO_FAINT = """(least) => {
   const pen = Object.assign(document.createElement("canvas"), { width: 1, height: 1 }).getContext("2d", { willReadFrequently: true });
   const paint = (colour, alpha = 1) => {
@@ -80,12 +80,12 @@ TOO_FAINT = """(least) => {
   for (const input of document.querySelectorAll("[placeholder]")) judge(input, getComputedStyle(input, "::placeholder").color, input.placeholder);
   return faint;
 }"""
-# What is wider than its place, and does not say so or cannot be scrolled by keyboard.
+# Finds elements that overflow without indicating it, or that cannot be scrolled by keyboard.
 CUT = """() => [...document.querySelectorAll("main *")].filter((box) => {
   const scrolls = ["auto", "scroll"].includes(getComputedStyle(box).overflowX) && box.scrollWidth > box.clientWidth + 1;
   return scrolls && !(box.tabIndex === 0 && getComputedStyle(box.parentElement, "::after").visibility === "visible");
 }).map((box) => box.textContent.slice(0, 60))"""
-# A graph of nodes with long names, one of which calls the others; what is written in it, and what runs through that.
+# Draws a graph of nodes with long names, one of which calls the others. Returns its labels, and whatever crosses them.
 CROWDED = """async ([count, width]) => {
   const { Graph } = await import("/graph.js");
   const graph = new Graph();
@@ -127,7 +127,7 @@ def check(holds: object, what: str) -> None:
 
 
 def wait(what: str, ready: Callable[[], Found], seconds: float = 30) -> Found:
-    """Waits until there is something, and returns it."""
+    """Polls until `ready` returns a value, and returns it."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         found = ready()
@@ -152,7 +152,7 @@ class Mesh:
         return self.start(["serve", service], name, *more)
 
     def start(self, words: list[str], name: str, *more: str) -> str | None:
-        """As `serve`, with any command that runs a node."""
+        """Like `serve`, with any command that runs a node."""
         patient = ["--preset", "lan"]
         command = [self.qmesh, *words, "--name", name, "--data-dir", self.data, "-o", "json", *patient, *more]
         node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
@@ -163,7 +163,7 @@ class Mesh:
         return console
 
     def run(self, *words: str) -> str:
-        """What a command prints, as JSON. It has to succeed."""
+        """Runs a command that must succeed, and returns its JSON output."""
         ended = subprocess.run([self.qmesh, *words, "--data-dir", self.data, "-o", "json"], capture_output=True, text=True, timeout=60)
         check(ended.returncode == 0, str(ended))
         return ended.stdout
@@ -181,7 +181,7 @@ class Mesh:
 
 
 def ask(url: str, query: object, headers: Mapping[str, str] | None = None) -> tuple[int, Message, str]:
-    """Status, headers and text of an answer to a question, as a program asks it."""
+    """Sends a query as a program would, and returns the response's status, headers and body."""
     body = json.dumps(query).encode()
     request = urllib.request.Request(f"{url}api/ask", body, {"Content-Type": "application/json", **(headers or {})})
     try:
@@ -196,13 +196,13 @@ def say(text: str = "hi") -> dict[str, Any]:
 
 
 def traces(url: str) -> set[str]:
-    """The ids of those that nodes keep."""
+    """Returns the ids of the traces that the nodes retain."""
     _, _, told = ask(url, {"everywhere": {"query": {"traces": {"max": 100}}}})
     return {info["trace"] for answer in json.loads(told)["everywhere"].values() for info in answer["traces"]}
 
 
 class Load:
-    """Calls through the node `asked`, at an even pace unless the machine is in the way, until it is stopped."""
+    """Calls through the node `asked` until it is stopped, at a constant rate unless the machine is too busy."""
 
     def __init__(self, url: str) -> None:
         self.url, self.stopped, self.calls, self.failed = url, threading.Event(), 0, 0
@@ -222,7 +222,7 @@ class Load:
             self.calls += 1
 
     def rate(self) -> float:
-        """Answers per second of the last five, as the page has it."""
+        """Responses per second over the last five seconds, as the page computes it."""
         return sum(time.monotonic() - 5 < at for at in self.times) / 5
 
     def stop(self) -> None:
@@ -230,7 +230,7 @@ class Load:
         self.thread.join(20)
 
 
-# --- what the server refuses ---
+# --- requests that the server rejects ---
 
 
 def refusals(url: str) -> None:
@@ -259,17 +259,17 @@ def refusals(url: str) -> None:
 
 
 def refuses_to_start(mesh: Mesh) -> None:
-    """On an address that others reach, there is no console without a token."""
+    """The console requires a token on an address that other hosts can reach."""
     command = [mesh.qmesh, "serve", "clock.Clock", "--name", "open", "--data-dir", mesh.data, "--console", f"0.0.0.0:{free_port()}"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=30)
     check(ended.returncode == 2 and "token" in ended.stderr, f"a console for everybody: {ended}")
 
 
-# --- what a person sees ---
+# --- the user interface ---
 
 
 class Tab:
-    """A page in the browser. An error in the browser's log is an error here, unless the console's node is away."""
+    """A page in the browser. An error in the browser's log fails the test, unless the console's node is down."""
 
     def __init__(self, browser: Browser, url: str, **context: Any) -> None:
         self.context = browser.new_context(viewport={"width": 1280, "height": 860}, **context)
@@ -303,7 +303,7 @@ class Tab:
         self.page.set_viewport_size({"width": 1280, "height": 860})
 
     def looks_right(self, name: str) -> None:
-        """In light and dark, wide and narrow. Leaves pictures, if they are asked for."""
+        """Checks the page in light and dark mode, wide and narrow. Saves screenshots if they were requested."""
         check(not self.page.locator("main b, main img").count(), f"{name}: a user's text became elements")
         schemes: list[Literal["light", "dark"]] = ["dark", "light"]
         for scheme in schemes:
@@ -314,7 +314,7 @@ class Tab:
         self.fits_a_phone(name)
 
     def shows_row(self, table: str, cells: Mapping[str, str]) -> dict[str, str]:
-        """Waits for a row with these cells, by the names of their columns, and returns all of its cells."""
+        """Waits for a row with these cells, keyed by column name, and returns all of its cells."""
         read = "rows => rows.map((row) => Object.fromEntries([...row.cells].map((cell) => [cell.dataset.label, cell.textContent])))"
         rows = self.page.get_by_role("table", name=table).locator("tbody tr")
         found: list[dict[str, str]] = wait(f"{cells} in {table}", lambda: [row for row in rows.evaluate_all(read) if cells.items() <= row.items()])
@@ -324,7 +324,7 @@ class Tab:
         return self.page.locator(f".figure:has(.label:text-is('{label}')) .value").inner_text()
 
     def rate(self, label: str) -> float:
-        """A figure as a number. While a node is late, there may be none."""
+        """Reads a figure as a number. It may be missing while a node is slow to respond."""
         shown = self.figure(label).replace(",", "")
         return float(shown) if shown.replace(".", "").isdigit() else 0.0
 
@@ -409,7 +409,7 @@ def form_calls(browser: Browser, url: str) -> None:
 
 
 def form_rounds_nothing(browser: Browser, url: str) -> None:
-    """What is typed goes out, and what comes back is shown, as they are: a double has 53 bits."""
+    """Values are sent as typed and shown as received, without rounding to the 53 bits of a double."""
     sent: list[str] = []
 
     def answered(route: Route) -> None:
@@ -441,7 +441,7 @@ def odd_addresses_are_pages(browser: Browser, url: str) -> None:
 
 
 def tables_stand_still(browser: Browser, url: str) -> None:
-    """Under load, calls come faster than anybody clicks."""
+    """Tables hold still, since under load calls arrive faster than a user can click."""
     tab = Tab(browser, url)
     tab.open("traces?outcome=any")
     links = tab.page.locator("tbody a")
@@ -476,7 +476,7 @@ def tables_stand_still(browser: Browser, url: str) -> None:
 
 
 def traces_are_found(browser: Browser, url: str) -> None:
-    """Failed calls come first; filters stand in the address; the beginning of an id is enough, and mixes nothing."""
+    """Failed calls come first; filters are stored in the URL; an id prefix finds a trace without mixing it with others."""
     late = {"call": {"service": "clock.Clock", "method": "wait", "arguments": {"millis": 3000}, "timeout_ms": 50}}
     check("DeadlineExceeded" in ask(url, late)[2], "a call is not late")
     slow = {"call": {"service": "clock.Clock", "method": "wait", "arguments": {"millis": 150}, "timeout_ms": 9000}}
@@ -527,7 +527,7 @@ def tells_nothing_before_it_knows(browser: Browser, url: str) -> None:
 
 
 def numbers_agree(browser: Browser, url: str) -> None:
-    """The figures of all calls lie between those of the rows that make them up."""
+    """The overall figures lie within the range of the rows that they aggregate."""
     read = """() => [
       [...document.querySelectorAll(".figure")].find((figure) => figure.textContent.includes("p99"))?.querySelector(".value").textContent ?? "–",
       [...document.querySelectorAll("table[aria-label^='Call'] tbody td:last-child")].map((cell) => cell.textContent),
@@ -563,7 +563,7 @@ def graph_is_legible(browser: Browser, url: str) -> None:
 
 
 def clocks_are_blamed_alone_for_what_they_did(browser: Browser, url: str) -> None:
-    """The node says whether clocks differ. (A test of `Waterfall` in Rust shows that it is right.)"""
+    """The node reports whether there is clock skew. (A Rust test of `Waterfall` checks that it is right.)"""
     note = """async (clocks_differ) => {
       const { Waterfall } = await import("/waterfall.js");
       const span = { kind: "client", span: "1", node: "asked", name: "a.A/a", duration_us: 400, duration_text: "400µs", status: "ok", attributes: {} };
@@ -579,14 +579,14 @@ def clocks_are_blamed_alone_for_what_they_did(browser: Browser, url: str) -> Non
 
 
 def a_trace_is_as_in_the_terminal(browser: Browser, mesh: Mesh, url: str) -> None:
-    """The page and `qmesh trace` write the same numbers."""
+    """The page and `qmesh trace` show the same numbers."""
     trace = ask(url, say())[1]["X-Qmesh-Trace"]
     tab = Tab(browser, url)
     tab.open(f"trace/{trace}")
     command = [mesh.qmesh, "trace", trace, "--data-dir", mesh.data]
 
     def agree() -> bool:
-        # Spans of other nodes may come a little later.
+        # Spans from other nodes may arrive slightly later.
         shown = subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
         spans, nodes, took = (tab.figure(label) for label in ("spans", "nodes", "took"))
         return f"{spans} spans on {nodes} nodes, {took}\n" in shown
@@ -647,7 +647,7 @@ def a_hidden_tab_asks_nothing(browser: Browser, url: str) -> None:
     tab.page.evaluate(turn.format("false"))
 
     def asks() -> bool:
-        # Requests are told of while the page is waited for.
+        # Playwright reports requests only while we wait on the page.
         tab.page.wait_for_timeout(200)
         return bool(asked)
 
@@ -656,7 +656,7 @@ def a_hidden_tab_asks_nothing(browser: Browser, url: str) -> None:
 
 
 def names_deadlocks(browser: Browser, url: str) -> None:
-    """What the server finds is on three pages. (That it finds them is a test of `deadlocks`.)"""
+    """Deadlocks that the server detects appear on three pages. (A test of `deadlocks` covers the detection.)"""
 
     def deadlocked(route: Route) -> None:
         answer = route.fetch()
@@ -690,7 +690,7 @@ def names_deadlocks(browser: Browser, url: str) -> None:
 
 
 def names_who_is_missing(browser: Browser, url: str) -> None:
-    """A node without an answer is in no number: the pages with numbers say so, and no other one."""
+    """An unresponsive node is excluded from all figures. The pages with figures say so, and no other page does."""
 
     def without(route: Route) -> None:
         answer = route.fetch()
@@ -710,7 +710,7 @@ def names_who_is_missing(browser: Browser, url: str) -> None:
 
 
 def findings_are_text(browser: Browser, url: str) -> None:
-    """Findings stand above every page while they last, and may quote what a user wrote."""
+    """Active findings appear at the top of every page, and may quote user input."""
     finding = {"severity": "error", "kind": "failing_calls", "about": "a.B", "what": "calls failed: <b>why</b>", "advice": "look"}
     tab = Tab(browser, url)
     tab.page.route("**/api/findings", lambda route: route.fulfill(json=[finding, {**finding, "severity": "warning"}]))
@@ -762,7 +762,7 @@ def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
     for scheme in ("Bearer", "bearer"):
         check(ask(url, "nodes", {"Authorization": f"{scheme} {TOKEN}"})[0] == 200, f"the token is not taken after {scheme}")
     tab = Tab(browser, url)
-    # The browser tells of every 401.
+    # The browser logs every 401.
     tab.away = True
     tab.page.goto(f"{url}#/mesh")
     tab.says("This console is locked")
@@ -771,7 +771,7 @@ def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
     tab.page.get_by_label("Token").fill("wrong-token-wrong-token")
     tab.page.get_by_role("button", name="Open").click()
     tab.says("the token is incorrect")
-    # As it is copied: with a space, a line break, and a mark that nobody sees.
+    # As it might be pasted: with a space, a line break, and an invisible character.
     tab.page.get_by_label("Token").fill(f" \ufeff{TOKEN}\u200b ")
     tab.page.get_by_role("button", name="Open").click()
     tab.says("live")
@@ -792,7 +792,7 @@ def call(url: str, service: str, method: str, **arguments: object) -> None:
 
 
 def says_why_there_are_no_messages(browser: Browser, mesh: Mesh, url: str) -> None:
-    """No node serves the services; then one does, and its rules keep the console out."""
+    """First no node serves the services; then one does, but its rules deny the console access."""
     tab = Tab(browser, url)
     pages = [("mailboxes", "mailbox.Mailbox", "qmesh mailbox serve"), ("topics", "topics.Topics", "qmesh topic serve")]
     for route, service, command in pages:
@@ -891,7 +891,7 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
     tab.says(f"shop: {MARKUP}")
     tab.shows_row("Subscribers", {"Filter": "stock.*", "Read": "8"})
 
-    # A hidden page does not ask, and the node keeps 100 messages for it.
+    # A hidden page does not poll, and the node buffers 100 messages for it.
     turn = "(value) => { Object.defineProperty(document, 'hidden', { value, configurable: true }); document.dispatchEvent(new Event('visibilitychange')); }"
     tab.page.evaluate(turn, True)
     for _ in range(150):
@@ -914,7 +914,7 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
 
 
 def messages_are_shown(browser: Browser, qmesh: str) -> None:
-    """In a mesh of their own, since the other checks count nodes and failed calls."""
+    """Uses a separate mesh, since the other checks count nodes and failed calls."""
     with tempfile.TemporaryDirectory() as data:
         mesh = Mesh(qmesh, data)
         try:

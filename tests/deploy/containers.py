@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""The containers of docker-compose.yml, for real: they find each other, answer, drain, are cut off and come back.
+"""Runs the containers of docker-compose.yml: they discover each other, respond, drain, are partitioned and recover.
 
     containers.py QMESH BASE
 
-QMESH is the binary. BASE is a folder with a root file system that it runs on, as debootstrap makes it: both become images, so
-that nothing is pulled. It needs root, cargo, dockerd, docker with BuildKit, docker-compose and iproute2. Docker runs in namespaces of
-its own (network, mounts, processes), with a folder of its own, so that whatever it makes ends with this program.
+QMESH is the binary. BASE is a directory with a root file system for it, as created by debootstrap. Both are turned into images, so nothing
+is pulled. Requires root, cargo, dockerd, docker with BuildKit, docker-compose and iproute2. Docker runs in private network, mount and PID
+namespaces with its own directory, so everything that it creates goes away when this program exits.
 """
 
 import json
@@ -37,7 +37,7 @@ def run(*command: str, **more: Any) -> str:
 
 
 def wait(what: str, ready: Callable[[], Found], patience: float = PATIENCE) -> tuple[Found, float]:
-    """Waits until it is so; returns what is then, and how long that took."""
+    """Polls until `ready` returns a value. Returns that value and the time it took."""
     began = time.monotonic()
     while not (found := ready()):
         check(time.monotonic() < began + patience, f"{what}: not within {patience} s")
@@ -46,20 +46,20 @@ def wait(what: str, ready: Callable[[], Found], patience: float = PATIENCE) -> t
 
 
 def enter() -> None:
-    """Becomes the same program within new namespaces."""
+    """Re-executes this program in new namespaces."""
     unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
     os.execvp(unshare[0], [*unshare, sys.executable, os.path.abspath(__file__), INSIDE, *sys.argv[1:]])
 
 
 class Docker:
-    """A daemon of its own, and what it is asked."""
+    """A private Docker daemon, and commands to it."""
 
     def __init__(self, folder: str) -> None:
         self.host = f"unix://{folder}/docker.sock"
         os.environ.update(DOCKER_HOST=self.host, DOCKER_BUILDKIT="1", COMPOSE_PROJECT_NAME="qmesh-test")
-        # Of several clients, that of Debian has BuildKit without a plugin.
+        # If several clients are installed, use Debian's, which has BuildKit without a plugin.
         self.client = "/usr/bin/docker" if os.path.exists("/usr/bin/docker") else "docker"
-        # The daemon writes to it until the end.
+        # The daemon writes to this file until it exits.
         self.log = open(f"{folder}/log", "w+")  # noqa: SIM115
         command = ["dockerd", "--bridge=none", "--host", self.host, "--data-root", f"{folder}/data"]
         command += ["--exec-root", f"{folder}/exec", "--pidfile", f"{folder}/pid"]
@@ -80,7 +80,7 @@ class Docker:
         return run("docker-compose", *arguments, cwd=ROOT)
 
     def image(self, name: str, folder: str, *members: str) -> None:
-        """What lies in a folder becomes an image."""
+        """Creates an image from the contents of a directory."""
         tar = subprocess.Popen(["tar", "-C", folder, "-c", *members], stdout=subprocess.PIPE)
         run(self.client, "import", "-", name, stdin=tar.stdout)
         check(tar.wait() == 0, f"tar of {folder}")
@@ -96,14 +96,14 @@ class Docker:
         return all(self.about(node, ".State.Health.Status") == "healthy" for node in NODES)
 
     def client_says(self, *arguments: str, code: int = 0) -> Any:
-        """What a command line says that is a guest in a container of its own."""
+        """Runs a CLI client in its own container, and returns its output."""
         command = ["docker-compose", "run", "--rm", "-T", "client", *arguments, "--output=json"]
         ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
         check(ended.returncode == code, f"client {arguments}: exit code {ended.returncode}: {ended.stderr}")
         return json.loads(ended.stdout) if code == 0 else None
 
     def probe_says(self, node: str, *arguments: str) -> Any:
-        """What a node's own probe is told, without a container of its own: fast enough to ask again and again."""
+        """Returns the output of a node's own probe. It starts no container, so it is fast enough for polling."""
         at = ["--cert=/secrets/probe.pem", "--node=quic://127.0.0.1:4433", "--output=json"]
         return json.loads(self("exec", self.container(node), "qmesh", *arguments, *at))
 
@@ -113,7 +113,7 @@ class Docker:
 
 
 def build(docker: Docker, qmesh: str, base: str, folder: str) -> None:
-    """The image, by the Dockerfile that everybody uses."""
+    """Builds the image from the same Dockerfile that users use."""
     os.makedirs(f"{folder}/binary")
     run("strip", "-o", f"{folder}/binary/qmesh", qmesh)
     docker.image("qmesh-base", base, ".")
@@ -132,7 +132,7 @@ def the_workspace_is_whole(docker: Docker, folder: str) -> None:
 
 
 def they_are_locked_in(docker: Docker) -> None:
-    """Of what a node may not do, each thing is tried."""
+    """Tries each action that a node must not be able to perform."""
     for node in NODES:
         inside = partial(docker.compose, "exec", "-T", node)
         check(inside("id", "-u").strip() == "10001", f"{node} is another user")
@@ -155,12 +155,12 @@ def they_find_each_other(docker: Docker) -> None:
     check(said == "hello", f"the echo says {said}")
     asked = docker.client_says("call", "clock.Clock/Now")
     check(asked["node"] in ("hall", "attic"), f"lobby reaches the clock of {asked}")
-    # A container has no certificate but its own.
+    # A container has only its own certificate.
     docker.client_says("nodes", "--cert=/secrets/none.pem", code=1)
 
 
 def ends_of_load(docker: Docker) -> dict[str, Any]:
-    """Stops the load and reads how its calls ended."""
+    """Stops the load and reads the outcomes of its calls."""
     docker.compose("stop", "load")
     code = docker.about("load", ".State.ExitCode")
     # Its log goes to standard error.
@@ -175,11 +175,11 @@ def restart_load(docker: Docker) -> None:
 
 
 def one_drains(docker: Docker) -> dict[str, Any]:
-    """A node is stopped with calls in its hands, and none fails: neither of the load nor of a guest who waits."""
+    """A node is stopped with calls in flight, and none fails: neither the load's calls nor a CLI client's long call."""
     command = ["docker-compose", "run", "--rm", "-T", "client", "call", "clock.Clock/Wait", '{"millis":15000}']
     waits = subprocess.Popen([*command, "--node=quic://hall:4433", "--timeout=60s", "--output=json"], cwd=ROOT,
                              stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    # The load's calls come and go; this one stays.
+    # The load's calls are short; this one stays in flight.
     def depth() -> int:
         return max(actor["queue_depth"] or 0 for actor in docker.probe_says("hall", "tree"))
 
@@ -206,7 +206,7 @@ def state_of(docker: Docker, node: str) -> str:
 
 
 def one_is_cut_off(docker: Docker) -> dict[str, Any]:
-    """A node loses its network, calls go on without it, and it is taken back when it returns, at whatever address."""
+    """A node loses its network and calls continue without it. It rejoins when it returns, even at a new address."""
     restart_load(docker)
     container, network = docker.container("attic"), "qmesh-test_mesh"
 
@@ -215,7 +215,7 @@ def one_is_cut_off(docker: Docker) -> dict[str, Any]:
 
     before = address()
     docker("network", "disconnect", network, container)
-    # Another one takes its address meanwhile.
+    # Another container takes its address in the meantime.
     squatter = docker("run", "--detach", "--network", network, "qmesh-base", "sleep", "600").strip()
     _, missed = wait("attic is missed", lambda: state_of(docker, "attic") == "away")
     for _ in range(5):
@@ -233,7 +233,7 @@ def one_is_cut_off(docker: Docker) -> dict[str, Any]:
 
 
 def they_are_renewed(docker: Docker) -> None:
-    """What `docker compose up` does once more: newer certificates for the same keys, while the nodes run."""
+    """Running `docker compose up` again renews the certificates for the same keys, while the nodes keep running."""
 
     def files(end: str) -> str:
         return docker.compose("exec", "-T", "lobby", "cat", f"/secrets/lobby{end}")
@@ -248,7 +248,7 @@ def main() -> None:
     if sys.argv[1] != INSIDE:
         enter()
     qmesh, base = (os.path.abspath(argument) for argument in sys.argv[2:4])
-    # Where Docker keeps its layers, no other file system of layers may lie below.
+    # Docker cannot store its layers on top of another overlay file system.
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         run("ip", "link", "set", "lo", "up")
         began = time.monotonic()
@@ -266,7 +266,7 @@ def main() -> None:
             figures["drain"] = one_drains(docker)
             figures["cut"] = one_is_cut_off(docker)
         except BaseException:
-            # What fails here is not to hide what failed before.
+            # A failure here must not mask an earlier failure.
             subprocess.run(["docker-compose", "logs", "--no-color", "--tail=20"], cwd=ROOT, check=False)
             subprocess.run(["docker-compose", "down", "--volumes", "--timeout=5"], cwd=ROOT, check=False)
             raise

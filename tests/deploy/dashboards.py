@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Every query of the dashboards, asked of a Prometheus that scrapes a running mesh.
+"""Runs every dashboard query against a Prometheus that scrapes a running mesh.
 
     dashboards.py QMESH
 
-QMESH is the binary. It needs `prometheus` and `promtool`. A load calls two services; one of the nodes forbids its calls, and a
-command line asks for what fails, so that panels of failures have something to show, too: from the first error of a service on.
-Every metric of docs/reference/metrics.md has to be in a panel.
+QMESH is the binary. Requires `prometheus` and `promtool`. A load calls two services. One node denies its calls, and a CLI client makes
+calls that fail, so that the failure panels have data too, starting with a service's very first error. Every metric in
+docs/reference/metrics.md must appear in a panel.
 """
 
 import json
@@ -29,9 +29,9 @@ SERVICES = ["clock.Clock", "echo.Echo"]
 RULES = '[[allow]]\ncallers = ["client/*", "node/first", "node/second"]\ncalls = ["*"]\n'
 # Four nodes with services, two loads, and one node with mailboxes, topics and a gateway.
 NODES = 7
-# What Grafana would take rates over, in seconds.
+# The rate interval that Grafana would use, in seconds.
 WINDOW = 10
-# How a command line ends when no service has answered: no node, not sent, not executed, unknown.
+# The CLI's exit codes when no service responded: no node, not sent, not executed, unknown.
 UNANSWERED = [3, 5, 6, 7]
 
 
@@ -47,7 +47,7 @@ def boards() -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def look(name: str, board: dict[str, Any]) -> None:
-    """What Grafana would take without a word: panels with one number, on top of each other, or from nowhere."""
+    """Checks for mistakes that Grafana accepts silently: duplicate panel ids, overlapping panels, and unknown data sources."""
     ids = [panel["id"] for panel in board["panels"]]
     check(len(ids) == len(set(ids)), f"{name}: panels with the same id")
     taken: dict[tuple[int, int], str] = {}
@@ -67,7 +67,7 @@ def look(name: str, board: dict[str, Any]) -> None:
 
 
 def queries(board: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """All of a dashboard, with their places, as Grafana would send them."""
+    """Yields all queries of a dashboard with their locations, as Grafana would send them."""
     for variable in board["templating"]["list"]:
         ((metric, label),) = re.findall(r"^label_values\((\w+), (\w+)\)$", variable["query"]["query"])
         yield f"${variable['name']}", f"group by ({label}) ({metric})"
@@ -82,7 +82,7 @@ def queries(board: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def documented() -> list[str]:
-    """The metrics of the document, as Prometheus spells them, without what follows for a unit or a kind."""
+    """Returns the documented metrics in Prometheus spelling, without unit or type suffixes."""
     with open(os.path.join(ROOT, "docs/reference/metrics.md")) as file:
         names = re.findall(r"^\| `((?:rpc|qmesh)\.[\w.]+)` \| (?:counter|gauge|histogram)", file.read(), re.MULTILINE)
     check(len(names) > 20, f"docs/reference/metrics.md has {len(names)} metrics")
@@ -90,7 +90,7 @@ def documented() -> list[str]:
 
 
 def answered(base: str) -> tuple[int, list[str]]:
-    """Asks everything; how many queries there are, and which have no answer."""
+    """Runs every query. Returns the number of queries, and those that returned no data."""
     asked = 0
     silent: list[str] = []
     for name, board in boards():
@@ -101,12 +101,12 @@ def answered(base: str) -> tuple[int, list[str]]:
     return asked, silent
 
 
-# An error of the service's own, and a method that is not there, with the codes that the command line ends with.
+# A service error and an unknown method, each with the CLI's expected exit code.
 ERROR, NONSENSE = ("echo.Echo/Fail", 4), ("clock.Clock/Nonsense", 2)
 
 
 def fail(qmesh: str, data: str, asked: list[tuple[str, int]]) -> list[str]:
-    """Asks for what fails, so that it is seen; which of them did not come."""
+    """Makes calls that should fail, to populate the panels. Returns those that did not fail as expected."""
     missed = []
     for method, code in asked:
         command = [qmesh, "call", method, '{"reason":"asked"}', "--node", "first", "--data-dir", data]
@@ -118,7 +118,7 @@ def fail(qmesh: str, data: str, asked: list[tuple[str, int]]) -> list[str]:
 
 
 def first_error(qmesh: str, data: str, base: str) -> None:
-    """A single error of a service, the first that there is, has its peak in the panel of such."""
+    """The very first error of a service shows as a peak in the error panel."""
     known = f"count(qmesh_calls_started_total offset {WINDOW}s)"
     prometheus.wait(f"mesh of {WINDOW} s ago", lambda: prometheus.number(base, known), lambda nodes: nodes == NODES)
     (panel,) = [text for _, board in boards() for title, text in queries(board) if title == "Errors of services, by method"]
@@ -132,7 +132,7 @@ def start(qmesh: str, data: str, ports: list[int]) -> Iterator[subprocess.Popen[
     rules = os.path.join(data, "rules.toml")
     with open(rules, "w") as file:
         file.write(RULES)
-    # A refused call is retried elsewhere, so only a caller that all instances refuse has failures.
+    # A rejected call is retried elsewhere, so a caller sees failures only if all instances reject it.
     wider = os.path.join(data, "wider.toml")
     with open(wider, "w") as file:
         file.write(RULES.replace('"client/*"', '"client/*", "node/load"'))

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""What can be known of the files of examples/deploy without the programs that read them.
+"""Statically checks the files in examples/deploy, without deploying them.
 
     manifests.py QMESH
 
-QMESH is the binary. It needs the package `kubernetes-validate` (the schemas of Kubernetes), `promtool`, `systemd-analyze` and
+QMESH is the binary. Requires the package `kubernetes-validate` (the Kubernetes schemas), `promtool`, `systemd-analyze` and
 `docker-compose`.
 """
 
@@ -42,7 +42,7 @@ def run(*command: str) -> str:
 
 
 def compose() -> None:
-    """Docker's own reading of it, and what this repository promises beyond."""
+    """Validates the file with Docker, then checks this repository's additional guarantees."""
     run("docker-compose", "config", "--quiet")
     text = read("docker-compose.yml")
     for name, service in yaml.safe_load(text)["services"].items():
@@ -59,7 +59,7 @@ def compose() -> None:
 
 
 def dockerfile() -> None:
-    """Bases are pinned, and nobody runs as root."""
+    """Base images are pinned, and nothing runs as root."""
     text = read("examples/deploy/Dockerfile")
     for base in re.findall(r"^ARG (?:RUST|BASE)=(.*)$", text, re.MULTILINE):
         check(re.fullmatch(r"[\w.-]+:[\w.-]+@sha256:[0-9a-f]{64}", base), f"{base} is not pinned")
@@ -67,7 +67,7 @@ def dockerfile() -> None:
 
 
 def collector() -> None:
-    """Every part of a pipeline is there, and every part is in a pipeline."""
+    """Every component that a pipeline names is defined, and every defined component is in a pipeline."""
     file = yaml.safe_load(read("examples/deploy/collector.yaml"))
     for kind in ("receivers", "processors", "exporters"):
         used = {name for pipeline in file["service"]["pipelines"].values() for name in pipeline.get(kind, [])}
@@ -75,7 +75,7 @@ def collector() -> None:
 
 
 def grafana() -> None:
-    """The dashboards ask sources that are provisioned."""
+    """The dashboards query only provisioned data sources."""
     sources = {source["uid"] for source in yaml.safe_load(read("examples/deploy/grafana/sources.yaml"))["datasources"]}
     for path in glob.glob(f"{DEPLOY}/grafana/dashboards/*.json"):
         asked = set(re.findall(r'"type": "prometheus",\s*"uid": "([^"]*)"', read(path)))
@@ -84,7 +84,7 @@ def grafana() -> None:
 
 
 def kubernetes(manifest: str) -> None:
-    """Schema by schema, and then what no schema knows: that names mean each other."""
+    """Validates each object against its schema, then checks that the references between objects resolve."""
     documents = {}
     for document in yaml.safe_load_all(read(manifest)):
         kubernetes_validate.validate(document, KUBERNETES, strict=True)
@@ -107,7 +107,7 @@ def kubernetes(manifest: str) -> None:
 
 
 def systemd(qmesh: str) -> None:
-    """systemd's own reading, with the binary where it is here."""
+    """Validates the unit with systemd, substituting the local path of the binary."""
     unit = read("examples/deploy/systemd/qmesh.service").replace("/usr/local/bin/qmesh", qmesh)
     with tempfile.TemporaryDirectory() as folder:
         path = os.path.join(folder, "qmesh.service")
@@ -122,7 +122,7 @@ def systemd(qmesh: str) -> None:
 
 
 def commands(qmesh: str) -> None:
-    """Each command line of qmesh in these files is one that it knows."""
+    """qmesh accepts every qmesh command line in these files."""
     lines = [container["args"] for container in stateful_containers()]
     lines += [probe["exec"]["command"][1:] for container in stateful_containers() for probe in probes(container)]
     file = yaml.safe_load(read("docker-compose.yml"))
@@ -131,7 +131,7 @@ def commands(qmesh: str) -> None:
     lines += [service["healthcheck"]["test"][2:] for service in services if "test" in service.get("healthcheck", {})]
     lines += [line.split() for line in re.findall(r"^ExecStart=\S+ (.*)$", read(DROP_IN), re.MULTILINE)]
     for line in lines:
-        # `--help` is given after everything else was understood, except for values: those are for the real tests.
+        # `--help` takes effect only if everything else parsed. Values are not validated; the end-to-end tests cover them.
         flags = [argument.split("=")[0] for argument in line if argument.startswith("--")]
         said = run(qmesh, *line[: 2 if line[0] == "mailbox" else 1], "--help")
         unknown = [flag for flag in flags if not re.search(rf"{flag}\b", said)]

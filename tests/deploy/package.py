@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""The Debian package, as a host gets it: it is installed, its unit's command serves, and it leaves nothing behind.
+"""Tests the Debian package: it installs, its unit's command serves, and removing it leaves nothing behind.
 
     package.py QMESH BASE
 
-QMESH is the binary. BASE is a folder with a root file system of this Debian, as debootstrap makes it, which stays as it is. It needs
-root. systemd does not run there: the command of its unit is started as systemd would.
+QMESH is the binary. BASE is a directory with a root file system of this Debian release, as created by debootstrap; it is not modified.
+Requires root. systemd does not run there, so the test starts the unit's command as systemd would.
 """
 
 import glob
@@ -47,7 +47,7 @@ def run(*command: str) -> str:
 
 
 def command_of_unit(host: str) -> tuple[list[str], dict[str, str]]:
-    """What systemd starts, and with which variables."""
+    """Returns the command that systemd would start, and its environment."""
     with open(host + UNIT) as file:
         unit = file.read().replace("%S", "/var/lib").replace("%H", os.uname().nodename)
     variables = dict(shlex.split(line)[0].split("=", 1) for line in re.findall(r"^Environment=(.*)$", unit, re.MULTILINE))
@@ -57,7 +57,7 @@ def command_of_unit(host: str) -> tuple[list[str], dict[str, str]]:
 
 
 def serve(host: str) -> None:
-    """The node of the unit starts, the installed command line finds it, and it ends in order."""
+    """The unit's node starts, the installed CLI finds it, and it shuts down gracefully."""
     command, variables = command_of_unit(host)
     node = subprocess.Popen(["chroot", host, *command], env={**os.environ, **variables}, stderr=subprocess.PIPE, text=True)
     ask = ["chroot", host, "qmesh", "nodes", "--data-dir", "/var/lib/qmesh", "-o", "json"]
@@ -72,7 +72,7 @@ def serve(host: str) -> None:
 
 
 def make(qmesh: str, folder: str) -> None:
-    """The files of a release, with all that belongs to them."""
+    """Builds the release files, and checks that they are complete."""
     run(sys.executable, f"{ROOT}/services/cli/release/release.py", "--binary", qmesh, "--out", f"{folder}/out")
     (archive,) = glob.glob(f"{folder}/out/*.tar.gz")
     run("sh", "-c", f"cd {folder}/out && sha256sum --check SHA256SUMS")
@@ -82,7 +82,7 @@ def make(qmesh: str, folder: str) -> None:
 
 
 def install(base: str, folder: str) -> None:
-    """Runs within namespaces of its own."""
+    """Runs in private namespaces."""
     run("ip", "link", "set", "lo", "up")
     (package,) = glob.glob(f"{folder}/out/*.deb")
     host = f"{folder}/host"
@@ -95,7 +95,7 @@ def install(base: str, folder: str) -> None:
     run("mount", "-t", "overlay", "overlay", "-o", layers, host)
     run("mount", "--rbind", "/dev", f"{host}/dev")
     run("mount", "-t", "proc", "proc", f"{host}/proc")
-    # An installed Debian knows its own name.
+    # An installed Debian system can resolve its own host name.
     with open(f"{host}/etc/hosts", "w") as hosts:
         hosts.write(f"127.0.0.1 localhost\n127.0.1.1 {os.uname().nodename}\n")
     run("cp", package, f"{host}/qmesh.deb")
@@ -116,7 +116,7 @@ def main() -> None:
     qmesh, base = map(os.path.abspath, sys.argv[1:3])
     with tempfile.TemporaryDirectory() as folder:
         make(qmesh, folder)
-        # Its mounts, its processes and its network end with it.
+        # Its mounts, processes and network are destroyed when it exits.
         unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
         ended = subprocess.run([*unshare, sys.executable, os.path.abspath(__file__), INSIDE, base, folder], timeout=300)
     sys.exit(ended.returncode)

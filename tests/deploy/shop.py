@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""The shop of examples/shop at work: customers order and pay while each of its parts is killed and restarted. None of their
-requests may fail, and nothing that was answered may be lost.
+"""Runs examples/shop: customers order and pay while each of its parts is killed and restarted. No request may fail, and nothing that was
+confirmed may be lost.
 
     shop.py QMESH [ROUNDS]
 
-QMESH is the binary. The shop runs as its start script runs it, with an empty folder for its data, and in a network namespace of its
-own, where the ports are free; that needs root, util-linux and iproute2. Before the customers come, the commands of docs/start/shop.md have
-to print what the page shows, and its code has to be excerpts of the shop's files.
+QMESH is the binary. The shop runs through its start script, with an empty data directory, in a private network namespace where its ports
+are free. This requires root, util-linux and iproute2. Before the customers start, the commands in docs/start/shop.md must print what the
+page shows, and its code must be excerpts of the shop's files.
 """
 
 import contextlib
@@ -58,7 +58,7 @@ def wait(what: str, ready: Callable[[], object]) -> None:
 
 
 def enter() -> None:
-    """Becomes the same program within a new network."""
+    """Re-executes this program in a new network namespace."""
     unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
     os.execvp(unshare[0], [*unshare, sys.executable, os.path.abspath(__file__), INSIDE, *sys.argv[1:]])
 
@@ -85,20 +85,20 @@ def unindented(code: str) -> str:
 
 
 def shown_commands(page: str) -> Iterator[tuple[str, str]]:
-    """The commands on the page that ask the running shop, and what they print."""
+    """Yields the page's commands that query the running shop, with their expected output."""
     for block in re.findall(r"^```console\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
         yield from re.findall(r"^\$ ([^\n]*)\n((?:(?!\$ )[^\n]*\n)*)", block, re.MULTILINE)
 
 
 def compare(what: str, shown: str, real: str) -> None:
-    # What a program prints need not end its line.
+    # A program's output need not end with a newline.
     if shown.rstrip() != real.rstrip():
         lines = difflib.unified_diff(shown.splitlines(), real.splitlines(), "docs/start/shop.md", what, lineterm="")
         fail("\n".join(["the page shows something else:", *lines]))
 
 
 class Shop:
-    """The start script, and what runs below it."""
+    """The start script and its descendant processes."""
 
     def __init__(self, qmesh: str, folder: str) -> None:
         self.environment = os.environ | {
@@ -109,7 +109,7 @@ class Shop:
         }
         self.log = f"{folder}/log"
         with open(self.log, "w") as log:
-            # A session of its own is what a terminal's Ctrl-C reaches as a whole.
+            # Use a new session, so that it can be signalled as a whole, as by Ctrl-C in a terminal.
             self.script = subprocess.Popen([f"{SHOP}/start.sh"], env=self.environment, stdout=log, stderr=log, start_new_session=True)
 
     def run(self, command: str) -> str:
@@ -117,7 +117,7 @@ class Shop:
         return done.stdout + done.stderr
 
     def ask(self, method: str, path: str, body: object = None) -> Any:
-        """A request, which goes to the other gateway if one is away, as a load balancer would do."""
+        """Sends a request. Like a load balancer, fails over to the other gateway if one is down."""
         data = None if body is None else json.dumps(body).encode()
         end = time.monotonic() + PATIENCE
         while time.monotonic() < end:
@@ -133,7 +133,7 @@ class Shop:
         raise RuntimeError(f"{method} {path}: no gateway for {PATIENCE} s")
 
     def parts(self) -> dict[int, str]:
-        """The programs, by process id. Each has a shell that keeps it, below the start script."""
+        """Returns the programs by process id. Each is supervised by a shell, which is a child of the start script."""
         names: dict[int, str] = {}
         parents: dict[int, int] = {}
         for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
@@ -146,7 +146,7 @@ class Shop:
         return {pid: name for pid, name in names.items() if name in PARTS and parents.get(parents[pid]) == self.script.pid}
 
     def restart(self, pid: int, how: signal.Signals) -> None:
-        """Ends a program, and waits until there is another one in its place."""
+        """Stops a program, and waits until it has been replaced."""
         os.kill(pid, how)
 
         def replaced() -> bool:
@@ -166,7 +166,7 @@ class Shop:
 
 
 class Customers:
-    """They place orders and pay for them, one after the other, and remember each answer."""
+    """Customers that place and pay for orders in a loop, and record each response."""
 
     def __init__(self, shop: Shop) -> None:
         self.shop = shop
@@ -187,7 +187,7 @@ class Customers:
             self.slowest = max(self.slowest, time.monotonic() - began)
 
     def go_on(self) -> None:
-        """Waits until each of them has bought something again. Reports the first that could not."""
+        """Waits until every customer has made another purchase. Reports the first that could not."""
         before = len(self.orders)
         wait("customers buy", lambda: len(self.orders) > before + 10 * CUSTOMERS or any(one.done() for one in self.working))
         for one in self.working:
@@ -201,7 +201,7 @@ class Customers:
 
 
 def every_part_fails(shop: Shop, customers: Customers) -> None:
-    """Each program is killed once, and stopped in order once."""
+    """Each program is killed once, and stopped gracefully once."""
     for how in (signal.SIGKILL, signal.SIGTERM):
         for pid in shop.parts():
             shop.restart(pid, how)

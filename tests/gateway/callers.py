@@ -19,7 +19,7 @@ import time
 from servers import PATIENCE, Server, Servers, agree, free_port, servers, wait
 
 EVERYTHING = ("--gateway-allow", "*")
-# A stream whose first item is far away.
+# A stream whose first item takes a long time to arrive.
 SILENT = '{"to":1,"every_ms":60000}'
 
 
@@ -28,7 +28,7 @@ def run(*command: str) -> str:
 
 
 def curl(server: Server, host: str, method: str, *options: str, body: str = "{}") -> list[str]:
-    """The command for a call by TLS. The host is only a name for 127.0.0.1."""
+    """Returns the command for a call over TLS. The host is only an alias for 127.0.0.1."""
     where = ("--noproxy", "*", "--resolve", f"{host}:{server.port}:127.0.0.1", f"https://{host}:{server.port}/shop.Cart/{method}")
     return ["curl", "--silent", "--show-error", "--json", body, *options, *where]
 
@@ -39,7 +39,7 @@ def shop(here: Servers, name: str, *words: str) -> Server:
 
 
 def stream(command: list[str]) -> subprocess.Popen[str]:
-    """Starts curl, and returns when the stream has begun."""
+    """Starts curl, and returns once the stream has started."""
     process = subprocess.Popen([*command, "--max-time", str(PATIENCE), "--verbose"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     assert process.stderr
     status = next(line for line in process.stderr if line.startswith("< HTTP/"))
@@ -75,7 +75,7 @@ def make_certificate(path: str) -> None:
 
 
 def protocol(server: Server, authority: str, *offered: str) -> str | None:
-    """What ALPN agrees on, or nothing if the certificate is not of this authority."""
+    """Returns the protocol negotiated by ALPN, or nothing if the certificate was not issued by this CA."""
     context = ssl.create_default_context(cafile=authority)
     context.set_alpn_protocols(offered)
     try:
@@ -95,7 +95,7 @@ def public_certificate(here: Servers) -> None:
         origin = ("-H", f"Origin: {scheme}://api.shop.example:{server.port}")
         agree(f"a page by {scheme}", run(*curl(server, "api.shop.example", "Total", *trust, *origin, "-o", os.devnull, "-w", "%{http_code}")), status)
 
-    # Its body is still on the way when the gateway has decided.
+    # The request body is still in transit when the gateway makes its decision.
     with open(f"{here.folder}/large.json", "w") as large:
         large.write(" " * 200_000)
     refused = run(*curl(server, "api.shop.example", "Nothing", *trust, body=f"@{large.name}"))

@@ -57,7 +57,7 @@ async function introspection() {
   return "the introspection and the SDL are one valid schema";
 }
 
-/** The gateway refuses what graphql refuses, and else gives the same response, with the keys in the same order. */
+/** The gateway rejects what graphql rejects, and otherwise gives the same response, with keys in the same order. */
 async function sameAsReference() {
   assert.deepEqual(await ask(ADD, { item: LAMP }), { data: { shopCart_addItem: 1 } });
   const rootValue = {
@@ -132,7 +132,7 @@ async function subscriptions() {
   await changesTo(LAMP.name);
   await ask(ADD, { item: { ...LAMP, cents: 5 } });
   assert.deepEqual(await all('mutation { n: shopCart_addMany(items: [{ id: 1, name: "pen", cents: 2 }]) }'), [{ n: 1 }]);
-  // The new price was no change of this answer.
+  // The new price did not change this result.
   await changesTo("pen", LAMP.name);
   await ask("mutation { shopCart_clear }");
   await changesTo();

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The reference implementations of GraphQL, of GraphQL over HTTP and of graphql-transport-ws use a gateway.
+"""Tests a gateway with the reference implementations of GraphQL, GraphQL over HTTP and graphql-transport-ws.
 
     graphql_clients.py BUILT
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Clients of gRPC, gRPC-Web and Connect that others wrote, against `qmesh gateway` in front of the example's `shop.Cart`.
+"""Runs third-party gRPC, gRPC-Web and Connect clients against `qmesh gateway` in front of the example's `shop.Cart`.
 
     grpc_clients.py BUILT
 
-BUILT has `qmesh` and `examples/gateway`. NODE_PATH names the packages of package.json. grpcio and `buf curl` learn the service by
-reflection; the client of connect-node is generated from what `qmesh contract show --as proto` prints.
+BUILT contains `qmesh` and `examples/gateway`. NODE_PATH must contain the packages of package.json. grpcio and `buf curl` discover the
+service by reflection; the connect-node client is generated from the output of `qmesh contract show --as proto`.
 """
 
 import json
@@ -134,7 +134,7 @@ def grpcio_repeats_only_what_has_not_run(mesh: Servers, gateway: Server, shop: s
         with Pipe() as items:
             under_way = stubborn.begin("AddMany", items)
             items.requests.put({"id": 1, "name": "nut"})
-            # The cart answers no other call while this one runs.
+            # The cart handles no other call while this one runs.
             wait("the call has begun", lambda: is_busy(cart))
             shop.kill()
             agree("a call under way", verdict(under_way.exception()), (grpc.StatusCode.UNKNOWN, "UNKNOWN"))
@@ -142,7 +142,7 @@ def grpcio_repeats_only_what_has_not_run(mesh: Servers, gateway: Server, shop: s
         agree("a later call", verdict(failure(lambda: cart.call("Total", {}))), (grpc.StatusCode.UNAVAILABLE, "NOT_SENT"))
 
         repeated = stubborn.begin("AddItem", {"item": PEAR})
-        # This call follows the first attempt on the same connection, and grpcio waits to repeat it.
+        # This call follows the first attempt on the same connection, while grpcio waits to retry that attempt.
         agree("a call that waits", failure(lambda: stubborn.call("Total", {}, timeout=1)).code(), grpc.StatusCode.DEADLINE_EXCEEDED)
         mesh.node("examples/gateway")
         agree("health", next(statuses).status, SERVING)

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""The cases of gRPC's interop tests that need no cloud, called by grpcio through the gateway.
+"""Runs the gRPC interop test cases that need no cloud, with grpcio calling through the gateway.
 
     grpc_interop.py BUILT
 
 BUILT has the binary `qmesh-interop`, which serves `grpc.testing.TestService` on one node and has a gateway on another. The messages of the
 client are compiled by buf from the files of Debian's package grpc-proto; NODE_PATH names the packages of package.json.
 
-grpcio does not tell whether a message was compressed, so those cases go through a relay that reads the flags of the messages.
+grpcio does not report whether a message was compressed, so those cases go through a relay that reads the message flags.
 """
 
 import base64
@@ -38,7 +38,7 @@ YES, NO = {"value": True}, {"value": False}
 
 
 class Relay:
-    """Passes one connection on, and keeps its bytes."""
+    """Forwards one connection, and records its bytes."""
 
     def __init__(self, address: str) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -70,7 +70,7 @@ def payloads(connection: bytearray, kind: int) -> Iterator[bytes]:
 
 
 def compressed(connection: bytearray) -> list[bool]:
-    """For each message of calls that follow each other: whether it is compressed."""
+    """Returns whether each message in a sequence of calls is compressed."""
     data, flags = b"".join(payloads(connection, DATA)), []
     while data:
         flags.append(data[0] == 1)
@@ -79,7 +79,7 @@ def compressed(connection: bytearray) -> list[bool]:
 
 
 class Server:
-    """Where the service is, and its descriptors."""
+    """The address of the service, and its descriptors."""
 
     def __init__(self, address: str) -> None:
         self.address, self.pool = address, descriptor_pool.DescriptorPool()
@@ -143,7 +143,7 @@ def client_streaming(server: Server) -> None:
 def client_compressed_streaming(server: Server) -> None:
     first = {"payload": zeros(27182), "expect_compressed": YES}
     agree("the probe", failure(lambda: server.stub.call("StreamingInputCall", [first])).code(), grpc.StatusCode.INVALID_ARGUMENT)
-    # grpcio cannot be told to leave one message as it is, but it does so if compression gains nothing.
+    # grpcio cannot disable compression for one message, but it skips compression when that would save nothing.
     second = {"payload": {"body": os.urandom(45904)}, "expect_compressed": NO}
     with server.observed() as (stub, relay):
         agree("the sum", stub.call("StreamingInputCall", [first, second], compression=GZIP).aggregated_payload_size, 73086)
@@ -200,7 +200,7 @@ def special_status_message(server: Server) -> None:
 
 
 def unimplemented_method(server: Server) -> None:
-    """A trait has all methods of its file, so the handler gives this code. The gateway gives it for a method that the file lacks."""
+    """A trait has every method in its file, so the handler returns this code. The gateway returns it for a method not in the file."""
     agree("the code", failure(lambda: server.stub.call("UnimplementedCall", {})).code(), grpc.StatusCode.UNIMPLEMENTED)
     missing: Any = server.channel.unary_unary("/grpc.testing.TestService/NotInTheFile")
     agree("the code", failure(lambda: missing(b"", timeout=PATIENCE)).code(), grpc.StatusCode.UNIMPLEMENTED)
@@ -254,7 +254,7 @@ def channel_soak(server: Server) -> None:
 
 
 def long_lived_channel(server: Server) -> None:
-    """In short: the pauses between the calls are a second. The relay takes one connection only."""
+    """A shortened version, with one second between calls. The relay accepts only one connection."""
     with server.observed() as (stub, _):
         for _call in range(3):
             large(stub)
@@ -262,7 +262,7 @@ def long_lived_channel(server: Server) -> None:
 
 
 def orca(server: Server) -> Any:
-    """The service of load reports. grpcio has no balancer that reads them, so the cases read them."""
+    """The load report service. grpcio has no balancer that reads the reports, so the cases read them directly."""
     return descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(server.channel)).FindServiceByName("xds.service.orca.v3.OpenRcaService")
 
 
@@ -272,7 +272,7 @@ def load_of(report: Any) -> tuple[float, float, dict[str, float], dict[str, floa
 
 def orca_per_rpc(server: Server) -> None:
     wish = {"cpu_utilization": 0.821, "memory_utilization": 0.5847, "request_cost": {"cost": 3456.32}, "utilization": {"util": 0.30499}}
-    # grpcio keeps this trailer to itself.
+    # grpcio does not expose this trailer.
     with server.observed() as (stub, relay):
         stub.call("UnaryCall", {"orca_per_query_report": wish})
         trailer = dict(hpack.Decoder().decode(b"".join(payloads(relay.received, HEADERS)), raw=True))[b"endpoint-load-metrics-bin"]
@@ -294,7 +294,7 @@ def orca_oob(server: Server) -> None:
 
 
 def reflection(server: Server) -> None:
-    """No case of gRPC's. The file has further services, which nobody serves."""
+    """Not one of gRPC's cases. The file defines additional services that are not served."""
     database = ProtoReflectionDescriptorDatabase(server.channel)
     agree("the services", [name for name in database.get_services() if name.startswith("grpc.testing.")], ["grpc.testing.TestService"])
     large(Stub(server.channel, descriptor_pool.DescriptorPool(database).FindServiceByName("grpc.testing.TestService")))
@@ -310,7 +310,7 @@ CASES: list[Callable[[Server], None]] = [
 
 
 def main() -> None:
-    # The program ends with its standard input.
+    # The program exits when its standard input closes.
     with subprocess.Popen([f"{sys.argv[1]}/qmesh-interop"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout
         address = program.stdout.readline().strip()

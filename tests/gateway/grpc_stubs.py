@@ -1,4 +1,4 @@
-"""Calls of grpcio by the descriptor of a service, without generated code."""
+"""Makes grpcio calls from a service descriptor, without generated code."""
 
 import os
 import queue
@@ -18,12 +18,12 @@ class Stub:
         self.channel, self.service = channel, service
 
     def call(self, name: str, request: Any, **options: Any) -> Any:
-        """Returns the answer, or an iterator of answers."""
+        """Returns the response, or an iterator of responses."""
         method, request = self.prepare(name, request)
         return method(request, **{"timeout": PATIENCE, **options})
 
     def begin(self, name: str, request: Any, **options: Any) -> Any:
-        """Returns the future of a call that has one answer."""
+        """Returns the future of a call that has one response."""
         method, request = self.prepare(name, request)
         return method.future(request, **{"timeout": PATIENCE, **options})
 
@@ -36,7 +36,7 @@ class Stub:
 
 
 class Pipe:
-    """Requests that a test gives one by one. Leaving the block ends them."""
+    """A request stream that a test feeds one request at a time. Leaving the block ends the stream."""
 
     def __init__(self) -> None:
         self.requests: queue.Queue[dict[str, Any] | None] = queue.Queue()
@@ -52,7 +52,7 @@ class Pipe:
 
 
 def failure(call: Callable[[], object]) -> Any:
-    """The error of a call that has to fail."""
+    """Returns the error of a call that must fail."""
     try:
         answer = call()
     except grpc.RpcError as error:
@@ -61,7 +61,7 @@ def failure(call: Callable[[], object]) -> Any:
 
 
 def tool(name: str) -> str:
-    """A program of the packages in package.json."""
+    """Returns the path of a program from the packages in package.json."""
     path = os.path.join(os.environ.get("NODE_PATH", ""), ".bin", name)
     if not os.path.exists(path):
         sys.exit(f"{name} is missing: install tests/gateway/package.json by `npm ci`, and set NODE_PATH to its node_modules")

@@ -1,4 +1,4 @@
-"""`qmesh import` against a server of grpcio with reflection, in plaintext and with TLS.
+"""Tests `qmesh import` against a grpcio server with reflection, in plaintext and with TLS.
 
 Usage: import_grpc.py BUILT. The script starts itself with `--serve` as that server.
 """
@@ -54,7 +54,7 @@ Order: Any = message_factory.GetMessageClass(POOL.FindMessageTypeByName("orders.
 
 
 class Orders:
-    """The service. The note of an order says what to do."""
+    """The service. An order's note selects its behaviour."""
 
     def __init__(self) -> None:
         self.events: list[str] = []
@@ -105,7 +105,7 @@ class Orders:
 
 
 class Tokens(grpc.ServerInterceptor):
-    """Refuses calls without the token that a file has now."""
+    """Rejects calls that lack the token currently stored in a file."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
@@ -128,7 +128,7 @@ def serve(port: str, kind: str) -> None:
         "AddOrders": grpc.stream_unary_rpc_method_handler(orders.add, *codecs),
         "Double": grpc.stream_stream_rpc_method_handler(orders.double, *codecs),
     }
-    # The server with TLS also ends its connections while calls go on, as servers behind balancers do.
+    # The TLS server also closes its connections between and during calls, as servers behind load balancers do.
     options = [("grpc.max_connection_age_ms", 300)] if kind == "tls" else []
     tokens: list[grpc.ServerInterceptor] = [Tokens(Path("token"))] if kind == "tls" else []
     server = grpc.server(ThreadPoolExecutor(8), interceptors=tokens, options=options)
@@ -201,7 +201,7 @@ def with_json(mesh: Servers) -> None:
 
 
 def with_protobuf(gateway: Server) -> None:
-    """A client of grpcio calls the server through a gateway on another node."""
+    """A grpcio client calls the server through a gateway on another node."""
     wait_for_service(gateway, "legacy.Orders")
     codecs: Any = {"request_serializer": Order.SerializeToString, "response_deserializer": Order.FromString}
     with grpc.insecure_channel(gateway.address, options=[("grpc.enable_http_proxy", 0)]) as channel:
@@ -265,7 +265,7 @@ def in_plaintext(mesh: Servers) -> None:
 
 
 def write_certificates(folder: Path) -> None:
-    """An authority, and its certificate for the name `localhost`."""
+    """Writes a CA, and a certificate from it for `localhost`."""
     keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("ca", "server")}
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     extensions: dict[str, x509.ExtensionType] = {

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""schemathesis makes requests from the example's OpenAPI document, valid ones and others, and checks the answers against it.
+"""schemathesis generates valid and invalid requests from the example's OpenAPI document, and checks the responses against it.
 
     openapi.py BUILT [SECONDS]
 
@@ -15,7 +15,7 @@ from servers import agree, openapi, servers
 SECONDS = int(sys.argv[2]) if len(sys.argv) > 2 else 30
 HERE = os.path.dirname(os.path.abspath(__file__))
 
-# OpenAPI 3.1 can only call a stream of lines a string, and the gateway rightly refuses most strings. All other checks apply.
+# OpenAPI 3.1 can only describe a stream of lines as a string, and the gateway rightly rejects most strings. All other checks apply.
 SETTINGS = """
 [[operations]]
 include-path-regex = "/(AddMany|Discount)$"

@@ -13,7 +13,7 @@ def as_it_is(_context: Any, value: Any) -> bytes:
 
 @schemathesis.hook
 def filter_body(_context: Any, body: Any) -> bool:
-    """A body of white space counts as no body, which OpenAPI cannot say. schemathesis would expect a refusal."""
+    """A whitespace-only body counts as no body, which OpenAPI cannot express. schemathesis would expect a rejection."""
     return not (isinstance(body, bytes) and body.isspace())
 
 

@@ -1,4 +1,4 @@
-"""What the tests of the gateway share: they start servers on loopback, and stop them."""
+"""Shared helpers for the gateway tests, which start and stop servers on loopback."""
 
 import contextlib
 import json
@@ -53,17 +53,17 @@ class Servers:
         return process
 
     def example(self, name: str = "gateway") -> Server:
-        """Starts an example with `--serve`: a mesh of its own, whose services everybody on this host may call."""
+        """Starts an example with `--serve`: a separate mesh whose services any program on this host may call."""
         port = free_port()
         return self.listening(self.start(f"{self.built}/examples/{name}", "--serve", f"127.0.0.1:{port}"), port)
 
     def node(self, program: str, *words: str) -> subprocess.Popen[bytes]:
         """Starts `qmesh`, or a program such as `examples/gateway`, as a node of the mesh."""
-        # On a busy machine, the default preset takes a slow node for a dead one.
+        # On a busy machine, the default preset would declare a slow node dead.
         return self.start(f"{self.built}/{program}", *words, "--data-dir", self.data_dir, "--preset", "lan")
 
     def gateway(self, *words: str, port: int = 0) -> Server:
-        """Starts `qmesh gateway` in the mesh. Without further words, everybody may call everything."""
+        """Starts `qmesh gateway` in the mesh. Without extra arguments, all calls are allowed."""
         port = port or free_port()
         words = words or ("--without-proof", "anonymous", "--gateway-allow", "*")
         return self.listening(self.node("qmesh", "gateway", str(port), *words), port)
@@ -91,7 +91,7 @@ class Servers:
 
 @contextlib.contextmanager
 def servers(built: str | None = None) -> Iterator[Servers]:
-    """Servers from a directory of built binaries, by default that of the first argument. They end with the block."""
+    """Yields servers from a directory of built binaries, by default the first argument. They stop when the block exits."""
     with tempfile.TemporaryDirectory() as folder:
         running = Servers(built or sys.argv[1], folder)
         try:

@@ -22,7 +22,7 @@ LIFETIME = timedelta(seconds=8)
 
 
 def issue(here: Mesh, name: str) -> tuple[str, str, datetime]:
-    """The files of a certificate and of its key, and when the certificate expires. `qmesh ca issue` gives no such short one."""
+    """Returns the certificate file, the key file and the expiry time. `qmesh ca issue` cannot issue such a short-lived certificate."""
     folder = Path(here.folder, name)
     run(*here.command("ca", "issue", name, "--client", "--out", str(folder)))
     file = folder / f"{name}.pem"
@@ -43,14 +43,14 @@ async def check_qight(here: Mesh) -> None:
     async with relay.client((certificate, key)) as client:
         agree("SEND in time", await client.send(named("first", "bob", b"hi")), b"OK\n")
         await asyncio.sleep((end - datetime.now(UTC)).total_seconds() + 0.1)
-        # The relay closes the connection of a client without a name, and may do so before it has answered.
+        # The relay closes the connection of an unauthenticated client, possibly before it has responded.
         with contextlib.suppress(ConnectionError):
             agree("SEND too late", await client.send(named("second", "bob", b"hi")), b"ERROR: the certificate has expired\n")
     agree("the stored messages", [shown["id"] for shown in await relay.mailbox("peek", "bob")], ["first"])
 
 
 def check_nats(here: Mesh) -> None:
-    """A listener with a rule for callers without proof lets a client wait with its first command."""
+    """A listener with a rule for unauthenticated callers lets a client delay its first command."""
     own, own_key = here.port_certificate()
     node = here.serve("topic", "serve", "--nats", "0", "--nats-cert", own, "--nats-key", own_key, "--without-proof", "anonymous")
     certificate, key, end = issue(here, "cleo")
@@ -74,7 +74,7 @@ def check_nats(here: Mesh) -> None:
 
 
 def check_gateway(here: Mesh) -> None:
-    """The gateway closes the connection, so that a client with a renewed certificate connects again."""
+    """The gateway closes the connection, so that the client reconnects with a renewed certificate."""
     port = free_port()
     here.start("gateway", *here.command("gateway", str(port), "--gateway-allow", "*", "--preset", "lan"))
     wait("the gateway", lambda: accepts(port))
@@ -90,7 +90,7 @@ def check_gateway(here: Mesh) -> None:
     agree("a request in time", answer.status, 200)
     assert connection.sock
     agree("the end of the connection", connection.sock.recv(1), b"")
-    # A certificate's dates have whole seconds. An idle connection would stay for a minute.
+    # Certificate dates have a resolution of one second. An idle connection would stay open for a minute.
     late = datetime.now(UTC) - end
     agree(f"it ends with the certificate, not {late} after it", timedelta(seconds=-1.1) < late < timedelta(seconds=10), True)
 

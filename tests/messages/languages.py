@@ -111,7 +111,7 @@ def exit_codes(here: Post) -> None:
 
 
 def signals(here: Post) -> None:
-    """Idle workers share the jobs, and give them back when they are told to end."""
+    """Idle workers share the jobs, and release them when they are signalled to stop."""
     for _ in range(4):
         here.call("shop", "Send", mailbox="billing/slow", payload={"text": "x" * 100_000})
     workers = [receive(here, "billing/slow", "--exec", "echo began; sleep 100; echo ended") for _ in range(3)]
@@ -120,12 +120,12 @@ def signals(here: Post) -> None:
     agree("attempts at work", attempts(here, "billing/slow"), [1, 1, 1, 0])
     for worker in workers:
         worker.terminate()
-    # The output ends when `sleep` has ended, too.
+    # The output closes only once `sleep` has exited too.
     agree("the workers", [(worker.communicate(timeout=PATIENCE)[0], worker.returncode) for worker in workers], [(b"", 143)] * 3)
     agree("attempts after SIGTERM", attempts(here, "billing/slow"), [0] * 4)
     printer = receive(here, "billing/slow")
     assert printer.stdout and printer.stdout.readline()
-    # The second message has begun, and does not fit into the pipe.
+    # The second message is partly written, and does not fit in the pipe.
     assert printer.stdout.read(1)
     printer.send_signal(signal.SIGINT)
     agree("Ctrl-C", (printer.wait(PATIENCE), attempts(here, "billing/slow")), (130, [0] * 3))
@@ -151,7 +151,7 @@ def one_trace(here: Post, traces: Traces) -> None:
     spans: dict[str, Span] = {}
 
     def above(span: Span) -> list[str]:
-        """The messaging spans above this one, and the id at which the known spans end."""
+        """Returns the messaging ancestors of this span, and the id at which the known spans end."""
         parent = spans.get(span.parent_span_id.hex())
         return [parent.name] * ("messaging.system" in attributes(parent)) + above(parent) if parent else [span.parent_span_id.hex()]
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Public clients of NATS get from two nodes of qmesh what they get from a real nats-server.
+"""Public NATS clients get the same results from two qmesh nodes as from a real nats-server.
 
     nats_clients.py QMESH [SEEDS [FIRST]]
 
 QMESH is the binary, and FIRST is the first seed. It needs `nats-server`, `openssl`, the Python packages nats-py and PyJWT, and
 `node` with the packages of package.json in NODE_PATH.
 
-Each seed is a random script, which the Python client and the JavaScript client play on both. Before that comes what only qmesh has:
-calls of services, and the names that tokens and certificates give.
+Each seed is a random script, which the Python and JavaScript clients run against both. The qmesh-only features are tested first: service
+calls, and client names from tokens and certificates.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ from nodes import PATIENCE, Mesh, Node, agree, run, seeds, stage, wait
 
 STEPS = 150
 CLIENTS = 4
-# The client that does not want its own messages.
+# The client that opts out of receiving its own messages.
 DEAF = 2
 TOKEN = "5f1c0e7a9b3d4e2f8a6c"
 
@@ -55,7 +55,8 @@ def script(seed: int) -> list[Step]:
             subscribed.append(step)
         elif roll < 0.32 and subscribed:
             ended = subscribed.pop(rng.randrange(len(subscribed)))
-            # How many messages a member of a group has had is up to the server. When a responder is used up, other nodes know it later.
+            # The server decides how many messages each group member gets. When a responder reaches its limit, other nodes learn of it
+            # later.
             is_counted = not ended["group"] and ended["subject"].startswith("news")
             step = {"kind": "unsubscribe", "client": ended["client"], "name": ended["name"], "most": rng.randrange(8) if is_counted else 0}
         else:
@@ -83,7 +84,7 @@ async def confirm(client: Client) -> None:
 
 
 async def play(ports: list[int], steps: list[Step]) -> Any:
-    """Each step ends before the next begins, so what is delivered does not depend on time. A group counts as one subscriber."""
+    """Each step finishes before the next starts, so deliveries do not depend on timing. A group counts as one subscriber."""
     delivered: dict[str, list[Any]] = {}
     answers: list[str | None] = []
     subscriptions: dict[str, Subscription] = {}
@@ -97,7 +98,7 @@ async def play(ports: list[int], steps: list[Step]) -> Any:
             await answer(message)
 
     async def barrier(sender: Client) -> None:
-        """A request arrives behind all that its client has published."""
+        """A request arrives after everything that its client has published."""
         await confirm(sender)
         for number, client in enumerate(clients):
             if client is not sender:
@@ -114,7 +115,7 @@ async def play(ports: list[int], steps: list[Step]) -> Any:
             await confirm(client)
         elif step["kind"] == "unsubscribe":
             await subscriptions[step["name"]].unsubscribe(step["most"])
-            # The other node confirms a subscription, and by then knows of the end of the one before.
+            # Once the other node confirms a subscription, it also knows that the previous one has ended.
             await (await client.subscribe("barrier.unused")).unsubscribe()
             await confirm(client)
         else:
@@ -129,7 +130,7 @@ async def play(ports: list[int], steps: list[Step]) -> Any:
             await barrier(client)
     for client in clients:
         await barrier(client)
-    # This counts what a client drops by itself, too: messages beyond the maximum of a subscription.
+    # This also counts what the client itself drops: messages beyond a subscription's maximum.
     arrived = sum(client.stats["in_msgs"] for client in clients)
     for client in clients:
         agree("the last error of a client", client.last_error, None)
@@ -167,7 +168,7 @@ def check_scripts(here: Mesh, nodes: list[Node]) -> None:
 
 
 async def call(client: Client, method: str, arguments: bytes = b"") -> tuple[str | None, Any]:
-    """The code of the error, if there is one, and the answer."""
+    """Returns the error code, if any, and the response."""
     answer = await client.request(f"echo.Echo.{method}", arguments, PATIENCE)
     return (answer.headers or {}).get("Nats-Service-Error-Code"), json.loads(answer.data)
 
@@ -183,7 +184,7 @@ async def check_calls(node: Node) -> None:
 
 
 async def check_rules(here: Mesh) -> None:
-    """The node of the service has no rules, and the node of the listener has."""
+    """The service's node has no rules, but the listener's node does."""
     rules = '[[allow]]\ncallers = ["client/anonymous"]\ncalls = ["topics.Topics/subscribe", "echo.Echo/say"]\n'
     rules += '[[allow]]\ncallers = ["node/*", "client/cli"]\ncalls = ["*"]\n'
     node = here.serve("topic", "serve", "--name", "strict", "--nats", "0", "--without-proof", "anonymous", "--authorize", here.file("rules.toml", rules))
@@ -195,7 +196,7 @@ async def check_rules(here: Mesh) -> None:
 
 
 async def check_used_up(nodes: list[Node]) -> None:
-    """Until a node hears that a subscription is used up, it sends messages there that another member of the group should get."""
+    """Until a node learns that a subscription reached its limit, it sends it messages that another group member should get."""
     asker, taker = [await connect(node.ports["nats"]) for node in nodes]
     began, rounds = time.monotonic(), 10
     for _ in range(rounds):
@@ -208,14 +209,14 @@ async def check_used_up(nodes: list[Node]) -> None:
             while time.monotonic() < began + PATIENCE:
                 with contextlib.suppress(TimeoutError):
                     await asker.request("once", timeout=0.05)
-    # A listener that noticed it only at its check of each second would take twice as long.
+    # A listener that noticed this only in its once-per-second check would take twice as long.
     agree("the other node soon knows that a subscription is used up", time.monotonic() - began < rounds / 2, True)
     await asker.close()
     await taker.close()
 
 
 async def name_of(here: Mesh, node: Node, **options: Any) -> str:
-    """The name under which the node lists a subscription of this client, or why the client did not get in."""
+    """Returns the name under which the node lists this client's subscription, or the reason why the client was rejected."""
     try:
         client = await connect(node.ports["nats"], **options)
     except Error as error:

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""What a client of NATS survives at a real nats-server, it survives at two nodes of qmesh.
+"""A NATS client survives the same faults with two qmesh nodes as with a real nats-server.
 
     nats_faults.py QMESH
 
-It needs what nats_clients.py needs. Each case runs with the Python and the JavaScript client on both servers. Beside them runs
-what only qmesh has: subscribers that make publishers wait, proofs that lapse, and a share of the connections for each caller.
+Has the same requirements as nats_clients.py. Each case runs with the Python and JavaScript clients against both servers. The qmesh-only
+features are tested alongside: backpressure from subscribers, expiring credentials, and per-caller connection limits.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What the tests of messages share: nodes with ports for outside clients, and commands to them."""
+"""Shared helpers for the messaging tests: nodes with ports for external clients, and commands to them."""
 
 import json
 import os
@@ -16,7 +16,7 @@ __all__ = ["PATIENCE", "Mesh", "Node", "accepts", "agree", "free_port", "run", "
 
 @dataclass
 class Node:
-    """Where commands reach a node, and its ports by their protocol."""
+    """A node's address for commands, and its ports by protocol."""
 
     address: str
     ports: dict[str, int]
@@ -33,7 +33,7 @@ class Mesh(Stage):
 
     def serve(self, *words: str) -> Node:
         """Starts a node, and waits until its ports are open."""
-        # On a busy machine, the default preset takes a slow node for a dead one.
+        # On a busy machine, the default preset would declare a slow node dead.
         said = self.node(*words, "--preset", "lan")
         output = self.running[-1].stdout
         assert output
@@ -45,7 +45,7 @@ class Mesh(Stage):
         return [json.loads(line) for line in run(*self.command(*words, "--node", node.address), stdin=stdin).splitlines()]
 
     def reference(self, name: str, *command: str) -> int:
-        """Starts a server of others, whose command ends with the flag for its port. Returns the port."""
+        """Starts a third-party server, whose command must end with its port flag. Returns the port."""
         port = free_port()
         self.start(name, *command, str(port))
         wait(name, lambda: accepts(port))
@@ -66,7 +66,7 @@ class Mesh(Stage):
 
 
 def seeds(default: int) -> range:
-    """As many seeds as the second argument says, from the third one on."""
+    """Returns the seeds to run. The second argument is their count, and the third is the first seed."""
     first = int(sys.argv[3]) if len(sys.argv) > 3 else 1
     return range(first, first + (int(sys.argv[2]) if len(sys.argv) > 2 else default))
 

@@ -1,4 +1,4 @@
-"""Two mailbox nodes and a gateway of its own, and calls to it by HTTP."""
+"""Two mailbox nodes and a separate gateway, and HTTP calls to that gateway."""
 
 import json
 import subprocess
@@ -19,7 +19,7 @@ class Post(Mesh):
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.a, self.b = self.instance("a"), self.instance("b")
         self.url = self.gateway("front")
-        # With both instances serving, no mailbox moves any more.
+        # Once both instances are serving, there are no more handovers.
         wait("two instances", lambda: [len(node["members"]) for node in self.ask(self.a, "mailbox", "list")[0]] == [2, 2])
 
     def instance(self, name: str) -> Node:
@@ -52,7 +52,7 @@ def request(url: str, caller: str, path: str, arguments: object = None, **header
 
 
 def post(url: str, caller: str, path: str, arguments: object = None, **headers: str) -> tuple[int, Any]:
-    """The status and the JSON of an answer."""
+    """Sends a request, and returns the status and JSON body of the response."""
     try:
         with urllib.request.urlopen(request(url, caller, path, arguments, **headers), timeout=PATIENCE) as answer:
             return answer.status, json.load(answer)

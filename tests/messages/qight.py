@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A client that speaks Qight's protocol over another QUIC library, aioquic, uses the same mailboxes as the mesh does.
+"""A Qight client built on another QUIC library, aioquic, uses the same mailboxes as the mesh.
 
     qight.py QMESH [SEEDS [FIRST]]
 
@@ -38,7 +38,7 @@ def sized(content: bytes) -> bytes:
 
 @dataclass(frozen=True)
 class Envelope:
-    """Without a signature it is the older envelope, whose id and recipient are texts."""
+    """An envelope. Without a signature it uses the older format, whose id and recipient are strings."""
 
     id: bytes
     sender: str
@@ -110,11 +110,11 @@ class Relay:
             socket.close()
 
     async def mailbox(self, *words: str, stdin: bytes = b"") -> list[Any]:
-        # Meanwhile, the client goes on confirming what it has received.
+        # In the meantime, the client keeps acknowledging what it has received.
         return await asyncio.to_thread(self.here.ask, self.node, "mailbox", *words, stdin=stdin)
 
     async def wait_for(self, what: str, mailbox: str, holds: Callable[[dict[str, int]], bool]) -> None:
-        """Waits until the numbers of a mailbox are right."""
+        """Waits until a mailbox's counters have the expected values."""
         end = time.monotonic() + PATIENCE
         while True:
             [[report]] = await self.mailbox("list")
@@ -155,7 +155,7 @@ async def check_seed(relay: Relay, client: Client, seed: int) -> None:
     with_names = [named(f"{seed}-{number}", "bob", payload) for number, payload in enumerate(payloads)]
     for mailbox, envelopes in [(BOB.hex(), with_keys), ("bob", with_names)]:
         what = f"seed {seed}, {mailbox}"
-        # The last one is a repeat, which is stored once.
+        # The last message is a duplicate, which is stored only once.
         for envelope in [*envelopes, rng.choice(envelopes)]:
             agree(f"{what}: SEND", await client.send(envelope), b"OK\n")
         stored = [(shown["sender"], shown["headers"]["qight-sender"], payload_of(shown)) for shown in await relay.mailbox("peek", mailbox)]

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""A mailbox delivers what a queue of SQS delivers, and gives up on the same messages.
+"""A mailbox delivers the same messages as an SQS queue, and dead-letters the same messages.
 
     sqs_model.py QMESH [SEEDS [FIRST]]
 
 QMESH is the binary, and FIRST is the first seed. The Python package moto serves SQS on the loopback interface, and boto3 calls it.
 
-Each seed is a random script of what both have: send, delay, fetch, ack, fail, dead letters and purge. SQS promises no order, so a fetch
-takes all messages that are ready. A receiver may hold a message over many steps.
+Each seed is a random script of the operations that both support: send, delay, fetch, ack, fail, dead letters and purge. SQS does not
+guarantee order, so a fetch takes all messages that are ready. A receiver may hold a message across many steps.
 """
 
 import json
@@ -23,7 +23,7 @@ from nodes import Mesh, Node, agree, seeds, stage
 
 ATTEMPTS = 3
 STEPS = 40
-# Longer than a script takes: no lease ends by itself, and no delayed message becomes ready.
+# Longer than any script takes, so no lease expires and no delayed message becomes ready.
 LONG_SECONDS = 900
 
 
@@ -35,18 +35,18 @@ class Delivery:
 
 @dataclass
 class Outcome:
-    """Messages are named by their payloads."""
+    """The results of a script. Messages are identified by their payloads."""
 
     # For each fetch, its messages with the number of their attempt.
     fetches: list[list[tuple[str, int]]] = field(default_factory=list)
     acknowledged: set[str] = field(default_factory=set)
     dead: list[str] = field(default_factory=list)
-    # How many messages are left at the end: the delayed ones.
+    # The number of messages left at the end, which are the delayed ones.
     left: int = 0
 
 
 class Queue:
-    """A queue of SQS, with another one for its dead letters."""
+    """An SQS queue, with a dead-letter queue."""
 
     def __init__(self, port: int, name: str) -> None:
         keys = boto3.Session(aws_access_key_id="dummy", aws_secret_access_key="dummy", region_name="us-east-1")
@@ -89,7 +89,7 @@ class Queue:
 
 
 class Mailbox:
-    """A mailbox of the command line. `qmesh mailbox fetch` ends its leases itself, so fetches are plain calls."""
+    """A mailbox used through the CLI. `qmesh mailbox fetch` releases its own leases, so fetches use plain calls instead."""
 
     def __init__(self, here: Mesh, node: Node, name: str) -> None:
         self.here, self.node, self.name = here, node, f"cli/{name}"
@@ -141,7 +141,7 @@ def play(seed: int, queue: Queue | Mailbox) -> Outcome:
     for step in range(STEPS):
         roll = rng.random()
         if step == purge_at:
-            # SQS moves a message to the dead letters at the fetch after its last attempt, and a mailbox as that attempt fails.
+            # SQS dead-letters a message at the fetch after its last attempt; a mailbox does so when that attempt fails.
             fetch()
             queue.send("purged", 0)
             queue.purge()
@@ -152,7 +152,7 @@ def play(seed: int, queue: Queue | Mailbox) -> Outcome:
             fetch()
         else:
             settle(0.7)
-    # Each round costs every message an attempt.
+    # Each round uses up one attempt of every message.
     for _ in range(ATTEMPTS + 1):
         settle(1)
         fetch()

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The worker of docs/guides/workers.md loses nothing, although it is killed at random, and a mailbox node once.
+"""The worker from docs/guides/workers.md loses nothing, although it is killed at random and a mailbox node is killed once.
 
     worker.py QMESH [SEEDS [FIRST]]
 """
@@ -21,7 +21,7 @@ JOBS = 80
 
 
 def work(here: Post, program: str, mailbox: str, seed: int) -> tuple[int, int]:
-    """Runs and kills workers until each job is done and the mailbox is empty. Returns the kills and the repeats."""
+    """Runs and kills workers until every job is done and the mailbox is empty. Returns the numbers of kills and repeats."""
     choose, jobs = random.Random(f"{seed} {mailbox}"), {f"{seed}-{number}" for number in range(JOBS)}
     output = Path(here.file(f"{mailbox.replace('/', '-')}.out", ""))
     # Without a buffer, a kill could fall between a line and its end.
@@ -32,7 +32,7 @@ def work(here: Post, program: str, mailbox: str, seed: int) -> tuple[int, int]:
 
     def start() -> subprocess.Popen[bytes]:
         with output.open("ab") as out, open(f"{here.folder}/worker.log", "ab") as log:
-            # The last one of the list is the node that starts meanwhile.
+            # The last entry in the list is the node that starts in the meantime.
             here.running.insert(0, worker := subprocess.Popen([sys.executable, program, mailbox], env=environment, stdout=out, stderr=log))
         return worker
 
@@ -42,7 +42,7 @@ def work(here: Post, program: str, mailbox: str, seed: int) -> tuple[int, int]:
         while len(done()) < lines:
             assert worker.poll() is None and time.monotonic() < until, f"the worker of {mailbox} does not work"
             time.sleep(0.001)
-        # Longer than a fetch and an ack take, so that kills fall into both.
+        # Longer than a fetch and an ack take, so that kills hit both.
         time.sleep(choose.uniform(0, 0.06))
         worker.kill()
         worker.wait()

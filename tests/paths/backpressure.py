@@ -12,7 +12,7 @@ from downloads import DATA, Download, connect, found, serve, server_name, tunnel
 from links import limit
 from namespaces import Host, check, cut, main, run, wait
 
-# With a download and a new connection, these are all that a tunnel admits.
+# Together with a download and a new connection, these reach the tunnel's connection limit.
 STALLED = 1022
 NODE_MIB_MAX = 1024
 

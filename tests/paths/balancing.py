@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""One of two instances refuses, is paused or is far, and callers of each kind go to the other one.
+"""One of two instances rejects calls, is paused or is distant, and every kind of caller switches to the other.
 
     balancing.py QMESH [SCENARIO...]
 """
@@ -17,13 +17,13 @@ from links import delay
 from namespaces import FOLDER, Host, check, main, wait
 
 CALLS = 60
-# Before a caller knows of a fault, a few calls meet it.
+# A few calls hit a fault before the caller detects it.
 ASTRAY_MAX = 6
 CLOCK = "serve clock.Clock"
 
 
 class Scene:
-    """A caller, a good instance and a bad one. The fault of the bad one begins with `begin`."""
+    """A caller, a good instance and a bad instance. `begin` injects the fault into the bad instance."""
 
     def __init__(self, fault: str, instance: str) -> None:
         self.fault = fault
@@ -56,7 +56,7 @@ class Scene:
             self.nodes[1].send_signal(signal.SIGSTOP)
 
     def count(self, way: str, call: Callable[[], str]) -> None:
-        """Calls before and after the fault begins. A call returns who has answered, or nothing."""
+        """Makes calls before and after the fault starts. A call returns the instance that responded, or nothing."""
         wait("a call is answered", call)
         check(all(call() for _ in range(10)), "calls fail before the fault")
         if self.fault != "far":
@@ -81,7 +81,7 @@ def gateway(fault: str) -> None:
         http = HTTPConnection("127.0.0.1", 8080)
         with socket_on(scene.caller) as http.sock:
             http.sock.connect(("127.0.0.1", 8080))
-            # The deadline comes before gossip or the session notice a pause.
+            # The deadline expires before gossip or the session detects a pause.
             http.request("POST", "/clock.Clock/Now", headers={"qmesh-timeout-ms": "2000"})
             answer = http.getresponse()
             return str(json.load(answer)["node"]) if answer.status == 200 else ""
@@ -109,7 +109,7 @@ def command(fault: str) -> None:
 
 def load(fault: str) -> None:
     scene = Scene(fault, CLOCK)
-    # With this preset, the deadline of a call comes before the end of a silent session.
+    # With this preset, a call's deadline expires before a silent session times out.
     caller = scene.start_caller("load clock.Clock --rate 100 --preset wan")
     time.sleep(1)
     scene.begin()

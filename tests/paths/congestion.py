@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A benchmark: one download through a `wan` tunnel with each congestion controller, beside plain TCP.
+"""Benchmarks one download through a `wan` tunnel with each congestion controller, compared with plain TCP.
 
     [MEGABITS=20] congestion.py QMESH [SCENARIO...]
 
@@ -19,7 +19,7 @@ SECONDS = 10
 
 
 def measure(name: str, host: Host, address: tuple[str, int]) -> float:
-    """Prints the rate of a download, what the full queue dropped, and how long a new connection took beside it."""
+    """Prints the download rate, the drops at the full queue, and the time to open a new connection during the download."""
 
     def packets() -> tuple[int, int]:
         queue = json.loads(run(f"tc -s -j qdisc show dev {host.device}"))[0]

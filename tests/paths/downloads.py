@@ -18,7 +18,7 @@ CHUNK = bytes(65536)
 
 
 def socket_on(host: Host) -> socket.socket:
-    """A socket of a host. It stays in the namespace of the thread that made it."""
+    """Creates a socket on a host. A socket stays in the namespace of the thread that created it."""
 
     def make() -> socket.socket:
         with open(f"/run/netns/{host.name}") as namespace:
@@ -41,7 +41,7 @@ def serve(host: Host, port: int = SERVER, controller: str | None = None) -> None
     listener.listen(1024)
 
     def answer(client: socket.socket) -> None:
-        # Clients leave by a reset.
+        # Clients disconnect with a reset.
         with client, suppress(ConnectionError):
             wanted = client.recv(1)
             while wanted == DATA:
@@ -64,7 +64,7 @@ def connect(host: Host, wanted: bytes, address: tuple[str, int] = FORWARDED) -> 
 
 
 def server_name(host: Host, address: tuple[str, int] = FORWARDED) -> str:
-    """Who answers a new connection. Empty if it fails."""
+    """Returns the name of the server that accepts a new connection, or an empty string on failure."""
     with suppress(ConnectionError, TimeoutError), connect(host, NAME, address) as client:
         return client.recv(100).decode()
     return ""

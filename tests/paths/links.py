@@ -21,9 +21,9 @@ def limit(host: Host, megabits: float) -> None:
 
 
 def delay(host: Host, round_trip: float, loss: float = 0) -> None:
-    """Routes the packets from and to a host through a process that delays them, and drops a share in each direction.
+    """Routes a host's packets through a process that delays them, and drops a fraction in each direction.
 
-    Once in a scenario, before it starts threads.
+    Call this once per scenario, before the scenario starts any threads.
     """
     device = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"delay", TUN_WITHOUT_HEADER))

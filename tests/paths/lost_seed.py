@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A mesh whose first host is lost, and hosts that find out their own addresses.
+"""A mesh that loses its first host, and hosts that discover their own addresses.
 
     lost_seed.py QMESH [SCENARIO...]
 """
@@ -13,7 +13,7 @@ LISTEN = "--listen 0.0.0.0:4433"
 
 
 def found(host: Host) -> subprocess.Popen[bytes]:
-    """Starts a mesh as the manual says."""
+    """Starts a mesh as documented."""
     host.run("qmesh ca init --mesh home")
     return host.start(f"serve echo.Echo --name {host.name} {LISTEN}")
 
@@ -32,7 +32,7 @@ def without_the_first_host() -> None:
 
     cut(b, c)
     wait("both say that they are alone", lambda: "alone" in b.log() and "alone" in c.log())
-    # Dials that began before each node gave the other up have ended after this time.
+    # After this time, all dials from before the nodes declared each other dead have finished.
     time.sleep(5)
     heal()
     healed = wait("the partition heals", is_whole)

@@ -1,7 +1,7 @@
 """Hosts in network namespaces, for scenarios with the real binary.
 
-A program with scenarios calls `main`, and is run as `PROGRAM QMESH [SCENARIO...]`. This needs root, iproute2 and nftables.
-Each scenario has namespaces of its own, with no way out, and everything in them ends with it.
+A program with scenarios calls `main`, and is run as `PROGRAM QMESH [SCENARIO...]`. Requires root, iproute2 and nftables. Each scenario runs
+in private namespaces with no external connectivity, which are destroyed when it ends.
 """
 
 import json
@@ -19,7 +19,7 @@ FOLDER = Path("/run/mesh")
 
 
 def check(holds: object, what: str) -> None:
-    """Ends the scenario, with the logs of its hosts, unless this holds."""
+    """Unless `holds` is true, fails the scenario and prints the logs of its hosts."""
     if not holds:
         for log in sorted(FOLDER.glob("*.log")):
             print(f"--- {log.name}\n{log.read_text()[-4000:]}", file=sys.stderr)
@@ -36,7 +36,7 @@ def wait(what: str, ready: Callable[[], object], patience: float = PATIENCE) -> 
 
 
 def run(command: str | list[str]) -> str:
-    """Runs a command that has to succeed. A text is split at its spaces."""
+    """Runs a command that must succeed. A string is split on spaces."""
     words = command.split() if isinstance(command, str) else command
     done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
     check(done.returncode == 0, f"{' '.join(words)[:500]}: {done.stderr}{done.stdout}")
@@ -63,14 +63,14 @@ class Host:
         wait(f"the link of {name} is up", lambda: "state UP" in run(f"ip -n {name} link show eth0"))
 
     def command(self, line: str) -> list[str]:
-        """The words that run a line on this host."""
+        """Returns the arguments that run a command line on this host."""
         return ["ip", "netns", "exec", self.name, "sh", "-c", f'mount --bind {FOLDER / self.name} /mnt && cd /mnt && exec "$@"', "sh", *line.split()]
 
     def run(self, line: str) -> str:
         return run(self.command(line))
 
     def ask(self, line: str) -> Any:
-        """The answer of a command of `qmesh`."""
+        """Runs a `qmesh` command, and returns its result."""
         return json.loads(self.run(f"qmesh {line} -o json"))
 
     def spawn(self, line: str) -> subprocess.Popen[bytes]:
@@ -79,18 +79,18 @@ class Host:
             return subprocess.Popen(self.command(line), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)
 
     def start(self, line: str) -> subprocess.Popen[bytes]:
-        """Starts a command of `qmesh` that runs a node, and waits until the node runs."""
+        """Starts a `qmesh` command that runs a node, and waits until the node is up."""
         process = self.spawn(f"qmesh {line} -o json")
         check(process.stdout and process.stdout.readline(), f"{line} does not start on {self.name}")
         return process
 
     def join(self, inviter: "Host") -> None:
-        """Joins the mesh of a host whose node runs: as a node of this host's name, and as a command line."""
+        """Joins the mesh of a running host, both as a node with this host's name and as a CLI client."""
         for who in (self.name, f"ops-{self.name} --client"):
             self.run(f"qmesh join {inviter.ask(f'ca invite {who}')['token']}")
 
     def nodes(self) -> dict[str, Any]:
-        """The living nodes as the node of this host sees them, by name."""
+        """Returns the live nodes as seen by this host's node, by name."""
         return {node["name"]: node for node in self.ask("nodes")}
 
     def log(self) -> str:

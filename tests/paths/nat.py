@@ -36,7 +36,7 @@ class Mesh:
         self.server = self.c.start(f"serve echo.Echo {LISTEN}")
 
     def until_path(self, path: str) -> float:
-        """Waits until both ends name this path, and makes a call over it."""
+        """Waits until both ends report this path, and makes a call over it."""
         ends = ((self.b, "c"), (self.c, "b"))
         took = wait(f"b and c talk over {path}", lambda: all(host.nodes().get(peer, {}).get("path") == path for host, peer in ends), 120)
         text = "x" * 100_000
@@ -67,7 +67,7 @@ def nested_nats() -> None:
 
 
 def without_a_common_peer() -> None:
-    """b reaches a alone, and c reaches d alone. At first b has only TCP, and so does not know its address."""
+    """b can reach only a, and c only d. At first b has only TCP, so it does not know its own address."""
     routers = [router("rb", "10.0.2"), router("rc", "10.0.3")]
     routers[0].run("nft add chain ip nat passing { type filter hook forward priority 0 ; }")
     routers[0].run("nft add rule ip nat passing ip daddr 10.0.1.2 udp sport 4433 drop")

@@ -20,7 +20,7 @@ INSIDE = "--inside"
 PATIENCE = 30
 FOLDER = Path("/run/mesh")
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/networks.md"
-# Each host has a network with the web server alone, which forwards no packets.
+# Each host shares a network only with the web server, which forwards no packets.
 HOSTS = {"cellar": "10.0.1", "attic": "10.0.2"}
 
 
@@ -45,7 +45,7 @@ def run(line: str) -> str:
 
 
 def start(name: str, *command: str) -> Any:
-    """Starts a node, and returns what it says of itself."""
+    """Starts a node, and returns the information that it prints about itself."""
     with open(f"{name}.log", "ab") as log:
         process = subprocess.Popen([*command, "-o", "json"], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)
     assert process.stdout
@@ -55,7 +55,7 @@ def start(name: str, *command: str) -> Any:
 
 
 def check_first_steps() -> None:
-    """The demo and the first call of the README, and a browser that comes to the node's port."""
+    """Checks the README's demo and first call, and a browser that connects to the node's port."""
     run("nft add table inet cut")
     run("nft add chain inet cut leaving { type filter hook output priority 0 ; }")
     run("nft add rule inet cut leaving meta l4proto udp drop")
@@ -71,7 +71,7 @@ def check_first_steps() -> None:
 
 
 def start_web_server() -> subprocess.Popen[bytes]:
-    """Starts nginx with the settings that the manual shows."""
+    """Starts nginx with the documented settings."""
     [server] = re.findall(r"^```nginx\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     Path("nginx.conf").write_text(f"daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {server} }}")
     return subprocess.Popen(["nginx", "-p", FOLDER, "-c", "nginx.conf", "-e", "nginx.log"])
@@ -109,7 +109,7 @@ def check_web_server() -> None:
     for _ in range(2):
         wait("without nginx, the hosts have no session", lambda: paths("cellar") == paths("attic") == [])
         nginx = start_web_server()
-        # The node behind nginx sees what is left of `wss`.
+        # nginx terminates TLS, so the node behind it sees plain WebSocket.
         wait("the mesh forms through nginx", lambda: sorted(paths("cellar") + paths("attic")) == ["ws", "wss"])
         text = "x" * 100_000
         check(ask("attic", f'call echo.Echo/Say {{"text":"{text}"}}') == text, "a text has changed on its way")

@@ -1,4 +1,4 @@
-"""What carries a session: TCP, Unix sockets, WebSocket, and the standard input and output of a process."""
+"""The carriers of a session: TCP, Unix sockets, WebSocket, and the standard input and output of a process."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ LOOPBACK = "127.0.0.1"
 
 
 class Carrier(Protocol):
-    # Whether the receiver sees where each `send` ended.
+    # Whether the carrier preserves the boundaries between sends.
     has_messages: bool
 
     async def receive(self) -> bytes | str | None:
@@ -82,7 +82,7 @@ async def dial(address: str) -> Carrier:
 
 @contextlib.asynccontextmanager
 async def listening(scheme: str, folder: str, arrive: Callable[[Carrier], Awaitable[None]], needs_origin: bool) -> AsyncIterator[str]:
-    """Listens on loopback or in the folder, and gives the address."""
+    """Listens on loopback or in the directory, and yields the address."""
     if scheme == "ws":
         # Go's listener refuses an upgrade without an origin.
         async with serve(

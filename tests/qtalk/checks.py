@@ -1,4 +1,4 @@
-"""What a peer with the interop functions has to do. Each check calls those functions, and serves what they call back."""
+"""The required behaviour of a peer with the interop functions. Each check calls those functions, and serves their callbacks."""
 
 import asyncio
 import random
@@ -184,7 +184,7 @@ CHECKS = [
 
 
 def serve(peer: Peer, name: str, function: Function) -> None:
-    """Makes the function the only one, under the name by which the dialect calls back."""
+    """Serves only this function, under the name that the dialect uses for the callback."""
     peer.functions = {name + peer.spelling.dialect.callback_suffix: function}
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The functions of `qtalk_interop`, and three that show what they got, served by Python.
+"""A Python implementation of the `qtalk_interop` functions, plus three that report what they received.
 
     functions.py CODEC DIALECT MANNER
 
@@ -54,7 +54,7 @@ async def copy_bytes(source: Call, target: Call) -> None:
 
 
 def interop(callback_suffix: str) -> dict[str, Function]:
-    """The functions. Each calls back its own name with the suffix."""
+    """Returns the functions. Each calls back a function with its own name plus the suffix."""
     return {
         "Error": error,
         "Unary": partial(unary, f"Unary{callback_suffix}"),

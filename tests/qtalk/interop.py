@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""The independent Python peer against qmesh, and qmesh against the peer, in both codecs and both dialects.
+"""Tests the independent Python peer and qmesh against each other, in both codecs and both dialects.
 
     interop.py BUILT [ROUNDS]
 
-BUILT is the directory with `qmesh` and `examples/qtalk_interop`. It needs the packages of requirements.txt.
-With 4 ROUNDS, each carrier meets each codec and dialect in each manner of the existing peers. The default is 1.
+BUILT is the directory with `qmesh` and `examples/qtalk_interop`. Requires the packages of requirements.txt. With 4 ROUNDS, every carrier is
+tested with every codec, dialect and manner (the quirks of an existing peer). The default is 1.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ def flags(spelling: Spelling) -> tuple[str, ...]:
 
 
 def spellings(row: int, rounds: int) -> list[Spelling]:
-    """Each codec with each dialect. The manners take turns: over four rows, or four rounds, each spelling meets each manner."""
+    """Each codec with each dialect. The manners rotate, so four rows or four rounds cover every spelling with every manner."""
     return [
         Spelling(codec, dialect, QUIRKY[(row + column + turn) % len(QUIRKY)])
         for column, (codec, dialect) in enumerate(itertools.product(CODECS, DIALECTS.values()))
@@ -47,7 +47,7 @@ async def python_calls(example: str, carrier: str, spelling: Spelling) -> None:
     if carrier == "stdio":
         async with running(example, "stdio", *flags(spelling)) as child:
             await check_all(of_child(child), spelling)
-            # The end of the input ends the program.
+            # The program exits when its input closes.
             agree(await asyncio.wait_for(child.wait(), PATIENCE), 0)
         return
     with tempfile.TemporaryDirectory() as folder:
@@ -65,7 +65,7 @@ async def qmesh_calls(qmesh: str, carrier: str, spelling: Spelling) -> None:
 
         (await call("Error", ["out of pears"])).check_failure("out of pears", OWN_ERROR)
         (await call("no.Such", [])).check_failure("not found: /no/Such", OWN_ERROR)
-        # The command has no functions, and has to say so when it is called back.
+        # The command serves no functions, and must report that when it is called back.
         (await call("Unary", [1])).check_failure(f"not found: /Unary{suffix}", OWN_ERROR)
         agree(values_in(await call("svc/Wrap", VALUES)), [{"got": VALUES}])
         agree(values_in(await call("svc.WrapEach", [0], stdin=b'1 "two"')), [{"got": [0]}, {"got": 1}, {"got": "two"}, "after your end"])
@@ -84,7 +84,7 @@ async def qmesh_imports(qmesh: str, spelling: Spelling) -> None:
         (await call("Error", {"text": "out of pears"})).check_failure("out of pears", OWN_ERROR)
         agree(values_in(await call("Wrap", {"value": VALUES})), [{"got": [VALUES]}])
         agree(values_in(await call("WrapEach", {"value": 0}, b'1 "two"')), [{"got": [0]}, {"got": 1}, {"got": "two"}, "after your end"])
-        # At a violation the child ends with a traceback, and the node starts another.
+        # On a violation the child exits with a traceback, and the node starts a new one.
         errors = await kill(here.process)
         assert "Traceback" not in errors, errors
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the Python peer: it writes the bytes that real peers were seen to write, notices each violation, and passes against itself.
+"""Tests the Python peer: it writes the bytes observed from real peers, detects each violation, and passes against itself.
 
     itself.py
 """
@@ -36,7 +36,7 @@ HEADERS = {
     Spelling("cbor", SHORT, GO): (b"\xa1\x61S\x69svc.Upper", b"\xa2\x61E\xf6\x61C\xf4"),
 }
 OPEN = "64 00000007 40000000 01000000"
-# The peer's manner, the WebSocket messages that it gets, and its complaint.
+# The peer's manner, the WebSocket messages that it receives, and the violation that it reports.
 VIOLATIONS = [
     (PLAIN, ["63"], "unknown type 99"),
     (PLAIN, ["67 00000009 00000001"], "unknown or freed channel 9"),
@@ -58,7 +58,7 @@ VIOLATIONS = [
 
 
 class Script:
-    """A carrier that delivers given messages, then stays silent, and keeps what it is sent."""
+    """A carrier that delivers the given messages and then stays silent. It records what is sent to it."""
 
     has_messages = True
 
@@ -78,7 +78,7 @@ class Script:
         pass
 
     async def kinds_sent(self, count: int) -> str:
-        """The next messages, but for adjustments of the window."""
+        """Returns the kinds of the next messages, skipping window adjustments."""
         kinds: list[str] = []
         while len(kinds) < count:
             kind = Kind((await self.sent.get())[0])
@@ -123,7 +123,7 @@ async def shows_the_quirks() -> None:
 
 
 async def passes_against_itself() -> None:
-    # Go's manner is missing here, since this peer does not survive it.
+    # Go's manner is omitted, since this peer cannot talk to a peer with that manner.
     spellings = [Spelling("json", SELECTOR, PLAIN), Spelling("cbor", SELECTOR, JAVASCRIPT), Spelling("cbor", SHORT, NARROW)]
     for scheme, spelling in zip(("tcp", "ws", "unix"), spellings, strict=True):
         async with serving(scheme, spelling, interop(spelling.dialect.callback_suffix)) as address:

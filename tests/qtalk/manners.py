@@ -5,17 +5,17 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Manner:
-    """What this peer does. No manner makes it lenient with the other side."""
+    """The behaviour of this peer. In every manner, it checks the other side strictly."""
 
     name: str
     window: int = 1 << 30
     packet: int = 1 << 24
-    # The size of a large transfer. It is above every window but the largest.
+    # The size of a large transfer. It exceeds every window except the largest.
     bulk_bytes: int = 2 << 20
     reuses_ids: bool = False
     closes_without_eof: bool = False
     writes_after_close: bool = False
-    # A caller closes at an error, before it reads the value that follows.
+    # On an error, a caller closes before it reads the value that follows.
     leaves_at_error: bool = False
     # A caller does not close. It waits until the responder does.
     waits_for_close: bool = False

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The programs of examples/qtalk: docs/interop/qtalk.md shows what their files say, and they do what the page says.
+"""Checks that docs/interop/qtalk.md quotes the programs in examples/qtalk accurately, and that they behave as it describes.
 
     page_programs.py BUILT
 
@@ -31,7 +31,7 @@ EXAMPLES = ROOT / "examples/qtalk"
 PAGE = (ROOT / "docs/interop/qtalk.md").read_text()
 SHOWN = {"go/publish/main.go", "python/echo.py"}
 LINKED = {"README.md", "go/echo/main.go", "javascript/echo.mjs", "javascript/index.html", "javascript/page.mjs"}
-# The browser talks to loopback alone.
+# The browser may only connect to loopback.
 BROWSER = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
 # Go compiles parts of its standard library the first time.
 BUILD_PATIENCE = 120
@@ -61,10 +61,10 @@ def echo_programs(folder: str, tcp: str, ws: str) -> list[list[str]]:
 
 
 async def the_clients_pass_against_the_strict_peer(folder: str) -> None:
-    """The peer has a tiny window, gives an answer above the clients' windows, and ends its stream with a failure."""
+    """The peer has a tiny window, sends a response larger than the clients' windows, and ends its stream with a failure."""
 
     async def say(call: Call, arguments: Any) -> None:
-        # Spaces make the frame large, and keep the output small: Node.js drops what it has not written when it fails.
+        # Spaces make the frame large but keep the output small, since Node.js drops unwritten output when it fails.
         body = json.dumps(arguments[0]).encode().rjust(2_500_000)
         await call.send(call.spelling.response_header(None, continues=False))
         await call.channel.write(len(body).to_bytes(4, "big") + body)

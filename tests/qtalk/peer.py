@@ -12,7 +12,7 @@ from spelling import Spelling
 
 
 class RemoteError(Exception):
-    """A function failed with a text."""
+    """A function failed with this message."""
 
 
 class Call:
@@ -36,7 +36,7 @@ class Call:
         raise ClosedError("the channel ended where a frame is due")
 
     async def values(self) -> AsyncGenerator[Any, None]:
-        """The values of the frames, up to the end of the other side's direction."""
+        """Yields the values of the frames until the other side closes its direction."""
         while first := await self.channel.read(4):
             length = int.from_bytes(await self.complete(first, 4), "big")
             yield self.spelling.decode(await self.complete(await self.channel.read(length), length))
@@ -68,7 +68,7 @@ class Peer:
         self.session = Session(carrier, spelling.manner)
         self.spelling = spelling
         self.functions = functions
-        # The next calls get these answers before their channels are confirmed, and so before their headers.
+        # The next calls receive these responses before their channels are confirmed, and so before their headers are read.
         self.early_answers: list[object] = []
         self.answering: set[asyncio.Task[None]] = set()
         self.acceptor = asyncio.create_task(self.accept_all())
@@ -147,7 +147,7 @@ class Peer:
 
 @contextlib.asynccontextmanager
 async def talking(carrier: Carrier, spelling: Spelling, functions: dict[str, Function] | None = None) -> AsyncIterator[Peer]:
-    """A peer for a block. The block fails at a violation, with the last messages as a note."""
+    """Yields a peer. On a violation, the block fails with the most recent messages attached as a note."""
     peer = Peer(carrier, spelling, functions or {})
     try:
         try:
@@ -155,7 +155,7 @@ async def talking(carrier: Carrier, spelling: Spelling, functions: dict[str, Fun
         finally:
             await peer.session.close()
             await asyncio.wait([peer.acceptor, *peer.answering])
-            # Whatever else went wrong follows from this.
+            # Any other error is a consequence of this one.
             if peer.session.failure:
                 raise peer.session.failure
     except Exception as failure:
@@ -165,7 +165,7 @@ async def talking(carrier: Carrier, spelling: Spelling, functions: dict[str, Fun
 
 @contextlib.asynccontextmanager
 async def serving(scheme: str, spelling: Spelling, functions: dict[str, Function], needs_origin: bool = True) -> AsyncIterator[str]:
-    """Serves functions for a block, and gives their address. The block fails at a violation in any session."""
+    """Serves functions for the duration of a block, and yields their address. A violation in any session fails the block."""
 
     async def serve(carrier: Carrier) -> None:
         async with talking(carrier, spelling, functions) as peer:

@@ -41,7 +41,7 @@ async def running(*command: str | Path, folder: str | Path | None = None, errors
 
 
 async def kill(process: asyncio.subprocess.Process) -> str:
-    """Returns the errors that nobody has read."""
+    """Kills the process, and returns its unread standard error."""
     with contextlib.suppress(ProcessLookupError):
         process.kill()
     _, errors = await process.communicate()
@@ -49,7 +49,7 @@ async def kill(process: asyncio.subprocess.Process) -> str:
 
 
 async def said(process: asyncio.subprocess.Process, words: str) -> str:
-    """Waits for words in the standard error of a process, and returns the rest of their line."""
+    """Waits for a string in the standard error of a process, and returns the rest of that line."""
     assert process.stderr
     before = ""
     async with asyncio.timeout(PATIENCE):
@@ -70,7 +70,7 @@ async def run(*command: str | Path, folder: str | Path | None = None, stdin: byt
 class Node:
     process: asyncio.subprocess.Process
     folder: str
-    # The flag by which a command finds this node, and looks for no other.
+    # The flag that makes a command use this node and no other.
     flag: str
     # The addresses of its qtalk ports, in the order of their flags.
     ports: list[str]
@@ -80,7 +80,7 @@ class Node:
 async def node(qmesh: str, command: str, *words: str | Path) -> AsyncIterator[Node]:
     """A node on loopback, in a mesh of its own."""
     with tempfile.TemporaryDirectory() as folder:
-        # On a busy machine, the default preset takes a slow node for a dead one.
+        # On a busy machine, the default preset would declare a slow node dead.
         async with running(qmesh, command, "--listen", "127.0.0.1:0", "--preset", "lan", "-o", "json", *words, folder=folder, errors=PIPE) as process:
             assert process.stdout
             async with asyncio.timeout(PATIENCE):

@@ -1,4 +1,4 @@
-"""qtalk's qmux, written from the description of its bytes alone. A session ends at all that ends or hangs any existing peer."""
+"""qtalk's qmux, written only from the wire format description. A session fails on anything that breaks or hangs an existing peer."""
 
 import asyncio
 import itertools
@@ -28,7 +28,7 @@ NUMBERS = {Kind.OPEN: 3, Kind.CONFIRM: 4, Kind.FAILURE: 1, Kind.ADJUST: 2, Kind.
 
 
 class ViolationError(Exception):
-    """The other side did what an existing peer does not survive."""
+    """The other side did something that would break an existing peer."""
 
 
 class ClosedError(Exception):
@@ -83,7 +83,7 @@ class Channel:
         self.changed = asyncio.Event()
 
     def confirm(self) -> None:
-        """Confirms an inbound channel. What was written before is on the wire before the confirmation."""
+        """Confirms an inbound channel. Earlier writes go on the wire before the confirmation."""
         self.send(Kind.CONFIRM, self.own_id, self.session.manner.window, self.session.manner.packet)
 
     async def read(self, most: int = 1 << 32) -> bytes:
@@ -173,7 +173,7 @@ class Channel:
             case Kind.CLOSE:
                 if is_pending:
                     raise ViolationError("CLOSE before the confirmation")
-                # JavaScript's reader would wait for ever.
+                # JavaScript's reader would wait forever.
                 if not self.got_eof and not self.sent_close:
                     raise ViolationError("CLOSE without EOF before it")
                 self.got_close = True
@@ -187,7 +187,7 @@ class Session:
         self.manner = manner
         self.channels: dict[int, Channel] = {}
         self.fresh_ids = itertools.count()
-        # `None` ends each of the two.
+        # `None` marks the end of either queue.
         self.inbound: asyncio.Queue[Channel | None] = asyncio.Queue()
         self.outbox: asyncio.Queue[Message | None] = asyncio.Queue()
         self.ended = asyncio.Event()
@@ -235,7 +235,7 @@ class Session:
             while message := await self.outbox.get():
                 await self.carrier.send(bytes(message))
         except ConnectionError:
-            # The reader still gets what the other side sent before it left, and then ends the session.
+            # The reader still receives what the other side sent before it disconnected, and then closes the session.
             pass
         finally:
             await self.carrier.close()

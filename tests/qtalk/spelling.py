@@ -1,4 +1,4 @@
-"""How values and headers are spelled: the two codecs and the two dialects."""
+"""The encodings of values and headers: the two codecs and the two dialects."""
 
 import io
 import json
@@ -20,7 +20,7 @@ class Dialect:
     selector: str
     error: str
     continues: str
-    # What the interop functions add to their own name when they call back.
+    # The suffix that the interop functions add to their own name when they call back.
     callback_suffix: str
 
 
@@ -47,7 +47,7 @@ class Spelling:
         try:
             if self.codec == "json":
                 return json.loads(body.decode())
-            # A further item would be lost without this list, which has room for one.
+            # Decode as a list that must have exactly one element, since a trailing item would otherwise go unnoticed.
             items = cbor2.CBORDecoder(io.BytesIO(b"\x9f" + body + b"\xff")).decode()
             (value,) = items
             return plain(value)
@@ -93,7 +93,7 @@ def javascript_cbor(value: object) -> bytes:
 
 
 def plain(value: object) -> object:
-    """The value without JavaScript's spellings."""
+    """Converts a value from JavaScript's encodings back to plain values."""
     match value:
         case dict():
             return {key: plain(item) for key, item in value.items()}

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""One trace through three processes, and their metrics, as a receiver gets them that others wrote.
+"""Checks one trace across three processes, and their metrics, as a third-party OTLP receiver sees them.
 
     otlp.py QMESH
 
-QMESH is the binary. It needs the packages `grpcio` and `opentelemetry-proto`. A command line asks the node `asked` for a
-service that the node `far` has; all three export here by OTLP. What arrives is compared with what it must be: parents,
-kinds, names, attributes and times. A demo of five processes follows, of which one is killed.
+QMESH is the binary. Requires the packages `grpcio` and `opentelemetry-proto`. A CLI client calls a service on the node `far` through the
+node `asked`; all three export to this program over OTLP. The test checks the parents, kinds, names, attributes and times of what arrives.
+It then runs a demo with five processes, and kills one of them.
 """
 
 import json
@@ -27,7 +27,7 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import Metric
 from opentelemetry.proto.trace.v1.trace_pb2 import ScopeSpans, Span, Status
 
 SCHEMA = "https://opentelemetry.io/schemas/1.44.0"
-# What only an attempt says: why it went where it went.
+# The attributes that only attempts have, which explain the routing decision.
 DECISION = ["qmesh.candidates", "qmesh.path", "qmesh.round_trip_us", "qmesh.retries.left"]
 
 
@@ -107,9 +107,10 @@ def end(process: subprocess.Popen[str], name: str) -> None:
 
 
 def settle(qmesh: str, data: str) -> None:
-    """Waits until `asked` has had a session with `far` for a second. One that it replaced has ended then, and adds no attempt."""
+    """Waits until the session between `asked` and `far` is a second old. Any session that it replaced is closed by then, and adds no
+    attempt."""
     connected, waits_until = 0, time.monotonic() + 30
-    # Readings count, and not time, which also passes while nothing runs.
+    # Count polls rather than time, since time also passes while the machine is paused.
     while connected < 10:
         check(time.monotonic() < waits_until, "asked has no session with far")
         time.sleep(0.1)
@@ -119,7 +120,7 @@ def settle(qmesh: str, data: str) -> None:
 
 
 def one_trace(spans: list[Exported], began: int, ended: int) -> None:
-    """A command line's call that `asked` makes on its behalf."""
+    """Checks the trace of a call that `asked` makes on behalf of a CLI client."""
     check(len({span.trace_id for _, _, span in spans}) == 1, f"{len(spans)} spans are of several traces")
     children: dict[bytes, list[Span]] = {}
     instances: dict[str | None, set[str]] = {}
@@ -129,7 +130,7 @@ def one_trace(spans: list[Exported], began: int, ended: int) -> None:
         check(scope.scope.name == "qmesh" and scope.schema_url == SCHEMA, f"{scope.scope} {scope.schema_url}")
         check(began <= span.start_time_unix_nano <= span.end_time_unix_nano <= ended, f"times of {span}")
         children.setdefault(span.parent_span_id, []).append(span)
-    # Those of `queue` and `handler` name no node.
+    # The `queue` and `handler` spans name no node.
     far = instances.pop(None) & instances["far"]
     check(len(far) == 1 and instances["far"] != instances["asked"], f"instances: {instances}")
     (root,) = children.pop(b"")
@@ -159,7 +160,7 @@ def one_trace(spans: list[Exported], began: int, ended: int) -> None:
         below = children.pop(span.span_id)
         if depth + 1 < len(expected):
             check(len(below) == 1, f"{len(below)} spans below {name}, {depth}")
-            # All clocks here are the same one.
+            # All processes here share one clock.
             check(span.start_time_unix_nano <= below[0].start_time_unix_nano, f"{below[0]} is before {span}")
             check(below[0].end_time_unix_nano <= span.end_time_unix_nano, f"{below[0]} is after {span}")
             span = below[0]
@@ -187,10 +188,10 @@ def three_processes(qmesh: str, traces: Traces, metrics: Metrics, endpoint: str)
         check(called.returncode == 0, f"the unrecorded call: {called}")
         told = [called.stderr.count(name) for name in ["OTEL_TRACES_EXPORTER", "OTEL_PROPAGATORS"]]
         check(told == [1, 1], f"variables for others: {called}")
-        # The nodes keep it for themselves; nobody else sees it.
+        # The nodes retain this trace locally and do not export it.
         kept = json.loads(run(qmesh, data, "trace", "--all", "-o", "json", "--node", "asked").stdout)
         check(len({call["trace"] for call in kept}) == 2, f"kept are {kept}")
-        # What is there while the nodes run alone comes with the next export, half a second after the last one.
+        # The metrics of idle nodes arrive with the next export, half a second after the previous one.
         waits_until = time.monotonic() + 30
         while "qmesh.sessions" not in metrics.metrics and time.monotonic() < waits_until:
             time.sleep(0.05)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prometheus scrapes a running mesh, finds nothing to complain of, and answers a query rightly.
+"""Prometheus scrapes a running mesh, reports no problems, and returns the correct result for a query.
 
     prometheus.py QMESH
 
@@ -25,11 +25,11 @@ Found = TypeVar("Found")
 
 CALLS_PER_SECOND = 5
 SECONDS = 20
-# What the rate is taken over, at the end of the load.
+# The window for the rate, at the end of the load.
 WINDOW = 16
-# A scrape may take so long, which is also the time between two.
+# The scrape timeout, which is also the scrape interval.
 SCRAPE = 1
-# How many seconds `wait` waits. Builds run beside this test, and may hold up the disk.
+# The timeout of `wait` in seconds. Builds run alongside this test, and may stall the disk.
 PATIENCE = 60
 
 
@@ -48,7 +48,7 @@ def get(url: str) -> str:
 
 
 def wait(what: str, ready: Callable[[], Found], right: Callable[[Found], bool] = bool) -> Found:
-    """Waits until what is found is right, and returns it."""
+    """Polls until `ready` returns an acceptable value, and returns it."""
     found: Found | OSError | None = None
     end = time.monotonic() + PATIENCE
     while time.monotonic() < end:
@@ -70,7 +70,7 @@ def query(base: str, text: str, **at: float) -> list[dict[str, Any]]:
 
 
 def number(base: str, text: str, **at: float) -> float | None:
-    """The one number that is the answer. After a scrape that failed, there is none."""
+    """Returns the single number that a query yields. After a failed scrape, there is none."""
     return next((float(sample["value"][1]) for sample in query(base, text, **at)), None)
 
 
@@ -114,7 +114,7 @@ def scrape(data: str, targets: list[str], at: int) -> subprocess.Popen[bytes]:
 
 
 def call(qmesh: str, data: str) -> tuple[float, float]:
-    """A call by a command line of its own, and the times between which it ended."""
+    """Makes a call from a new CLI process, and returns the interval within which it finished."""
     began = time.time()
     command = [qmesh, "call", "echo.Echo/Say", '{"text":"hi"}', "--node", "far", "--data-dir", data]
     called = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=60)
@@ -123,7 +123,7 @@ def call(qmesh: str, data: str) -> tuple[float, float]:
 
 
 def load(qmesh: str, data: str) -> list[tuple[float, float]]:
-    """Calls at an even pace, unless the machine is in the way; when they really were."""
+    """Calls at a constant rate unless the machine is too busy, and returns the actual times of the calls."""
     began = time.monotonic()
     calls = []
     with futures.ThreadPoolExecutor(CALLS_PER_SECOND * SECONDS) as pool:
@@ -134,14 +134,14 @@ def load(qmesh: str, data: str) -> list[tuple[float, float]]:
 
 
 def rate_is_right(base: str, count: str, calls: list[tuple[float, float]], end: float) -> str:
-    """The rate at the end of the load, against the calls that ended between the first and the last scrape that it is made of."""
+    """Compares the rate at the end of the load with the calls that finished between the first and last scrape in its window."""
     rate = number(base, f"sum(rate({count}[{WINDOW}s]))", time=end)
     (series,) = query(base, f"{count}[{WINDOW}s]", time=end)
     first, last = series["values"][0][0], series["values"][-1][0]
-    # What a scrape tells is of the time at which it begins, or of up to when it must have ended.
+    # A scrape reflects some instant between its start and its timeout.
     least = sum(first + SCRAPE < began and ended <= last for began, ended in calls)
     most = sum(first < ended and began <= last + SCRAPE for began, ended in calls)
-    # The time before the first and after the last is taken to have been alike, wholly or in part.
+    # Prometheus extrapolates, fully or partly, to the time before the first scrape and after the last.
     least, most = least / WINDOW, most / (last - first)
     check(least > 0 and least - 0.01 < rate < most + 0.01, f"a rate of {rate}/s, not {least}/s to {most}/s")
     return f"{rate:.2f} calls per second of {least:.2f} to {most:.2f}"

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Real programs through tunnels, and what that costs beside a direct connection.
+"""Runs real programs through tunnels, and measures the overhead compared with a direct connection.
 
     programs.py QMESH [SECONDS]
 
-QMESH is the binary. PostgreSQL, Redis, socat, haproxy and curl are Debian's, and all of them stay on the loopback interface. SECONDS is
-how long each measurement takes. As root, PostgreSQL runs as the user postgres, which its package makes.
+QMESH is the binary. PostgreSQL, Redis, socat, haproxy and curl come from Debian, and all stay on the loopback interface. SECONDS is the
+duration of each measurement. When run as root, PostgreSQL runs as the user postgres, which its package creates.
 
-Two PostgreSQL servers stand behind one name: their sessions are spread, Ctrl-C in psql reaches the server that runs the query, and
-pgbench leaves the same sums as it does without a tunnel. The last lines are the figures.
+Two PostgreSQL servers share one name: sessions are balanced across them, Ctrl-C in psql reaches the server that is running the query, and
+pgbench leaves the same sums as without a tunnel. The measurements are printed last.
 """
 
 import contextlib
@@ -64,7 +64,7 @@ def run(*command: str, stdin: bytes = b"") -> str:
 
 
 class Stage:
-    """The programs that run beside each other, and where their logs are."""
+    """The running programs, and the location of their logs."""
 
     def __init__(self, qmesh: str, folder: str) -> None:
         self.qmesh = os.path.abspath(qmesh)
@@ -74,7 +74,7 @@ class Stage:
         self.as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if as_root else []
         if as_root:
             shutil.chown(folder, "postgres")
-        # The newest of those that are installed.
+        # The newest installed version.
         self.postgres = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))[-1]
 
     def start(self, name: str, *command: str) -> subprocess.Popen[bytes]:
@@ -84,7 +84,7 @@ class Stage:
         return process
 
     def node(self, *command: str) -> Any:
-        """Starts a command that runs a node, and returns the last thing that it says of itself."""
+        """Starts a command that runs a node, and returns the last status that the node prints."""
         process = self.start(f"qmesh-{len(self.running)}", self.qmesh, *command, "--data-dir", f"{self.folder}/mesh", "-o", "json")
         assert process.stdout
         lines = 2 if command[0] == "forward" else 1
@@ -183,7 +183,7 @@ def check_databases(here: Stage, seconds: int) -> Iterator[tuple[str, str, str]]
         check("canceling statement due to user request" in told, f"Ctrl-C did not reach the server: {told}")
         check(sum(asleep()) == len(sleepers) - number, "another session was cancelled")
 
-    # All clients write, to both servers. What pgbench wrote has to fit together on each.
+    # All clients write, to both servers. The data that pgbench wrote must be consistent on each.
     pgbench(both, seconds)
     for server in servers:
         sums = "(select sum(abalance) from pgbench_accounts), (select sum(tbalance) from pgbench_tellers)"
@@ -201,7 +201,7 @@ def check_databases(here: Stage, seconds: int) -> Iterator[tuple[str, str, str]]
 
 
 def redis_benchmark(port: int, requests: int) -> dict[str, tuple[float, float]]:
-    """Requests per second and the latency at the median, by command."""
+    """Requests per second and p50 latency, by command."""
     told = run("redis-benchmark", "-p", str(port), "-t", "set,get", "-n", str(requests), "-c", "50", "-d", "100", "--csv")
     return {row["test"]: (float(row["rps"]), float(row["p50_latency_ms"])) for row in csv.DictReader(told.splitlines())}
 
@@ -276,7 +276,7 @@ def check_bulk(here: Stage) -> tuple[str, str, str]:
         while True:
             client, _ = listener.accept()
             with client:
-                # Who only looks whether the server is there says nothing.
+                # A connection that only probes whether the server is up sends nothing.
                 if client.recv(1):
                     for _ in range(BULK_BYTES // len(chunk)):
                         client.sendall(chunk)

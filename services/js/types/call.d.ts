@@ -6,15 +6,15 @@ export type CallOptions = {
      */
     signal?: AbortSignal;
     /**
-     * Milliseconds for the whole call, with its streams and the time offline.
+     * Timeout in milliseconds for the whole call, including streams and time offline.
      */
     timeout?: number;
     /**
-     * Texts for the handler's `Context::metadata`.
+     * Entries for the handler's `Context::metadata`.
      */
     metadata?: Record<string, string>;
     /**
-     * All calls for one key run at the same instance.
+     * Routes all calls with the same key to the same instance.
      */
     key?: string;
     /**
@@ -31,24 +31,24 @@ export type Request = {
 };
 export declare class Call {
     #private;
-    /** The id in the session, or 0 while the gateway cannot have the call. */
+    /** The call's id in the session, or 0 if the call cannot have reached the gateway. */
     id: number;
     hasEnded: boolean;
-    /** The answer, or the service's stream once it is open. @type {Promise<unknown>} */
+    /** The response, or the service's stream once it is open. @type {Promise<unknown>} */
     answer: Promise<unknown>;
     /** @type {AsyncIterableIterator<unknown>} */
     stream: AsyncIterableIterator<unknown>;
     /** @param {Session} session @param {Request} request */
     constructor(session: Session, request: Request);
-    /** Checks the request, and hands the call to the session. */
+    /** Validates the request, and passes the call to the session. */
     start(): void;
     /**
-     * The frame that begins the call. Fails the call, and returns nothing, if the call cannot begin.
+     * Returns the call's first frame. If the call cannot start, fails it and returns nothing.
      * @param {number} id
      */
     firstFrame(id: number): Uint8Array<ArrayBuffer> | undefined;
     /**
-     * Takes a frame of the gateway.
+     * Handles a frame from the gateway.
      * @param {number} kind @param {any} value @param {number} valueBytes
      */
     receive(kind: number, value: any, valueBytes: number): void;

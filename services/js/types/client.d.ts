@@ -1,10 +1,10 @@
 import type { Connection } from "./connection.js";
 /** @import { Connection } from "./connection.js" */
 /**
- * The client of a service. `qmesh contract show SERVICE --as ts` writes the type `T`.
+ * Creates a client for a service. `qmesh contract show SERVICE --as ts` generates the type `T`.
  *
- * A method takes its arguments as one object, then the stream to the service if it has one, and then options.
- * Await the result, or iterate over it if the method answers with a stream.
+ * A method takes its arguments as one object, then its request stream if it has one, and then options. Await the
+ * result, or iterate over it if the method returns a stream.
  *
  * @template {object} [T=Record<string, (...parameters: any[]) => Promise<any> & AsyncIterable<any>>]
  * @param {string} service A name such as `shop.Cart`.

@@ -7,8 +7,8 @@ export type ConnectionOptions = {
      */
     address?: string | URL;
     /**
-     * A bearer token, or a
-     * function that is asked for one at each attempt to connect.
+     * A bearer token, or a function
+     * that is called to get one for each connection attempt.
      */
     token?: string | (() => string | undefined | Promise<string | undefined>);
     /**
@@ -16,25 +16,25 @@ export type ConnectionOptions = {
      */
     WebSocket?: new (url: string, protocol: string) => unknown;
 };
-/** The connection to the page's own origin, which clients use by default. */
+/** Returns the connection to the page's own origin, which clients use by default. */
 export declare function defaultConnection(): Connection;
 /** Starts a call on a connection. @type {(connection: Connection, request: Request) => Call} */
 export declare let startCall: (connection: Connection, request: Request) => Call;
 /**
- * A connection to a gateway. It connects at once, and again after each cut, until it is closed. It fires the event
- * `statechange` when `state` or `error` has changed.
+ * A connection to a gateway. It connects immediately, and reconnects after every disconnect until it is closed. It
+ * fires a `statechange` event when `state` or `error` changes.
  */
 export declare class Connection extends EventTarget {
     #private;
     /**
      * @param {ConnectionOptions} [options]
-     * @throws {TypeError} The address is wrong, or there is no WebSocket.
+     * @throws {TypeError} If the address is invalid, or WebSocket is unavailable.
      */
     constructor({ address, token, WebSocket }?: ConnectionOptions);
-    /** `connecting` lasts until the first attempt has ended. Calls wait while the state is not `online`. */
+    /** The state is `connecting` until the first attempt finishes. Calls are queued unless it is `online`. */
     get state(): "closed" | "connecting" | "offline" | "online";
-    /** Why the connection is offline. */
+    /** The reason why the connection is offline. */
     get error(): QmeshError<any> | undefined;
-    /** Ends all calls, and the connection for good. */
+    /** Ends all calls, and closes the connection permanently. */
     close(): void;
 }

@@ -1,18 +1,18 @@
 export type Code = "CANCELLED" | "UNKNOWN" | "INVALID_ARGUMENT" | "DEADLINE_EXCEEDED" | "NOT_FOUND" | "ALREADY_EXISTS" | "PERMISSION_DENIED" | "RESOURCE_EXHAUSTED" | "FAILED_PRECONDITION" | "ABORTED" | "OUT_OF_RANGE" | "UNIMPLEMENTED" | "INTERNAL" | "UNAVAILABLE" | "DATA_LOSS" | "UNAUTHENTICATED";
 export type Outcome = "notSent" | "notExecuted" | "unknown" | "answered";
 /**
- * The status codes of gRPC.
+ * The gRPC status codes.
  * @typedef {"CANCELLED" | "UNKNOWN" | "INVALID_ARGUMENT" | "DEADLINE_EXCEEDED" | "NOT_FOUND" | "ALREADY_EXISTS"
  *   | "PERMISSION_DENIED" | "RESOURCE_EXHAUSTED" | "FAILED_PRECONDITION" | "ABORTED" | "OUT_OF_RANGE"
  *   | "UNIMPLEMENTED" | "INTERNAL" | "UNAVAILABLE" | "DATA_LOSS" | "UNAUTHENTICATED"} Code
  */
 /**
- * What is known of a failed call. After `notSent` and `notExecuted` the call did not run, and repeating it is
- * safe. After `unknown` it may have run. `answered` is the service's own error.
+ * The outcome of a failed call. `notSent` and `notExecuted` mean that the call did not run and is safe to retry.
+ * `unknown` means that it may have run. `answered` means that the service returned its own error.
  * @typedef {"notSent" | "notExecuted" | "unknown" | "answered"} Outcome
  */
 /**
- * A call has failed.
+ * The error of a failed call.
  * @template [E=unknown] The service's own error.
  */
 export declare class QmeshError<E = unknown> extends Error {

@@ -13,6 +13,6 @@ export declare const END = 9;
 export declare const OPEN = 10;
 export declare const ANSWER = 11;
 export declare const FAILED = 12;
-/** What an item or a frame costs beside its bytes. */
+/** The fixed overhead charged for each item or frame, in addition to its size. */
 export declare const OVERHEAD_BYTES = 64;
 export declare const METADATA_ENTRIES_MAX = 64;

@@ -19,7 +19,7 @@ import { Proxy } from "./proxy.mjs";
 const puppeteer = require("puppeteer-core");
 
 const MARKUP = '<img src=x onerror="document.title=1"> & <b>tea</b>';
-/** Neither browser may ask anything of hosts outside. Puppeteer switches off their updates and reports. */
+/** Neither browser may contact external hosts. Puppeteer disables their updates and telemetry. */
 const BROWSERS = {
   chromium: /** @type {const} */ ({ browser: "chrome" }),
   "firefox-esr": /** @type {const} */ ({
@@ -33,7 +33,7 @@ const CHROMIUM_FLAGS = [
   ...(process.getuid?.() === 0 ? ["--no-sandbox"] : []),
 ];
 
-/** Writes the settings that the manual shows, and returns what starts nginx. @param {number} port @param {string} gateway */
+/** Writes the documented settings, and returns a function that starts nginx. @param {number} port @param {string} gateway */
 function nginxAt(port, gateway) {
   const subject = ["-subj", "/CN=127.0.0.1", "-keyout", "web.key", "-out", "web.pem"];
   execFileSync("openssl", ["req", "-x509", "-newkey", "rsa:2048", "-nodes", ...subject], { cwd: scratch, stdio: "pipe" });
@@ -56,7 +56,7 @@ async function open(t, name, port) {
     name,
     page,
     proxy,
-    /** How often the page's stream has broken. */
+    /** The number of times that the page's stream was interrupted. */
     breaks: 0,
     /** @type {unknown[]} */
     errors: [],

@@ -1,4 +1,4 @@
-// The JavaScript client by itself: its bytes, and what it does in time, with a WebSocket and a clock of the test.
+// Tests the JavaScript client in isolation: its encoding and its timing, with a fake WebSocket and a fake clock.
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
@@ -16,7 +16,7 @@ const hex = (/** @type {Uint8Array} */ bytes) => Buffer.from(bytes).toString("he
 const unhex = (/** @type {string} */ text) => new Uint8Array(Buffer.from(text.replaceAll(" ", ""), "hex"));
 const settle = () => new Promise((resolve) => setImmediate(resolve));
 
-/** A connection whose gateway is played by the test. @param {TestContext} t @param {object} options */
+/** A connection to a gateway that the test simulates. @param {TestContext} t @param {object} options */
 async function stage(t, options = {}) {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   let now = 0;

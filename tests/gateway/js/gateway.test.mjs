@@ -1,4 +1,4 @@
-// The JavaScript client in Node.js against the gateway of the example `gateway`, through a proxy that cuts.
+// Tests the JavaScript client in Node.js against the `gateway` example, through a proxy that drops connections.
 //
 //     node --experimental-websocket tests/gateway/js/gateway.test.mjs target/debug
 
@@ -71,7 +71,7 @@ for (const [name, WebSocket] of [["Node.js", undefined], ["ws", require("ws")]])
       cart.addMany({}, [item(1n), item(2n)]),
       collect(cart.count({ to: 20, every_ms: 1 })),
       collect(cart.discount({ percent: 50 }, [200n, 2n ** 62n / 100n * 100n])),
-      // After the slow calls with the picture, the service may expect a long wait for these, and refuse a shorter timeout.
+      // After the slow calls with the picture, the service may predict a long wait for these and reject a shorter timeout.
       Promise.all(upTo(500).map(() => cart.whoami({}, LIMIT))),
     ]);
     assert.deepEqual([added, numbers, prices], [2, upTo(20), [100n, 2n ** 62n / 100n * 50n]]);
@@ -105,11 +105,11 @@ test("errors have a code and an outcome, and cost only their own call", LIMIT, a
 
 test("abort, break and a source that throws end a call at the service, too", LIMIT, async (t) => {
   const { cart } = await shop(t);
-  // More than a session has room for: each of these has to give its place back.
+  // More calls than a session has slots, so each must release its slot.
   for (let round = 0; round < 120; round++) {
     for await (const number of cart.count({ to: 1e9, every_ms: 1 })) if (number === 1) break;
   }
-  // `addMany` has the cart for itself until its stream ends, so `total` answers only after that.
+  // `addMany` has exclusive access to the cart until its stream ends, so `total` responds only after that.
   const abort = new AbortController();
   async function* waiting() {
     yield item(1n);

@@ -1,4 +1,4 @@
-// Starts the programs that a test needs, and ends them with the test.
+// Starts the programs that a test needs, and stops them when the test ends.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -15,7 +15,7 @@ import { fileURLToPath } from "node:url";
 /** @import { AddressInfo } from "node:net" */
 
 export const repository = fileURLToPath(new URL("../../..", import.meta.url));
-/** Finds the packages of others by NODE_PATH, which `import` ignores. */
+/** Resolves third-party packages through NODE_PATH, which `import` ignores. */
 export const require = createRequire(import.meta.url);
 /** A directory that is removed at the end. */
 export const scratch = mkdtempSync(join(tmpdir(), "qmesh-"));

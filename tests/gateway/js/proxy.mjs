@@ -7,13 +7,13 @@ import { connect, createServer } from "node:net";
 
 export class Proxy {
   port = 0;
-  /** How many connections were passed on. */
+  /** The number of connections forwarded. */
   connections = 0;
   /** Whether new connections are refused. */
   isDown = false;
-  /** The bytes that are swallowed: those to the client, or those to the server. @type {"down" | "up" | undefined} */
+  /** The direction in which bytes are dropped: to the client, or to the server. @type {"down" | "up" | undefined} */
   loses;
-  /** After how many bytes the next connection is cut. */
+  /** The number of bytes after which the next connection is dropped. */
   budget = () => Infinity;
   /** @type {Set<Socket>} */
   #sockets = new Set();
@@ -32,7 +32,7 @@ export class Proxy {
     return proxy;
   }
 
-  /** Ends all connections without a word of WebSocket. */
+  /** Drops all connections without a WebSocket close frame. */
   cut() {
     this.loses = undefined;
     for (const socket of this.#sockets) socket.destroy();
@@ -51,7 +51,7 @@ export class Proxy {
     let left = this.budget();
     for (const [from, to, direction] of /** @type {const} */ ([[client, server, "up"], [server, client, "down"]])) {
       this.#sockets.add(from);
-      // A reset is one of the ways in which a connection ends here.
+      // Resets are an expected way for connections to end here.
       from.on("error", () => {});
       from.on("close", () => {
         this.#sockets.delete(from);
