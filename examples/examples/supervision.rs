@@ -58,7 +58,7 @@ async fn main() -> Result<()> {
     // One more panic exceeds the restart limit. Later calls are known not to have been executed.
     divider.divide(1, 0).await.expect_err("it panics");
     let refused = divider.divide(84, 2).timeout(Duration::from_secs(1)).await;
-    let failure = refused.expect_err("nobody serves");
+    let failure = refused.expect_err("the service has failed");
     println!("a call after the restart limit was exceeded: {failure}");
     ensure!(failure.outcome() != Outcome::Unknown, "{failure}");
     ensure!(service(&node).context("it is in the tree")?.state == ActorState::Failed);

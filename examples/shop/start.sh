@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the shop on this host. A part that ends is started again; Ctrl-C ends all parts in order.
+# Runs the shop on this host. Any part that exits is restarted; Ctrl-C shuts all parts down gracefully.
 set -euo pipefail
 cd "$(dirname "$0")"
 built=${CARGO_TARGET_DIR:-target}/debug

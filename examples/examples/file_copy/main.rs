@@ -37,7 +37,7 @@ async fn send(path: &Path, most: usize, to: Sender<Piece>) -> Result<()> {
         to.send(Piece::Bytes(piece.into())).await?;
     }
     println!("stopped after {sent} bytes");
-    Ok(()) // without `finish`, so the stream breaks off
+    Ok(()) // without `finish`, so the stream is aborted
 }
 
 /// Copies a file. If `most` is less than the file size, the copy is aborted after `most` bytes.

@@ -6,7 +6,7 @@ CREATE TABLE IF NOT EXISTS articles (
     pieces INTEGER NOT NULL
 ) STRICT;
 
--- What a paid order has reserved stays reserved: it has no end.
+-- The reservation of a paid order never expires.
 CREATE TABLE IF NOT EXISTS reserved (
     id TEXT NOT NULL,
     article TEXT NOT NULL,
