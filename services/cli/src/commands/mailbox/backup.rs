@@ -70,13 +70,14 @@ impl Instances {
         bar.set_style(style("{spinner} {human_pos} messages")?);
         bar.tick();
         let shown = bar.clone();
-        let backups = self.wait.into_iter().fold(backups, Backups::patience).on_progress(move |progress| {
-            if let Some(total) = progress.expected.or(total) {
-                shown.set_length(total.max(progress.done));
-                shown.set_style(with_total.clone());
-            }
-            shown.set_position(progress.done);
-        });
+        let backups =
+            self.wait.into_iter().fold(backups, Backups::retry_deadline).on_progress(move |progress| {
+                if let Some(total) = progress.expected.or(total) {
+                    shown.set_length(total.max(progress.done));
+                    shown.set_style(with_total.clone());
+                }
+                shown.set_position(progress.done);
+            });
         Ok((backups, Bar(bar)))
     }
 }
