@@ -184,6 +184,3 @@ impl fmt::Display for Shape {
         write!(f, "{nodes} nodes, {}, {}", protocol_name(*protocol), preset.name())
     }
 }
-
-#[cfg(test)]
-mod tests;

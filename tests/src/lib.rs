@@ -37,7 +37,7 @@ use std::{panic, sync::Once, time::Duration};
 
 pub use self::{
     background::Background,
-    process::{Over, PATIENT, Process, resident_bytes},
+    process::{Over, PATIENT, Process, ROLE, resident_bytes},
     stalls::Stalls,
     tally::Tally,
     test_mesh::TestMesh,

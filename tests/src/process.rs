@@ -11,6 +11,9 @@ use tokio::{
 /// The line that the process prints when its node is up.
 const READY: &str = "ready";
 
+/// The environment variable that selects what `qmesh-tests-node` does.
+pub const ROLE: &str = "TEST_ROLE";
+
 /// The argument for a process whose sessions survive pauses of the machine.
 pub const PATIENT: &str = "patient";
 
@@ -84,7 +87,7 @@ impl Process {
     }
 
     async fn run(command: &mut Command, name: &str) -> Result<Self> {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command.env(ROLE, "endpoint").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("{name} does not start"))?;
         let stdout = child.stdout.take().context("its output is piped")?;
         let said = BufReader::new(stdout).lines().next_line().await?;

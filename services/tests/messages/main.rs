@@ -1,4 +1,4 @@
-//! Mailboxes and topics, as programs use them.
+//! Mailboxes, topics, tunnels and the other built-in services, as programs use them.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by it")]
 
@@ -17,8 +17,10 @@ mod postgres;
 mod queue_groups;
 mod scene;
 mod shared_store;
+mod stock;
 mod stored;
 mod subscribing;
 mod topic_faults;
 mod topics;
 mod traces;
+mod tunnels;

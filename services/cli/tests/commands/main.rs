@@ -8,6 +8,7 @@ mod authorize;
 mod calls;
 mod contracts;
 mod damage;
+mod demo;
 mod diagnostics;
 #[cfg(target_os = "linux")]
 mod durability;

@@ -12,4 +12,5 @@ mod openapi;
 mod protobuf;
 mod remotes;
 mod round_trips;
+pub mod typescript;
 mod zoo;

@@ -1,0 +1,108 @@
+//! References to services, entities and callbacks: the contracts and the mesh that their tests share.
+
+#![expect(clippy::disallowed_methods, reason = "a call runs while the test ends its endpoint")]
+
+mod callbacks;
+mod lives;
+mod values;
+
+use std::time::Duration;
+
+use qmesh::{Reason, Remote, prelude::*, testing::Mesh};
+use tokio::time::{Instant, sleep};
+
+const SOON: Duration = Duration::from_secs(20);
+
+#[qmesh::service(name = "remote.Counter")]
+trait Counter {
+    async fn add(&mut self, amount: u64) -> u64;
+    #[oneway]
+    async fn bump(&mut self);
+    /// The node and the key.
+    #[idempotent]
+    async fn place(&self, cx: &Context) -> String;
+    #[idempotent]
+    async fn slow(&self, millis: u64) -> u64;
+    async fn explode(&mut self);
+    async fn doubled(&self, numbers: Receiver<u64>) -> Receiver<u64>;
+    async fn myself(&self, cx: &Context) -> Remote<CounterClient>;
+    /// Calls another counter.
+    async fn add_at(&self, cx: &Context, other: Remote<CounterClient>, amount: u64) -> Result<u64, Failure>;
+    /// Answers each reference with itself.
+    async fn echoed(&self, others: Receiver<Remote<CounterClient>>) -> Receiver<Remote<CounterClient>>;
+}
+
+#[derive(Default)]
+struct Count(u64);
+
+impl Counter for Count {
+    async fn add(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+
+    async fn bump(&mut self) {
+        self.0 += 1;
+    }
+
+    async fn place(&self, cx: &Context) -> String {
+        format!("{}/{}", cx.node(), cx.key())
+    }
+
+    async fn slow(&self, millis: u64) -> u64 {
+        sleep(Duration::from_millis(millis)).await;
+        millis
+    }
+
+    async fn explode(&mut self) {
+        panic!("as the test asks");
+    }
+
+    async fn doubled(&self, numbers: Receiver<u64>) -> Receiver<u64> {
+        numbers.map(|number| 2 * number)
+    }
+
+    async fn myself(&self, cx: &Context) -> Remote<CounterClient> {
+        cx.remote()
+    }
+
+    async fn add_at(&self, cx: &Context, other: Remote<CounterClient>, amount: u64) -> Result<u64, Failure> {
+        other.client(cx).add(amount).await
+    }
+
+    async fn echoed(&self, others: Receiver<Remote<CounterClient>>) -> Receiver<Remote<CounterClient>> {
+        others
+    }
+}
+
+/// Three nodes, each with a counter: a call that strays finds one.
+async fn counters() -> Mesh {
+    Mesh::builder().furnish(|_, node| node.serve(CounterServer::new(Count::default))).build().await
+}
+
+/// Calls in every shape, and expects each call to be stale without waiting. Returns why.
+async fn assert_stale(counter: &CounterClient) -> String {
+    let begun = Instant::now();
+    let failures = [
+        counter.add(1).await.unwrap_err(),
+        counter.place().await.unwrap_err(),
+        counter.bump().await.unwrap_err(),
+        counter.doubled(Receiver::of([1])).await.unwrap_err(),
+        counter.pinned().add(1).await.unwrap_err(),
+        counter.with_codec(qmesh::Codec::Json).add(1).await.unwrap_err(),
+    ];
+    for failure in &failures {
+        assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotExecuted, Reason::Stale), "{failure}");
+    }
+    assert!(begun.elapsed() < Duration::from_millis(50), "{:?}", begun.elapsed());
+    failures[0].detail().to_owned()
+}
+
+/// Waits until something holds.
+async fn until(holds: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < SOON, "it does not come true");
+        sleep(Duration::from_millis(5)).await;
+    }
+}

@@ -1,0 +1,47 @@
+//! Clients that name their tunnel, by SOCKS 5.
+
+use qmesh_services::tunnel::Forwarding;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use super::scene::{Scene, accept, any_port, socket, soon};
+
+fn request(host: &str) -> Vec<u8> {
+    let length = u8::try_from(host.len()).unwrap();
+    [&[5, 1, 0, 3, length][..], host.as_bytes(), &[0x15, 0x38]].concat()
+}
+
+#[tokio::test]
+async fn a_client_of_socks_reaches_the_tunnel_that_it_names() {
+    let scene = Scene::new();
+    let (server, _host, app, _port) = scene.tunnel().await;
+    let port = Forwarding::socks().listen(&app, &any_port()).await.unwrap();
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(&[5, 1, 0]).await.unwrap();
+    let mut welcome = [0; 2];
+    soon(client.read_exact(&mut welcome)).await.unwrap();
+    assert_eq!(welcome, [5, 0]);
+    // A client in a hurry does not wait for the answer.
+    client.write_all(&[&request("db.mesh")[..], b"hello"].concat()).await.unwrap();
+    let mut answer = [0; 10];
+    soon(client.read_exact(&mut answer)).await.unwrap();
+    assert_eq!(answer[..2], [5, 0]);
+    let mut stream = accept(&server).await;
+    let mut said = [0; 5];
+    soon(stream.read_exact(&mut said)).await.unwrap();
+    assert_eq!(&said, b"hello");
+}
+
+#[tokio::test]
+async fn hosts_outside_of_the_mesh_are_refused() {
+    let scene = Scene::new();
+    let app = scene.node("app").start().await.unwrap();
+    let port = Forwarding::socks().listen(&app, &any_port()).await.unwrap();
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(&[&[5, 1, 0][..], &request("example.com")].concat()).await.unwrap();
+    let mut answer = Vec::new();
+    soon(client.read_to_end(&mut answer)).await.unwrap();
+    assert_eq!(answer[..4], [5, 0, 5, 2]);
+}

@@ -1,0 +1,159 @@
+//! A tunnel is what TCP is: each direction ends by itself, and a reset is a reset.
+
+use std::{io::ErrorKind, time::Duration};
+
+use qmesh_services::tunnel::End;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, Interest},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::scene::{Scene, accept, ask, socket, soon, until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_bytes_arrive_in_both_directions_at_once() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let all: Vec<u8> = (0..5_000_000_u32).flat_map(|number| [number.to_le_bytes()[0], 7]).collect();
+    let echo = async {
+        let mut stream = accept(&server).await;
+        let (mut from, mut to) = stream.split();
+        tokio::io::copy(&mut from, &mut to).await.unwrap();
+        to.shutdown().await.unwrap();
+    };
+    let client = async {
+        let mut stream = TcpStream::connect(socket(port.address())).await.unwrap();
+        let (mut from, mut to) = stream.split();
+        let sending = async {
+            to.write_all(&all).await.unwrap();
+            to.shutdown().await.unwrap();
+        };
+        let mut back = Vec::new();
+        let (_sent, read) = tokio::join!(sending, from.read_to_end(&mut back));
+        read.unwrap();
+        back
+    };
+    let ((), back) = soon(async { tokio::join!(echo, client) }).await;
+    assert!(back == all, "{} of {} bytes came back", back.len(), all.len());
+    until(|| port.connections().ends.contains_key(&End::Finished)).await;
+    let counted = port.connections();
+    let length = u64::try_from(all.len()).unwrap();
+    assert_eq!((counted.sent_bytes, counted.received_bytes, counted.open.len()), (length, length, 0));
+}
+
+#[tokio::test]
+async fn the_server_may_answer_long_after_the_client_has_sent_all() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let served = async {
+        let mut stream = accept(&server).await;
+        let mut question = String::new();
+        stream.read_to_string(&mut question).await.unwrap();
+        for part in ["you ", "said ", &question] {
+            stream.write_all(part.as_bytes()).await.unwrap();
+        }
+    };
+    let stream = TcpStream::connect(socket(port.address())).await.unwrap();
+    let (answer, ()) = tokio::join!(ask(stream, b"hello"), served);
+    assert_eq!(answer.unwrap(), b"you said hello");
+}
+
+#[tokio::test]
+async fn the_client_may_go_on_after_the_server_has_sent_all() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    stream.shutdown().await.unwrap();
+    assert_eq!(soon(client.read(&mut [0; 8])).await.unwrap(), 0);
+    client.write_all(b"bc").await.unwrap();
+    client.shutdown().await.unwrap();
+    let mut rest = Vec::new();
+    soon(stream.read_to_end(&mut rest)).await.unwrap();
+    assert_eq!(rest, b"abc");
+}
+
+#[tokio::test]
+async fn a_reset_by_the_client_resets_the_server() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    soon(stream.read_exact(&mut [0])).await.unwrap();
+    client.set_zero_linger().unwrap();
+    drop(client);
+    assert_eq!(soon(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    until(|| port.connections().ends.contains_key(&End::ClientReset)).await;
+}
+
+#[tokio::test]
+async fn a_client_that_has_sent_all_may_still_reset_the_server() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    client.shutdown().await.unwrap();
+    let mut stream = accept(&server).await;
+    soon(stream.read_to_end(&mut Vec::new())).await.unwrap();
+    client.set_zero_linger().unwrap();
+    drop(client);
+    // The server learns of it without having written anything.
+    soon(stream.ready(Interest::ERROR)).await.unwrap();
+    until(|| port.connections().ends.contains_key(&End::ClientReset)).await;
+}
+
+#[tokio::test]
+async fn a_reset_by_the_server_resets_the_client_after_what_was_sent_before() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    stream.write_all(b"b").await.unwrap();
+    soon(client.read_exact(&mut [0])).await.unwrap();
+    stream.set_zero_linger().unwrap();
+    drop(stream);
+    assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    until(|| port.connections().ends.contains_key(&End::ServerReset)).await;
+}
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_stops_the_server() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    soon(stream.read_exact(&mut [0])).await.unwrap();
+    let (mut sent, chunk) = (0, vec![1; 64 * 1024]);
+    while let Ok(written) = timeout(Duration::from_secs(1), stream.write(&chunk)).await {
+        sent += written.unwrap();
+        assert!(sent < 64 << 20, "nothing stops the server");
+    }
+    drop(stream);
+    let mut rest = Vec::new();
+    soon(client.read_to_end(&mut rest)).await.unwrap();
+    assert_eq!(rest.len(), sent, "nothing is lost");
+}
+
+#[tokio::test]
+async fn the_last_answer_of_a_server_reaches_a_client_that_still_sends() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    let chunk = vec![1; 64 * 1024];
+    while let Ok(written) = timeout(Duration::from_millis(300), client.write(&chunk)).await {
+        written.unwrap();
+    }
+    stream.write_all(b"too large").await.unwrap();
+    // With unread bytes, this is a reset.
+    drop(stream);
+    let mut answer = Vec::new();
+    let ended = soon(client.read_to_end(&mut answer)).await;
+    assert_eq!((&answer[..], ended.unwrap_err().kind()), (&b"too large"[..], ErrorKind::ConnectionReset));
+}

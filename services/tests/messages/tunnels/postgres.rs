@@ -1,0 +1,118 @@
+//! Requests to cancel a query, with two servers behind the name. The servers here speak just enough of
+//! PostgreSQL's protocol.
+
+use qmesh::Node;
+use qmesh_services::tunnel::{Exposure, Forwarder, Forwarding, Protocol};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+};
+
+use super::scene::{Scene, accept, any_port, exposers_of_db, listener, socket, soon};
+
+const START: &[u8] = b"\0\0\0\x0a\0\x03\0\0x\0";
+const ASKS_FOR_TLS: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
+/// That the user is known, the key, and that the server is ready.
+const STARTED: &[u8] = b"R\0\0\0\x08\0\0\0\0K\0\0\0\x0c\0\0\0\x07keyNZ\0\0\0\x05I";
+
+struct Servers {
+    all: [TcpListener; 2],
+    _hosts: [Node; 2],
+    _app: Node,
+    port: Forwarder,
+}
+
+async fn servers(scene: &Scene) -> Servers {
+    let ((one, first), (other, second)) = (listener().await, listener().await);
+    let hosts = [
+        scene.exposer("host-1", Exposure::of(first)).await,
+        scene.exposer("host-2", Exposure::of(second)).await,
+    ];
+    let app = scene.node("app").start().await.unwrap();
+    exposers_of_db(&app, 2).await;
+    let port = Forwarding::to("db").protocol(Protocol::Postgres).listen(&app, &any_port()).await.unwrap();
+    Servers { all: [one, other], _hosts: hosts, _app: app, port }
+}
+
+impl Servers {
+    /// Connects, says this, and returns the client, the number of the server, and its connection.
+    async fn connect(&self, first: &[u8]) -> (TcpStream, usize, TcpStream) {
+        let mut client = TcpStream::connect(socket(self.port.address())).await.unwrap();
+        client.write_all(first).await.unwrap();
+        let (number, mut stream) = soon(async {
+            tokio::select! {
+                stream = accept(&self.all[0]) => (0, stream),
+                stream = accept(&self.all[1]) => (1, stream),
+            }
+        })
+        .await;
+        expect(&mut stream, first).await;
+        (client, number, stream)
+    }
+}
+
+async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
+    let mut read = vec![0; bytes.len()];
+    soon(stream.read_exact(&mut read)).await.unwrap();
+    assert_eq!(read, bytes);
+}
+
+/// The request to cancel the query of server 0 or 1.
+fn cancel(number: usize) -> Vec<u8> {
+    [b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\0\x07key", &[b'0' + u8::try_from(number).unwrap()][..]].concat()
+}
+
+#[tokio::test]
+async fn a_request_to_cancel_reaches_the_server_that_runs_the_query() {
+    let scene = Scene::new();
+    let servers = servers(&scene).await;
+    let mut sessions = Vec::new();
+    for _ in 0..4 {
+        let (mut client, number, mut server) = servers.connect(START).await;
+        let started = STARTED.iter().map(|byte| if *byte == b'N' { cancel(number)[15] } else { *byte });
+        let started: Vec<_> = started.collect();
+        server.write_all(&started).await.unwrap();
+        expect(&mut client, &started).await;
+        sessions.push((client, number, server));
+    }
+    let at: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
+    assert_eq!(at.iter().sum::<usize>(), 2, "they are spread: {at:?}");
+    for wanted in [0, 1, 1, 0, 0] {
+        let (_client, number, _server) = servers.connect(&cancel(wanted)).await;
+        assert_eq!(number, wanted);
+    }
+}
+
+#[tokio::test]
+async fn encrypted_sessions_stay_with_one_server() {
+    let scene = Scene::new();
+    let servers = servers(&scene).await;
+    let mut sessions = Vec::new();
+    for _ in 0..4 {
+        let (mut client, number, mut server) = servers.connect(ASKS_FOR_TLS).await;
+        server.write_all(b"S").await.unwrap();
+        expect(&mut client, b"S").await;
+        client.write_all(b"secret").await.unwrap();
+        expect(&mut server, b"secret").await;
+        sessions.push((client, number, server));
+    }
+    let (_client, of_cancel, _server) = servers.connect(&cancel(7)).await;
+    let at: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
+    assert_eq!(at, [of_cancel; 4], "a key that nobody saw is theirs");
+}
+
+#[tokio::test]
+async fn a_server_without_encryption_is_told_the_rest_in_the_open() {
+    let scene = Scene::new();
+    let servers = servers(&scene).await;
+    let mut at = Vec::new();
+    for _ in 0..2 {
+        let (mut client, number, mut server) = servers.connect(ASKS_FOR_TLS).await;
+        server.write_all(b"N").await.unwrap();
+        expect(&mut client, b"N").await;
+        client.write_all(START).await.unwrap();
+        expect(&mut server, START).await;
+        at.push((number, client, server));
+    }
+    assert_ne!(at[0].0, at[1].0, "they are spread");
+}

@@ -1,0 +1,84 @@
+//! What a server learns of its clients, and other kinds of addresses.
+
+use std::io::ErrorKind;
+
+use qmesh::{Address, StartError};
+use qmesh_services::tunnel::{Exposure, Forwarding};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpStream, UnixListener, UnixStream},
+};
+
+use super::scene::{Scene, any_port, exposers_of_db, listener, socket, soon};
+
+#[tokio::test]
+async fn a_server_learns_who_calls_and_from_where() {
+    let scene = Scene::new();
+    let (server, address) = listener().await;
+    let _host = scene.exposer("host", Exposure::of(address).proxy_header(true)).await;
+    let (_app, port) = scene.port(1).await;
+    let client = TcpStream::connect(socket(port.address())).await.unwrap();
+    let mut header = [0; 16];
+    let mut stream = soon(async {
+        loop {
+            let (mut stream, _) = server.accept().await.unwrap();
+            stream.read_exact(&mut header).await.unwrap();
+            // The others were checks, which say so.
+            if header[12] == 0x21 {
+                return stream;
+            }
+        }
+    })
+    .await;
+    let mut rest = vec![0; usize::from(u16::from_be_bytes([header[14], header[15]]))];
+    stream.read_exact(&mut rest).await.unwrap();
+    assert_eq!(header[..12], *b"\r\n\r\n\0\r\nQUIT\n");
+    assert_eq!(rest[..8], [127, 0, 0, 1, 127, 0, 0, 1]);
+    assert_eq!(rest[8..10], client.local_addr().unwrap().port().to_be_bytes());
+    assert_eq!(rest[12..], [&[0xD0, 0, 22][..], b"spiffe://test/node/app"].concat());
+}
+
+#[tokio::test]
+async fn both_ends_may_be_unix_sockets() {
+    let scene = Scene::new();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let server = UnixListener::bind(path("server")).unwrap();
+    let _host = scene.exposer("host", Exposure::of(Address::unix(path("server")))).await;
+    let app = scene.node("app").start().await.unwrap();
+    exposers_of_db(&app, 1).await;
+    // What an ended process has left there is no obstacle.
+    drop(UnixListener::bind(path("port")).unwrap());
+    let port = Forwarding::to("db").listen(&app, &Address::unix(path("port"))).await.unwrap();
+    let again = Forwarding::to("db").listen(&app, &Address::unix(path("port"))).await;
+    assert_eq!(again.unwrap_err().kind(), ErrorKind::AddrInUse);
+    let mut client = UnixStream::connect(path("port")).await.unwrap();
+    client.write_all(b"hello").await.unwrap();
+    client.shutdown().await.unwrap();
+    let question = soon(async {
+        loop {
+            let (mut stream, _) = server.accept().await.unwrap();
+            let mut question = String::new();
+            stream.read_to_string(&mut question).await.unwrap();
+            if !question.is_empty() {
+                return question;
+            }
+        }
+    });
+    assert_eq!(question.await, "hello");
+    soon(port.close()).await;
+    assert!(!dir.path().join("port").exists());
+}
+
+#[tokio::test]
+async fn an_address_of_nodes_is_refused_with_what_to_write() {
+    let scene = Scene::new();
+    let wrong: Address = "quic://127.0.0.1:1".parse().unwrap();
+    let started = scene.node("host").serve(Exposure::of(wrong.clone()).server("db")).start().await;
+    let StartError::Service { reason, .. } = started.unwrap_err() else { panic!() };
+    assert!(reason.contains("write tcp://HOST:PORT"), "{reason}");
+    let app = scene.node("app").start().await.unwrap();
+    let refused = Forwarding::to("db").listen(&app, &wrong).await.unwrap_err();
+    assert!(refused.to_string().contains("write tcp://HOST:PORT"), "{refused}");
+    drop(Forwarding::to("db").listen(&app, &any_port()).await.unwrap());
+}

@@ -1,0 +1,91 @@
+//! A node in a process of its own. Its arguments are
+//! `<data directory> <name> [<shape>] [patient] [<address>]`.
+//!
+//! The node serves `tests.Work` and `tests.Shapes`. With a shape, it serves nothing and makes an endless call
+//! to that method of `tests.Shapes`. It uses the local preset; with `patient`, its sessions survive pauses of
+//! the machine. With an address, it listens only there. The process prints `ready` when the node is up, and
+//! shuts down when its standard input is closed.
+
+use anyhow::{Context, Result, bail};
+use qmesh::{prelude::*, stream};
+use qmesh_tests::{
+    PATIENT, TestMesh,
+    shapes::{self, ShapesClient, Witness},
+    work,
+};
+use tokio::io::AsyncReadExt;
+
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn main() -> Result<()> {
+    let mut arguments = std::env::args().skip(1);
+    let (data_dir, name) = arguments.next().zip(arguments.next()).context("a data directory and a name")?;
+    let mut builder = Node::builder(name).identity(Identity::dev(data_dir)?).config(Config::local());
+    let mut shape = None;
+    for word in arguments {
+        match word.as_str() {
+            PATIENT => builder = builder.config(TestMesh::quic_config()),
+            address if address.contains(':') => builder = builder.listen(address.parse()?),
+            _ => shape = Some(word),
+        }
+    }
+    if shape.is_none() {
+        builder = builder.serve(work::server()).serve(shapes::server(Witness::default()));
+    }
+    let node = builder.start().await?;
+    announce();
+    let calls = async {
+        match &shape {
+            Some(shape) => call(node.client(), shape).await,
+            None => std::future::pending().await,
+        }
+    };
+    let (mut stdin, mut ignored) = (tokio::io::stdin(), Vec::new());
+    tokio::select! {
+        ended = calls => ended?,
+        // The input itself is ignored; its end means shutdown.
+        read = stdin.read_to_end(&mut ignored) => drop(read?),
+    }
+    node.shutdown().await;
+    Ok(())
+}
+
+/// Calls the method of this shape. Returns only if the call ends, which is an error.
+async fn call(shapes: ShapesClient, shape: &str) -> Result<()> {
+    let (say, said) = stream(4);
+    let talk = async {
+        for number in 0.. {
+            say.send(number).await?;
+        }
+        Ok(())
+    };
+    match shape {
+        "ask" => drop(shapes.ask().await?),
+        // Two calls, so that the second is queued behind the first.
+        "alter" => drop(tokio::try_join!(shapes.alter(1_u64), shapes.alter(2_u64))?),
+        "tell" => {
+            for number in 0_u64.. {
+                shapes.tell(number).await?;
+            }
+        }
+        "upload" => drop(tokio::try_join!(shapes.upload(said), talk)?),
+        "download" => {
+            let mut heard = shapes.download().await?;
+            while heard.recv().await?.is_some() {}
+        }
+        "both" => {
+            let mut heard = shapes.both(said).await?;
+            let listen = async {
+                while heard.recv().await?.is_some() {}
+                Ok(())
+            };
+            tokio::try_join!(talk, listen)?;
+        }
+        other => bail!("no call has the shape `{other}`"),
+    }
+    bail!("the call of `{shape}` came to an end")
+}
+
+#[expect(clippy::print_stdout, reason = "the test waits for this line")]
+fn announce() {
+    println!("ready");
+}

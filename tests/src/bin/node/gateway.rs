@@ -1,0 +1,56 @@
+//! A program that does its own work alongside its node. The `[gateway]` table of its
+//! settings determines how the work ends.
+
+use std::{future::pending, process::ExitCode, time::Duration};
+
+use qmesh::Config;
+use qmesh_tests::work::WorkClient;
+use serde::Deserialize;
+
+/// The settings of this program.
+#[derive(Debug, Deserialize)]
+struct Gateway {
+    greeting: String,
+    ends: Ends,
+    /// How long the last call takes.
+    #[serde(default)]
+    last_call: Duration,
+    /// How long a drain may take.
+    drain: Option<Duration>,
+}
+
+/// When the work ends.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Ends {
+    /// Immediately.
+    Now,
+    /// Immediately, with an error.
+    Failing,
+    /// On shutdown, after one more call.
+    Asked,
+    /// Never.
+    Never,
+}
+
+#[expect(clippy::print_stdout, reason = "the test reads these lines")]
+pub(crate) fn main() -> ExitCode {
+    qmesh::run_with(async |program| {
+        let gateway: Gateway = program.settings("gateway")?;
+        let drain =
+            |config: &mut Config| config.drain_timeout = gateway.drain.unwrap_or(config.drain_timeout);
+        let node = program.start(|node| node.configure(drain)).await?;
+        println!("{}", gateway.greeting);
+        match gateway.ends {
+            Ends::Now => {}
+            Ends::Failing => return Err("the disk is full".into()),
+            Ends::Asked => {
+                program.draining().await;
+                let millis = u64::try_from(gateway.last_call.as_millis())?;
+                println!("{}", node.client::<WorkClient>().pause(millis).await?);
+            }
+            Ends::Never => pending().await,
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,21 @@
+//! `qmesh-tests-node`, the program that tests start and kill. The environment variable [`ROLE`] selects
+//! what it does, because `qmesh::run` reads the whole command line.
+
+mod child;
+mod endpoint;
+mod gateway;
+
+use std::{env, process::ExitCode};
+
+use anyhow::{Result, bail};
+use qmesh_tests::{ROLE, work};
+
+fn main() -> Result<ExitCode> {
+    match env::var(ROLE).as_deref() {
+        Ok("child") => child::main().map(|()| ExitCode::SUCCESS),
+        Ok("endpoint") => endpoint::main().map(|()| ExitCode::SUCCESS),
+        Ok("gateway") => Ok(gateway::main()),
+        Ok("worker") => Ok(qmesh::run(|node| node.serve(work::server()))),
+        _ => bail!("set {ROLE} to child, endpoint, gateway or worker"),
+    }
+}

@@ -1,0 +1,17 @@
+//! Tests of the codecs between nodes: contracts from `.proto` files, codecs that a program adds, and types that
+//! grow.
+
+mod cbor;
+mod custom;
+mod new_fields;
+mod protobuf;
+mod raw;
+
+use qmesh::Codec;
+
+use self::cbor::CBOR;
+
+/// The codecs for any type that serde supports.
+const SERDE_CODECS: [Codec; 4] = [Codec::MessagePack, Codec::Exact, Codec::Json, CBOR];
+/// The codecs for the messages of `.proto` files.
+const CODECS: [Codec; 5] = [Codec::MessagePack, Codec::Exact, Codec::Json, CBOR, Codec::Protobuf];

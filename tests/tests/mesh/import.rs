@@ -1,0 +1,180 @@
+//! A gRPC service as an endpoint, for a client that was generated from the same `.proto` file. The gRPC server is
+//! a gateway on loopback; tests/gateway/import_grpc.py has a server that others wrote.
+
+use qmesh::{CallError, Code, Context, Identity, Node, Outcome, Reason, Receiver, Status, stream};
+use qmesh_gateway::{
+    Callers, Gateway,
+    import::{Import, ParseTargetError, Target},
+};
+use qmesh_tests::{millis, secs};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+use self::generated::{
+    google::protobuf::Empty,
+    tests::{
+        common::Money,
+        depot::{self, Depot, DepotClient, DepotServer, Parcel},
+    },
+};
+
+mod generated {
+    qmesh::include_protos!("shapes");
+}
+
+/// Tells how the uploads of `total` end: with each item, and at the end.
+struct Shelves(mpsc::Sender<&'static str>);
+
+impl Depot for Shelves {
+    async fn store(&mut self, _: &Context, parcel: Parcel) -> Result<Parcel, Status> {
+        if parcel.id == 0 { Err(Status::new(Code::InvalidArgument, "no id")) } else { Ok(parcel) }
+    }
+
+    async fn list(&self, _: &Context, _: Empty) -> Result<Receiver<Parcel>, Status> {
+        let items = [Ok(parcel(1)), Err(Status::new(Code::DataLoss, "a shelf broke").into())];
+        Ok(Receiver::from_stream(futures_util::stream::iter(items)))
+    }
+
+    async fn total(&self, cx: &Context, mut parcels: Receiver<Parcel>) -> Result<Money, Status> {
+        let (told, (done, is_done)) = (self.0.clone(), tokio::sync::oneshot::channel());
+        // A task outlives a handler that is dropped.
+        cx.spawn(async move {
+            while let Ok(Some(_)) = parcels.recv().await {
+                told.send("item").await.unwrap();
+            }
+            told.send(if parcels.recv().await.is_ok() { "whole" } else { "cut" }).await.unwrap();
+            let _may_be_gone = done.send(());
+        });
+        is_done.await.unwrap();
+        Ok(Money { cents: 5, currency: "EUR".into() })
+    }
+
+    async fn r#move(
+        &self,
+        _: &Context,
+        parcels: Receiver<Parcel>,
+    ) -> Result<Receiver<depot::Status>, Status> {
+        Ok(parcels.map(|parcel| depot::Status { moved: parcel.id }))
+    }
+}
+
+fn parcel(id: u64) -> Parcel {
+    Parcel { id, ..Parcel::default() }
+}
+
+/// Takes the changes that have been made so far.
+async fn settle(changes: &mut Receiver<()>) {
+    while let Ok(change) = timeout(millis(300), changes.recv()).await {
+        assert_eq!(change, Ok(Some(())));
+    }
+}
+
+#[tokio::test]
+async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [theirs, ours] = folders.each_ref().map(|folder| Identity::dev(folder.path()).unwrap());
+    let (told, mut uploads) = mpsc::channel(8);
+    let depot = DepotServer::new(move || Shelves(told.clone()));
+    let server = Node::builder("server").identity(theirs).serve(depot).start().await.unwrap();
+    let gateway = Gateway::new(Callers::new()).trust_loopback();
+    let port = gateway.listen(&server, "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let import = Import::of(format!("grpc://{}/tests.depot.Depot", port.address()).parse().unwrap());
+    let offered = async {
+        loop {
+            match import.clone().server("legacy.Depot").await {
+                Ok(imported) => return imported,
+                Err(error) => println!("not yet: {error}"),
+            }
+            sleep(millis(100)).await;
+        }
+    };
+    let imported = timeout(secs(10), Box::pin(offered)).await.unwrap();
+    let importer = Node::builder("importer").identity(ours.clone()).serve(imported).start().await.unwrap();
+    let caller = Node::builder("caller").identity(ours).start().await.unwrap();
+
+    for node in [&importer, &caller] {
+        let depot = node.client_named::<DepotClient>("legacy.Depot");
+        assert_eq!(depot.store(parcel(7)).await, Ok(parcel(7)));
+        assert_eq!(
+            depot.store(parcel(0)).await,
+            Err(CallError::Service(Status::new(Code::InvalidArgument, "no id")))
+        );
+
+        let mut listed = depot.list(Empty {}).await.unwrap();
+        assert_eq!(listed.recv().await, Ok(Some(parcel(1))));
+        let end = listed.recv().await.unwrap_err();
+        assert_eq!((end.code(), end.detail()), (Some(Code::DataLoss), "a shelf broke"));
+
+        // The answer comes before the first message is sent.
+        let (sender, parcels) = stream(1);
+        let mut changes = node.changes("legacy.Depot").await.unwrap();
+        let mut moved = depot.r#move(parcels).await.unwrap();
+        settle(&mut changes).await;
+        sender.send(parcel(3)).await.unwrap();
+        assert_eq!(moved.recv().await, Ok(Some(depot::Status { moved: 3 })));
+        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a change at a message");
+        settle(&mut changes).await;
+        sender.finish();
+        assert_eq!(moved.recv().await, Ok(None));
+        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a change at the end");
+
+        assert_eq!(depot.total(Receiver::of([])).await.unwrap().cents, 5);
+        assert_eq!(uploads.recv().await, Some("whole"));
+        let (sender, parcels) = stream(1);
+        let (cut, ()) = tokio::join!(depot.total(parcels), async {
+            sender.send(parcel(1)).await.unwrap();
+            assert_eq!(uploads.recv().await, Some("item"));
+            drop(sender);
+        });
+        assert_eq!(cut.unwrap_err().failure().unwrap().outcome(), Outcome::Unknown);
+        assert_eq!(uploads.recv().await, Some("cut"));
+    }
+
+    server.shutdown().await;
+    let depot = caller.client_named::<DepotClient>("legacy.Depot");
+    let withdrawn = async {
+        loop {
+            let error = depot.store(parcel(7)).fail_fast().timeout(secs(1)).await.unwrap_err();
+            if error.failure().is_some_and(|failure| failure.reason() == Reason::NoEndpoint) {
+                return;
+            }
+            sleep(millis(50)).await;
+        }
+    };
+    timeout(secs(20), withdrawn).await.unwrap();
+    caller.shutdown().await;
+    importer.shutdown().await;
+}
+
+#[test]
+fn plaintext_stays_on_this_host_and_a_wrong_url_is_explained() {
+    for url in [
+        "grpcs://a.example/a.B",
+        "grpcs://[::1]:1/B",
+        "grpc://localhost:1/a.B",
+        "grpc://127.0.0.2:1/a.B",
+        "grpc://[::1]:1/a.B",
+    ] {
+        assert_eq!(url.parse::<Target>().map(|target| target.to_string()).as_deref(), Ok(url));
+    }
+    for (url, error) in [
+        ("grpc://a.example:1/a.B", ParseTargetError::Plaintext),
+        ("grpc://localhost.example:1/a.B", ParseTargetError::Plaintext),
+        ("grpc://192.0.2.1:1/a.B", ParseTargetError::Plaintext),
+        ("grpc://0.0.0.0:1/a.B", ParseTargetError::Plaintext),
+        ("grpcs://ada:secret@a.example/a.B", ParseTargetError::Credentials),
+        ("grpc://localhost/a.B", ParseTargetError::Port),
+        ("grpcs://a.example:70000/a.B", ParseTargetError::Port),
+        ("grpcs://a.example:0/a.B", ParseTargetError::Port),
+        ("grpcs://a.example", ParseTargetError::Service),
+        ("grpcs://a.example/a.B/Get", ParseTargetError::Service),
+        ("grpcs://a.example/a.B?token=1", ParseTargetError::Service),
+        ("https://a.example/a.B", ParseTargetError::Form),
+        ("localhost:1", ParseTargetError::Form),
+        ("", ParseTargetError::Form),
+    ] {
+        assert_eq!(url.parse::<Target>(), Err(error), "{url}");
+    }
+}

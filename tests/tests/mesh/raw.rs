@@ -1,0 +1,448 @@
+//! Calls with bytes, and services without a Rust contract. Each test calls from the serving node and from
+//! another one.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+use qmesh::{
+    AnswerMetadataError, CallError, Caller, Code, Codec, Context, Decision, ErrorCode, Failure, Node,
+    NodeRef, Outcome, Reason, Receiver, Rules, Server, ServiceClient, Status,
+    description::Description,
+    raw::{
+        AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawClient, RawContract, RawError, RawRequest,
+        RawServer, RawServerError, RawService,
+    },
+    stream,
+};
+use qmesh_tests::{TestMesh, millis, secs};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
+const ODD_TEXT: &str = "\tno\r\nway ☺\n";
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[error("{0} is sold out")]
+struct SoldOut(String);
+
+impl ErrorCode for SoldOut {
+    fn code(&self) -> Code {
+        Code::NotFound
+    }
+}
+
+/// An error without `Display` and without a code.
+#[derive(Debug, Serialize, Deserialize)]
+struct Mute {
+    left: u8,
+}
+
+#[qmesh::service(name = "tests.Shop")]
+trait Shop {
+    /// The caller from outside, the key, the metadata `tenant`, and the trace.
+    async fn about(&self, cx: &Context) -> [String; 4];
+    async fn buy(&mut self, cx: &Context, item: String) -> Result<u32, SoldOut>;
+    async fn mute(&self) -> Result<(), Mute>;
+    async fn refuse(&self, message: String) -> Result<Receiver<u8>, Status>;
+    #[oneway]
+    async fn reset(&mut self);
+    async fn sum(&self, numbers: Receiver<u64>) -> u64;
+    /// Echoes texts, and ends with a status at an empty one.
+    async fn echo(&self, cx: &Context, texts: Receiver<String>) -> Receiver<String>;
+    /// How many headers fit, and whether wrong ones are refused.
+    async fn crowd(&self, cx: &Context, bytes: usize) -> (usize, bool);
+    async fn hang(&self);
+}
+
+#[derive(Default)]
+struct Till(u32);
+
+impl Shop for Till {
+    async fn about(&self, cx: &Context) -> [String; 4] {
+        let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller()).to_string();
+        let tenant = cx.metadata().get("tenant").unwrap_or_default().to_owned();
+        [caller, cx.key().to_owned(), tenant, cx.trace_id().unwrap_or_default()]
+    }
+
+    async fn buy(&mut self, cx: &Context, item: String) -> Result<u32, SoldOut> {
+        cx.add_header("shelf", "7").unwrap();
+        cx.add_trailer("cost-bin", "AQI").unwrap();
+        self.0 += 1;
+        if item == "fig" { Err(SoldOut(item)) } else { Ok(self.0) }
+    }
+
+    async fn mute(&self) -> Result<(), Mute> {
+        Err(Mute { left: 3 })
+    }
+
+    async fn refuse(&self, message: String) -> Result<Receiver<u8>, Status> {
+        Err(Status::new(Code::OutOfRange, message))
+    }
+
+    async fn reset(&mut self) {
+        self.0 = 0;
+    }
+
+    async fn sum(&self, numbers: Receiver<u64>) -> u64 {
+        numbers.collect().await.unwrap_or_default().iter().sum()
+    }
+
+    async fn echo(&self, cx: &Context, mut texts: Receiver<String>) -> Receiver<String> {
+        cx.add_header("shelf", "7").unwrap();
+        cx.add_trailer("cost-bin", "AQI").unwrap();
+        let (sender, echoes) = stream(1);
+        cx.spawn(async move {
+            while let Ok(Some(text)) = texts.recv().await {
+                if text.is_empty() {
+                    return sender.fail(Status::new(Code::DataLoss, ODD_TEXT).into());
+                }
+                drop(sender.send(text).await);
+            }
+            sender.finish();
+        });
+        echoes
+    }
+
+    async fn crowd(&self, cx: &Context, bytes: usize) -> (usize, bool) {
+        let refuses = matches!(cx.add_header("Upper", "x"), Err(AnswerMetadataError::Key(_)))
+            && matches!(cx.add_trailer("split", "a\r\nb: c"), Err(AnswerMetadataError::Value(_)));
+        ((0..1000).take_while(|_| cx.add_header("k", "v".repeat(bytes)).is_ok()).count(), refuses)
+    }
+
+    async fn hang(&self) {
+        std::future::pending().await
+    }
+}
+
+fn client(node: &Node, service: &str, codec: Codec) -> RawClient {
+    NodeRef::from(node).raw(service, codec, &Caller::outside("ada").unwrap())
+}
+
+fn request(method: &str, arguments: impl Into<Bytes>) -> RawRequest {
+    RawRequest { method: method.into(), arguments: arguments.into(), ..RawRequest::default() }
+}
+
+fn with_streams(method: &str, upload: Receiver<Bytes>) -> RawRequest {
+    RawRequest { upload: Some(upload), download: true, ..request(method, "{}") }
+}
+
+fn marks() -> AnswerMetadata {
+    let one = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
+    AnswerMetadata { headers: one("shelf", "7"), trailers: one("cost-bin", "AQI") }
+}
+
+#[track_caller]
+fn value(answer: Result<RawAnswer, RawError>) -> Bytes {
+    let RawBody::Value(value) = answer.unwrap().body else { panic!("a stream") };
+    value
+}
+
+#[track_caller]
+fn items(answer: RawAnswer) -> Receiver<Bytes> {
+    let RawBody::Items(items) = answer.body else { panic!("a value") };
+    items
+}
+
+#[track_caller]
+fn own(answer: Result<RawAnswer, RawError>) -> OwnError {
+    let Err(RawError::Service(error)) = answer else { panic!("{answer:?}") };
+    error
+}
+
+#[track_caller]
+fn failed(answer: Result<RawAnswer, RawError>) -> (Outcome, Reason) {
+    let Err(RawError::Failed(failure)) = answer else { panic!("{answer:?}") };
+    (failure.outcome(), failure.reason())
+}
+
+async fn shops(mesh: &TestMesh) -> [Node; 2] {
+    mesh.host_and_guest(|host| host.serve(ShopServer::new(Till::default))).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_has_its_caller_key_metadata_trace_and_timeout() {
+    let mesh = TestMesh::new();
+    let nodes = shops(&mesh).await;
+    for node in &nodes {
+        let shop = client(node, "tests.Shop", Codec::Json);
+        let about = RawRequest {
+            key: Some("cart-1".to_owned()),
+            metadata: vec![("tenant".to_owned(), "blue".to_owned())],
+            traceparent: Some(format!("00-{TRACE}-b7ad6b7169203331-01")),
+            ..request("About", "{}")
+        };
+        assert_eq!(value(shop.call(about).await), format!(r#"["client/ada","cart-1","blue","{TRACE}"]"#));
+        let began = Instant::now();
+        let late = shop.call(RawRequest { timeout: Some(millis(300)), ..request("hang", "{}") }).await;
+        assert_eq!(failed(late), (Outcome::Unknown, Reason::DeadlineExceeded));
+        assert!(began.elapsed() < millis(400));
+        assert_eq!(
+            failed(shop.call(request("buy", "{")).await),
+            (Outcome::NotExecuted, Reason::BadArguments)
+        );
+        assert_eq!(
+            failed(shop.call(request("steal", "{}")).await),
+            (Outcome::NotExecuted, Reason::UnknownMethod)
+        );
+        assert_eq!(failed(shop.call(request("sum", "{}")).await), (Outcome::NotSent, Reason::BadArguments));
+        let no_stream = RawRequest { download: true, ..request("about", "{}") };
+        assert_eq!(failed(shop.call(no_stream).await), (Outcome::NotSent, Reason::BadArguments));
+        value(shop.call(request("buy", r#"{"item":"pear"}"#)).await);
+        assert_eq!(value(shop.call(request("reset", "{}")).await), "null");
+        sleep(millis(100)).await;
+        let in_msgpack = request("buy", Codec::MessagePack.encode(&("pear",)).unwrap());
+        assert_eq!(value(client(node, "tests.Shop", Codec::MessagePack).call(in_msgpack).await), [1][..]);
+    }
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_share_one_channel() {
+    let mesh = TestMesh::new();
+    let nodes = shops(&mesh).await;
+    let shop = client(&nodes[1], "tests.Shop", Codec::Json);
+    let channels = || {
+        let paths = nodes[0].tree().into_iter().map(|actor| actor.path);
+        paths.filter(|path| path.contains("/channel/")).collect::<Vec<_>>()
+    };
+    value(shop.call(request("about", "{}")).await);
+    let before = channels();
+    assert!(!before.is_empty());
+    for key in 0..50 {
+        value(
+            shop.clone().call(RawRequest { key: Some(format!("key-{key}")), ..request("about", "{}") }).await,
+        );
+    }
+    assert_eq!(channels(), before);
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_own_error_has_its_text_and_code_and_an_answer_its_metadata() {
+    let mesh = TestMesh::new();
+    let plain = |host: qmesh::NodeBuilder| host.serve(ShopServer::new(Till::default));
+    let layered =
+        ShopServer::new(Till::default).named("tests.Layered").layer(tower::layer::util::Identity::new());
+    let nodes = mesh.host_and_guest(|host| plain(host).serve(layered)).await;
+    for (node, service) in nodes.iter().flat_map(|node| [(node, "tests.Shop"), (node, "tests.Layered")]) {
+        let shop = client(node, service, Codec::Json);
+        assert_eq!(shop.call(request("buy", r#"{"item":"pear"}"#)).await.unwrap().metadata, marks());
+        let (text, code) = ("fig is sold out".to_owned(), Some(Code::NotFound));
+        let expected = OwnError { value: r#""fig""#.into(), text, code, metadata: marks() };
+        assert_eq!(own(shop.call(request("buy", r#"{"item":"fig"}"#)).await), expected);
+        assert_eq!(shop.call(request("about", "{}")).await.unwrap().metadata, AnswerMetadata::default());
+        for (codec, nothing) in [(Codec::Json, &b"{}"[..]), (Codec::MessagePack, b"\x90")] {
+            let mute = own(client(node, service, codec).call(request("mute", nothing)).await);
+            assert_eq!((mute.text.as_str(), mute.code), (r#"{"left":3}"#, None));
+        }
+        let refuse = |message: &str| {
+            let arguments = serde_json::json!({ "message": message }).to_string();
+            shop.call(RawRequest { download: true, ..request("refuse", arguments) })
+        };
+        let refused = own(refuse(ODD_TEXT).await);
+        assert_eq!((refused.text.as_str(), refused.code), (ODD_TEXT, Some(Code::OutOfRange)));
+        let long = own(refuse(&"ä".repeat(5000)).await);
+        assert!(
+            (2040..=2048).contains(&long.text.len()) && long.text.ends_with('…') && long.value.len() > 10_000
+        );
+        for (bytes, fit) in [(1, 64), (1023, 8), (9000, 0)] {
+            let answer = shop.call(request("crowd", format!(r#"{{"bytes":{bytes}}}"#))).await.unwrap();
+            assert_eq!(answer.metadata.headers.len(), fit);
+            assert_eq!(value(Ok(answer)), format!("[{fit},true]"));
+        }
+        let typed = node.client_named::<ShopClient>(service).buy("fig").await;
+        assert_eq!(typed, Err(CallError::Service(SoldOut("fig".to_owned()))));
+    }
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_carry_bytes_and_end_with_a_code() {
+    let mesh = TestMesh::new();
+    let nodes = shops(&mesh).await;
+    for node in &nodes {
+        let shop = client(node, "tests.Shop", Codec::Json);
+        let numbers = Receiver::of((1..=10_000).map(|number: u32| number.to_string().into()));
+        assert_eq!(
+            value(shop.call(RawRequest { upload: Some(numbers), ..request("sum", "{}") }).await),
+            "50005000"
+        );
+        let texts = [1, 200_000, 3].map(|length| Bytes::from(format!("{:?}", "x".repeat(length))));
+        let answer = shop.call(with_streams("echo", Receiver::of(texts.clone()))).await.unwrap();
+        assert_eq!(answer.metadata, marks());
+        assert_eq!(items(answer).collect().await.unwrap(), texts);
+
+        let texts = Receiver::of([r#""a""#.into(), r#""""#.into()]);
+        let mut echoes = items(shop.call(with_streams("echo", texts)).await.unwrap());
+        assert_eq!(echoes.recv().await.unwrap().unwrap(), r#""a""#);
+        let typed = node.client::<ShopClient>().echo(Receiver::of([String::new()])).await.unwrap();
+        for end in [echoes.recv().await.unwrap_err(), typed.collect().await.unwrap_err()] {
+            assert_eq!(
+                (end.code(), end.detail(), end.outcome()),
+                (Some(Code::DataLoss), ODD_TEXT, Outcome::Unknown)
+            );
+            assert_eq!(end.to_string(), "outcome unknown: DATA_LOSS:  no  way ☺ ");
+        }
+    }
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_policies_judge_the_caller_from_outside_also_while_its_stream_runs() {
+    let mesh = TestMesh::new();
+    let nodes = shops(&mesh).await;
+    for node in &nodes {
+        nodes[0].authorize_by(Rules::new().allow(["*"], ["*"]).unwrap());
+        let shop = client(node, "tests.Shop", Codec::Json);
+        let (sender, texts) = stream(1);
+        let mut echoes = items(shop.call(with_streams("echo", texts)).await.unwrap());
+        sender.send(r#""a""#.into()).await.unwrap();
+        assert!(echoes.recv().await.unwrap().is_some());
+        nodes[0].authorize_by(Rules::new().allow(["node/*"], ["*"]).unwrap());
+        assert_eq!(timeout(secs(1), echoes.recv()).await.unwrap().unwrap_err().reason(), Reason::Refused);
+        for refused in [request("about", "{}"), with_streams("echo", Receiver::of([]))] {
+            assert_eq!(failed(shop.call(refused).await), (Outcome::NotExecuted, Reason::Refused));
+        }
+        node.client::<ShopClient>().about().await.unwrap();
+    }
+    TestMesh::end(nodes).await;
+}
+
+/// Serves the contract `Shop` without its types.
+#[derive(Clone, Default)]
+struct Stall {
+    resets: Arc<AtomicU32>,
+}
+
+impl RawService for Stall {
+    async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
+        let codec = call.codec;
+        let body = match Description::of::<ShopContract>().methods[call.method].name.as_str() {
+            "about" => {
+                let about = [cx.key(), "", "", call.traceparent.as_deref().unwrap_or_default()];
+                RawBody::Value(codec.encode(&about).unwrap().into())
+            }
+            "buy" => {
+                let value = codec.encode(&SoldOut("all".to_owned())).unwrap().into();
+                return Err(OwnError {
+                    value,
+                    text: "gone".to_owned(),
+                    code: Some(Code::NotFound),
+                    metadata: marks(),
+                }
+                .into());
+            }
+            "mute" => {
+                return Err(Failure::new(Outcome::NotSent, Reason::BadArguments, "nothing has run").into());
+            }
+            "reset" => {
+                self.resets.fetch_add(1, Relaxed);
+                RawBody::Value(Bytes::new())
+            }
+            "sum" => {
+                RawBody::Value(codec.encode(&call.upload.unwrap().collect().await?.len()).unwrap().into())
+            }
+            "echo" => RawBody::Items(call.upload.unwrap()),
+            // The method returns a stream.
+            "refuse" => RawBody::Value(Bytes::new()),
+            "crowd" => panic!("{}", qmesh_tests::EXPECTED),
+            _ => std::future::pending().await,
+        };
+        Ok(body.into())
+    }
+}
+
+fn stall(description: Description, stall: Stall) -> Result<Server<RawContract, Stall>, RawServerError> {
+    RawServer::new(description, &[Codec::Exact, Codec::Json], move || stall.clone())
+}
+
+#[tokio::test(start_paused = true)]
+async fn typed_clients_call_a_service_without_a_contract() {
+    let (mesh, state) = (TestMesh::new(), Stall::default());
+    let server = stall(Description::of::<ShopContract>(), state.clone()).unwrap();
+    let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
+    for node in &nodes {
+        assert_eq!(node.describe("tests.Shop").await.unwrap(), Description::of::<ShopContract>());
+        let shop = node.client::<ShopClient>();
+        for shop in [shop.clone(), shop.pinned()] {
+            assert_eq!(shop.buy("pear").await, Err(CallError::Service(SoldOut("all".to_owned()))));
+            assert_eq!(shop.sum(Receiver::of(0..7)).await, Ok(7));
+            let echoes = shop.echo(Receiver::of(["a".to_owned()])).await.unwrap();
+            assert_eq!(echoes.collect().await.unwrap(), ["a"]);
+            shop.reset().await.unwrap();
+        }
+        let traceparent = format!("00-{TRACE}-b7ad6b7169203331-01");
+        let [key, _, _, passed] = shop.by_key("cart-1").about().traceparent(&traceparent).await.unwrap();
+        assert_eq!(key, "cart-1");
+        assert!(passed.starts_with(&format!("00-{TRACE}-")) && passed.ends_with("-01"), "{passed}");
+    }
+    assert_eq!(state.resets.load(Relaxed), 4);
+    TestMesh::end(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_without_a_contract_has_outcomes_policies_and_changes() {
+    qmesh_tests::expect_panics();
+    let mesh = TestMesh::new();
+    let server = stall(Description::of::<ShopContract>(), Stall::default()).unwrap();
+    let server = server.authorize(|caller, _, method| {
+        if caller.name() == "ada" && method == "sum" { Decision::Deny } else { Decision::Allow }
+    });
+    let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
+    for node in &nodes {
+        let shop = client(node, "tests.Shop", Codec::Json);
+        let mut changes = node.changes("tests.Shop").await.unwrap();
+        value(shop.call(request("about", "{}")).await);
+        assert!(timeout(secs(1), changes.recv()).await.is_err(), "a method that reads changes nothing");
+        let gone = own(shop.call(request("buy", "{}")).await);
+        assert_eq!((gone.text.as_str(), gone.code, gone.metadata), ("gone", Some(Code::NotFound), marks()));
+        assert_eq!(timeout(secs(1), changes.recv()).await, Ok(Ok(Some(()))));
+
+        let upload = Some(Receiver::of([]));
+        for (request, expected) in [
+            (request("mute", "{}"), (Outcome::NotExecuted, Reason::BadArguments)),
+            (RawRequest { upload, ..request("sum", "{}") }, (Outcome::NotExecuted, Reason::Refused)),
+            (RawRequest { download: true, ..request("refuse", "{}") }, (Outcome::Unknown, Reason::BadReply)),
+            (request("hang", "{}"), (Outcome::Unknown, Reason::DeadlineExceeded)),
+            (request("crowd", "{}"), (Outcome::Unknown, Reason::Panicked)),
+        ] {
+            assert_eq!(failed(shop.call(request).await), expected);
+        }
+        value(shop.call(request("about", "{}")).await);
+        let unspoken =
+            client(node, "tests.Shop", Codec::MessagePack).call(request("about", &b"\x90"[..])).await;
+        assert_eq!(failed(unspoken), (Outcome::NotExecuted, Reason::UnknownCodec));
+    }
+    TestMesh::end(nodes).await;
+}
+
+#[test]
+fn a_wrong_description_is_refused_and_an_equal_one_takes_no_more_memory() {
+    let changed = |change: &dyn Fn(&mut Description)| {
+        let mut description = Description::of::<ShopContract>();
+        change(&mut description);
+        stall(description, Stall::default()).map(drop)
+    };
+    assert!(matches!(changed(&|all| all.service = "two words".to_owned()), Err(RawServerError::Name(_))));
+    assert_eq!(
+        changed(&|all| all.methods.push(all.methods[0].clone())),
+        Err(RawServerError::SameName("about".to_owned()))
+    );
+    assert_eq!(
+        changed(&|all| all.methods = vec![all.methods[0].clone(); 257]),
+        Err(RawServerError::TooManyMethods(257))
+    );
+    for signature in ["", "about", "about()", "other() -> u8", "about(a) -> u8", "about() one-way"] {
+        let wrong = changed(&|all| all.methods[0].signature = signature.to_owned());
+        assert_eq!(wrong, Err(RawServerError::Signature("about".to_owned())), "{signature}");
+    }
+    // Three of these fit the bound, and leave room for the other tests.
+    let large = |letter: &str| {
+        changed(&|all| all.methods[0].signature = format!("about() -> {}", letter.repeat(1 << 20)))
+    };
+    assert_eq!(["A", "A", "A", "A", "A", "B", "C"].map(large), [const { Ok(()) }; 7]);
+    assert_eq!(large("D"), Err(RawServerError::TooManyDescriptions));
+}

@@ -1,0 +1,104 @@
+//! A process and its child, with a session over standard input and output.
+
+use std::{process::Stdio, sync::Arc, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use qmesh::Identity;
+use qmesh_tests::ROLE;
+use qmesh_transport::{Address, Credentials, DialError, Session, SessionClosed, StdioEndpoint, StreamConfig};
+use tempfile::TempDir;
+use tokio::{process::Command, time::timeout};
+
+use crate::BINARY;
+
+/// How long a child may take to end after its parent has left.
+const END_MAX: Duration = Duration::from_secs(10);
+
+/// The data directory of both processes.
+struct Folder(TempDir);
+
+impl Folder {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn parent(&self) -> Credentials {
+        Identity::dev(self.0.path()).unwrap().credentials("parent").unwrap()
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(BINARY);
+        command
+            .env(ROLE, "child")
+            .arg(self.0.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        command
+    }
+}
+
+async fn dial(endpoint: &StdioEndpoint) -> Result<Arc<dyn Session>, DialError> {
+    endpoint.dialer().dial(&Address::Stdio, None).await
+}
+
+/// Sends a word on a new channel, and returns what comes until the channel ends.
+async fn ask(session: &Arc<dyn Session>, word: &'static str) -> String {
+    let mut channel = session.open().await.unwrap();
+    channel.writer.write_all(Bytes::from_static(word.as_bytes())).await.unwrap();
+    let mut answer = BytesMut::new();
+    while channel.reader.read(&mut answer, 1024).await.is_ok_and(|read| read > 0) {}
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+#[tokio::test]
+async fn a_child_prints_what_it_likes_and_ends_with_its_parent() {
+    let folder = Folder::new();
+    let mut child = folder.command().spawn().unwrap();
+    let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let endpoint = StdioEndpoint::of_streams(output, input, folder.parent(), StreamConfig::local()).unwrap();
+    let session = dial(&endpoint).await.unwrap();
+    assert_eq!(session.peer().name(), "child");
+    assert_eq!(ask(&session, "hello").await, "hello from parent");
+    drop(session);
+    let ended = timeout(END_MAX, child.wait()).await.unwrap().unwrap();
+    assert!(ended.success(), "{ended}");
+}
+
+#[tokio::test]
+async fn the_end_of_a_child_is_the_end_of_the_session() {
+    let folder = Folder::new();
+    let child = folder.command().spawn().unwrap();
+    let endpoint = StdioEndpoint::of_child(child, folder.parent(), StreamConfig::wan()).unwrap();
+    let session = dial(&endpoint).await.unwrap();
+    assert_eq!(ask(&session, "exit").await, "");
+    assert_eq!(session.closed().await, SessionClosed::Cut);
+    let again = dial(&endpoint).await.unwrap_err().to_string();
+    assert!(again.contains("these pipes have already been used for a session"), "{again}");
+}
+
+#[tokio::test]
+async fn each_dial_of_a_command_starts_a_new_child() {
+    let folder = Folder::new();
+    let endpoint =
+        StdioEndpoint::of_command(folder.command(), folder.parent(), StreamConfig::local()).unwrap();
+    for word in ["one", "two"] {
+        let session = dial(&endpoint).await.unwrap();
+        assert_eq!(ask(&session, word).await, format!("{word} from parent"));
+    }
+}
+
+#[tokio::test]
+async fn a_program_that_is_no_node_is_named_with_what_it_wrote() {
+    let folder = Folder::new();
+    for (program, said) in [
+        ("echo", "the child wrote `Usage: worker [OPTIONS]`"),
+        ("/nowhere/worker", "`/nowhere/worker` does not start"),
+    ] {
+        let mut command = Command::new(program);
+        command.arg("Usage: worker [OPTIONS]");
+        let endpoint = StdioEndpoint::of_command(command, folder.parent(), StreamConfig::local()).unwrap();
+        let error = dial(&endpoint).await.unwrap_err().to_string();
+        assert!(error.contains(said), "{error}");
+    }
+}

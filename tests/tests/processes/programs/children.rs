@@ -1,0 +1,31 @@
+//! A program as the child of a node, joined over its standard input and output.
+
+use qmesh::{Outcome, prelude::*};
+use qmesh_tests::{TestMesh, secs, work::WorkClient};
+use tokio::{process::Command, time::sleep};
+
+use super::host::{Host, WORKER};
+
+#[tokio::test]
+async fn a_child_serves_its_parent_over_its_standard_streams() {
+    let host = Host::new("");
+    let identity = Identity::dev(host.path().join(".qmesh")).unwrap();
+    let parent = Node::builder("parent").identity(identity).start().await.unwrap();
+    let command = host.command(WORKER, &["--name=helper", "--listen=stdio:", "--preset=lan"], &[]);
+    assert_eq!(parent.start_child(command).await.unwrap(), "helper");
+    // By now the child has also found its parent in the data directory, and the pipes stay.
+    sleep(secs(2)).await;
+    parent.client::<WorkClient>().pause(1).await.unwrap();
+    let child = parent.nodes().into_iter().find(|node| node.name == "helper").unwrap();
+    assert_eq!(child.path.as_deref(), Some("stdio"));
+    parent.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_child_that_does_not_start_is_named() {
+    let parent = TestMesh::new().quic_node("parent", None).start().await.unwrap();
+    let failure = parent.start_child(Command::new("/nowhere/worker")).await.unwrap_err();
+    assert_eq!(failure.outcome(), Outcome::NotSent);
+    assert!(failure.to_string().contains("`/nowhere/worker` does not start"), "{failure}");
+    parent.shutdown().await;
+}

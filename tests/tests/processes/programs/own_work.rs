@@ -1,0 +1,58 @@
+//! Work that a program does beside its node.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::host::{GATEWAY, Host, WORKER};
+
+fn settings(ends: &str) -> String {
+    format!("[gateway]\ngreeting = \"hello\"\nends = \"{ends}\"\nlast_call = \"2s\"\n")
+}
+
+#[tokio::test]
+async fn a_program_ends_when_its_work_has_ended() {
+    let host = Host::new(&settings("now"));
+    let ran = host.run(GATEWAY, &[], &[]).await;
+    assert!(ran.code == 0 && ran.stderr.contains("the node has shut down"), "{ran:?}");
+    host.write("qmesh.toml", settings("failing"));
+    let ran = host.run(GATEWAY, &[], &[]).await;
+    assert!(ran.code == 1 && ran.stderr.contains("error: the disk is full\n"), "{ran:?}");
+    assert!(ran.stderr.contains("the node has shut down"), "{ran:?}");
+}
+
+#[tokio::test]
+async fn work_that_asks_may_finish_and_still_call_others() {
+    let host = Host::new(&settings("asked"));
+    let _worker = host.start(WORKER, &["--name", "w"], &[]).await;
+    let mut gateway = host.start(GATEWAY, &[], &[]).await;
+    gateway.says("hello").await;
+    gateway.signal("TERM").await;
+    gateway.logs("what=\"the program's own work\"").await;
+    gateway.says("w").await;
+    let (code, log) = gateway.ended().await;
+    assert_eq!(code, 0, "{log}");
+}
+
+#[tokio::test]
+async fn work_that_takes_too_long_is_cut() {
+    let host = Host::new(&settings("asked"));
+    let _worker = host.start(WORKER, &["--name", "w"], &[]).await;
+    let variables = [("QMESH_GATEWAY_LAST_CALL", "1h"), ("QMESH_GATEWAY_DRAIN", "1s")];
+    let mut gateway = host.start(GATEWAY, &[], &variables).await;
+    gateway.says("hello").await;
+    gateway.signal("TERM").await;
+    gateway.logs("the program's own work was aborted after the drain timeout").await;
+    assert_eq!(gateway.ended().await.0, 0);
+}
+
+#[tokio::test]
+async fn work_that_does_not_ask_holds_up_nothing() {
+    let host = Host::new(&settings("never"));
+    let mut gateway = host.start(GATEWAY, &[], &[]).await;
+    gateway.says("hello").await;
+    let begun = Instant::now();
+    gateway.signal("TERM").await;
+    assert_eq!(gateway.ended().await.0, 0);
+    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+}

@@ -1,0 +1,186 @@
+//! Settings: flags, variables, the file, and what is wrong with them.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use serde_json::{Value, json};
+
+use super::host::{GATEWAY, Host, WORKER, setting};
+
+const GATEWAY_TABLE: &str = "[gateway]\ngreeting = \"hello\"\nends = \"now\"\n";
+
+#[tokio::test]
+async fn a_flag_overrides_a_variable_which_overrides_the_file() {
+    let host = Host::new(
+        "name = \"file\"\nzone = \"file\"\nlisten = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\nmdns = true\n",
+    );
+    let variables =
+        [("QMESH_NAME", "variable"), ("QMESH_ZONE", "variable"), ("QMESH_LISTEN", ""), ("QMESH_MDNS", "no")];
+    let settings = host.settings(WORKER, &["--name", "flag"], &variables).await;
+    assert_eq!(settings["file"], "qmesh.toml");
+    for (key, value, from) in [
+        ("name", json!("flag"), "command line"),
+        ("zone", json!("variable"), "QMESH_ZONE"),
+        ("listen", json!("127.0.0.1:1, 127.0.0.1:2"), "qmesh.toml, line 3"),
+        ("mdns", json!("no"), "QMESH_MDNS"),
+        ("data_dir", json!("./.qmesh"), "default"),
+        ("cert", Value::Null, "default"),
+    ] {
+        assert_eq!(setting(&settings, key), (&value, from), "{key}");
+    }
+    // A unit of systemd may keep whole flags in such a variable, and put them on the command line.
+    let flags = [("QMESH_LISTEN", "--listen=127.0.0.1:9 --advertise=127.0.0.1:9")];
+    assert_eq!(setting(&host.settings(WORKER, &[], &flags).await, "listen").1, "qmesh.toml, line 3");
+    // The values are those that the node gets.
+    let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
+    worker.signal("TERM").await;
+    worker.logs("TERM").await;
+    assert_eq!(worker.ended().await.0, 0);
+    assert!(host.path().join(".qmesh/nodes/flag").exists());
+}
+
+#[tokio::test]
+async fn another_file_can_be_named() {
+    let host = Host::new("name = \"here\"\n");
+    host.write("other.toml", "name = \"there\"\n");
+    for (args, variables, name) in [
+        (&[] as &[&str], &[] as &[(&str, &str)], "here"),
+        (&[], &[("QMESH_CONFIG", "")], "here"),
+        (&[], &[("QMESH_CONFIG", "other.toml")], "there"),
+        (&["--config", "qmesh.toml"], &[("QMESH_CONFIG", "other.toml")], "here"),
+    ] {
+        let settings = host.settings(WORKER, args, variables).await;
+        assert_eq!(setting(&settings, "name").0, name, "{args:?} {variables:?}");
+    }
+    let ran = host.run(WORKER, &["--config", "none.toml"], &[]).await;
+    assert!(ran.code == 2 && ran.stderr.contains("cannot read the settings in none.toml"), "{ran:?}");
+    fs::remove_file(host.path().join("qmesh.toml")).unwrap();
+    assert_eq!(host.settings(WORKER, &[], &[]).await["file"], Value::Null);
+}
+
+#[tokio::test]
+async fn programs_can_read_the_log() {
+    let host = Host::new("log_format = \"json\"\n");
+    let mut worker = host.start(WORKER, &[], &[]).await;
+    worker.signal("TERM").await;
+    let line: Value = serde_json::from_str(&worker.logs("qmesh::event").await).unwrap();
+    assert_eq!((&line["target"], &line["level"]), (&json!("qmesh::event"), &json!("INFO")), "{line}");
+    assert_eq!(worker.ended().await.0, 0);
+    host.write("qmesh.toml", format!("log_format = \"json\"\n{GATEWAY_TABLE}"));
+    let ran = host.run(GATEWAY, &["--console"], &[]).await;
+    assert!(ran.stderr.contains("console: http://") && ran.stderr.contains("is running at"), "{ran:?}");
+    assert!(ran.stderr.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{ran:?}");
+}
+
+#[tokio::test]
+async fn what_is_wrong_is_told_with_its_place() {
+    for (file, variables, args, told) in [
+        (
+            "listn = \"127.0.0.1:1\"",
+            None,
+            "",
+            "qmesh.toml, line 1: there is no setting `listn`; did you mean listen?",
+        ),
+        ("\nlisten = \"lobby\"", None, "", "qmesh.toml, line 2: listen: `lobby` is wrong: "),
+        ("preset = \"far\"", None, "", "line 1: preset: `far` is wrong: write one of local, lan, wan"),
+        ("name = [\"a\", \"b\"]", None, "", "line 1: name: takes one value, not a list"),
+        ("name = a", None, "", "with strings in straight quotes: name = \"lobby\""),
+        ("mdns = \"maybe\"", None, "", "write true or false"),
+        ("log = \"inof\"", None, "", "did you mean info?"),
+        ("", Some(("QMESH_PRESET", "far")), "", "QMESH_PRESET=`far` is wrong: write one of local, lan, wan"),
+        ("", None, "--preset=far", "invalid value 'far' for '--preset <PRESET>'"),
+        ("", None, "--key=x.pem", "name the certificate: --cert FILE"),
+        ("console_token_file = \"x\"", None, "", "--console-token-file needs a console"),
+    ] {
+        let host = Host::new(file);
+        let args: Vec<_> = args.split_whitespace().collect();
+        let ran = host.run(WORKER, &args, variables.as_slice()).await;
+        assert!(ran.code == 2 && ran.stderr.contains(told), "{file} {variables:?} {args:?}: {ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_directory_that_cannot_be_written_is_told_with_a_way_out() {
+    let host = Host::new("data_dir = \"qmesh.toml\"\n");
+    let ran = host.run(WORKER, &[], &[]).await;
+    assert_eq!(ran.code, 1, "{ran:?}");
+    assert!(ran.stderr.starts_with("error: qmesh.toml/"), "{ran:?}");
+    assert!(
+        ran.stderr.contains("  choose a data directory in which you may write: --data-dir DIR"),
+        "{ran:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_program_reads_its_own_table() {
+    let host = Host::new(GATEWAY_TABLE);
+    let ran = host.run(GATEWAY, &[], &[]).await;
+    assert_eq!((ran.code, ran.stdout.as_str()), (0, "hello\n"), "{ran:?}");
+    let ran = host.run(GATEWAY, &[], &[("QMESH_GATEWAY_GREETING", "good day")]).await;
+    assert_eq!((ran.code, ran.stdout.as_str()), (0, "good day\n"), "{ran:?}");
+    for (file, variables, told) in [
+        (
+            GATEWAY_TABLE.replace("greeting", "greting"),
+            None,
+            "line 2: gateway: there is no setting `greting`; did you mean greeting?",
+        ),
+        (
+            GATEWAY_TABLE.replace("now", "later"),
+            None,
+            "qmesh.toml, line 3: gateway.ends: unknown variant `later`",
+        ),
+        (GATEWAY_TABLE.replace("greeting", "#"), None, "the setting gateway.greeting is missing"),
+        (String::new(), None, "or set QMESH_GATEWAY_GREETING"),
+        (
+            GATEWAY_TABLE.to_owned(),
+            Some(("QMESH_GATEWAY_LAST_CALL", "soon")),
+            "QMESH_GATEWAY_LAST_CALL: gateway.last_call: write a number and a unit",
+        ),
+    ] {
+        host.write("qmesh.toml", &file);
+        let ran = host.run(GATEWAY, &[], variables.as_slice()).await;
+        assert!(ran.code == 2 && ran.stderr.contains(told), "{file}: {ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_mistyped_variable_is_told() {
+    let host = Host::new(GATEWAY_TABLE);
+    let ran = host.run(GATEWAY, &[], &[("QMESH_LISTN", "127.0.0.1:1")]).await;
+    assert!(ran.stderr.contains("QMESH_LISTN is not a setting; did you mean QMESH_LISTEN?"), "{ran:?}");
+}
+
+#[tokio::test]
+async fn secrets_are_not_shown() {
+    let host = Host::new(
+        "[shop]\ndb_password = \"hunter2\"\nstore = \"postgres://ada:hunter2@db/shop\"\nport = 80\n",
+    );
+    let ran = host.run(WORKER, &["config", "show"], &[("QMESH_SHOP_PORT", "81")]).await;
+    assert!(ran.code == 0 && !ran.stdout.contains("hunter2"), "{ran:?}");
+    let lines: Vec<_> = ran.stdout.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
+    assert!(lines.contains(&vec!["shop.port", "81", "QMESH_SHOP_PORT"]), "{lines:?}");
+    assert!(lines.contains(&vec!["data_dir", "./.qmesh", "default"]), "{lines:?}");
+}
+
+#[tokio::test]
+async fn the_page_describes_every_setting() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
+    let page = fs::read_to_string(page).unwrap();
+    let rows = page.lines().filter(|line| line.starts_with("| `--"));
+    let described: BTreeMap<_, _> = rows
+        .map(|row| {
+            let cells: Vec<_> = row.trim_matches('|').split(" | ").map(str::trim).collect();
+            let [flag, variable, key, _default, restart, _what] = cells[..] else {
+                panic!("a row has six columns: {row}")
+            };
+            let plain = |cell: &str| cell.split('`').nth(1).unwrap().to_owned();
+            (plain(key), (plain(flag), plain(variable), restart == "yes"))
+        })
+        .collect();
+    let settings = Host::new("").settings(WORKER, &[], &[]).await;
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let known = settings["settings"].as_array().unwrap().iter().map(|setting| {
+        let restart = setting["restart"].as_bool().unwrap();
+        (text(&setting["key"]), (text(&setting["flag"]), text(&setting["variable"]), restart))
+    });
+    assert_eq!(described, known.collect());
+}

@@ -1,0 +1,181 @@
+//! Real processes start, serve and are killed, and no call of the others fails.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context, Result, bail, ensure};
+use qmesh::{MeshEvent, prelude::*};
+use qmesh_tests::{Background, Over, Process, Stalls, millis, secs, watch, work::WorkClient};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::BINARY;
+
+/// How long a client may still pick an endpoint after the end of their last session.
+const PICKED_LATEST: Duration = millis(100);
+
+/// How often to try a round, if the machine pauses in the middle of it.
+const ROUNDS_AGAIN: usize = 3;
+
+/// How long a new node waits before it takes silence for death: twice the silence that counts as
+/// death.
+const GROWN_UP: Duration = millis(3200);
+
+/// A client with callers in the background, and an endpoint that is never killed.
+struct Lane {
+    over: Over,
+    client: Node,
+    load: Background,
+    data_dir: tempfile::TempDir,
+    _stays: Process,
+}
+
+/// How a killed node disappeared.
+struct Gone {
+    /// How long the node stayed in the directory.
+    after: Duration,
+    /// The number of retries until the node could not be picked any more. A dead node does not
+    /// answer, so each pick of it is a failed attempt and causes a retry.
+    retries: u64,
+}
+
+impl Lane {
+    async fn start(over: Over) -> Result<Self> {
+        let data_dir = tempfile::tempdir()?;
+        let stays = Process::start_over(BINARY, data_dir.path(), "stays", over).await?;
+        let identity = Identity::dev(data_dir.path())?;
+        let client = Node::builder("client").identity(identity).config(Config::local());
+        let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
+        let work = client.client::<WorkClient>();
+        let load = Background::start(4, millis(2), move || {
+            let work = work.clone();
+            async move { work.pause(1).await }
+        });
+        load.served_by("stays").await;
+        // A new node does not take silence for death yet.
+        sleep(GROWN_UP).await;
+        Ok(Self { over, client, load, data_dir, _stays: stays })
+    }
+
+    /// Starts an endpoint, calls it, kills it, and goes on calling. Returns how long the dead
+    /// endpoint stayed in the directory.
+    async fn round(&self, name: &str) -> Result<Duration> {
+        for _ in 0..ROUNDS_AGAIN {
+            let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
+            self.load.served_by(name).await;
+            watch::settled(&self.client, name).await;
+
+            let stalls = Stalls::watch();
+            let killed_at = Instant::now();
+            victim.kill().await?;
+            let gone = timeout(secs(10), self.gone(name, &stalls)).await;
+            let Gone { after, retries } = gone.with_context(|| format!("{name} stays for ten seconds"))?;
+            let lost = stalls.lost();
+            assert!(
+                after < secs(2) + lost,
+                "{name} stayed for {after:?}, of which the machine paused for {lost:?}"
+            );
+            self.load.answers(50).await;
+            let retries_since = self.client.counts().retries - retries;
+            let stayed =
+                watch::session_age(&self.client, "stays").is_some_and(|age| age > killed_at.elapsed());
+            if stayed {
+                assert_eq!(retries_since, 0, "{name} was picked after {PICKED_LATEST:?} without a session");
+                return Ok(after);
+            }
+            // A long pause of the machine ends sessions with living nodes too, and their calls are
+            // retried.
+            let longest = stalls.longest();
+            ensure!(
+                longest > millis(300),
+                "the session with a living node was lost, though the machine paused for only {longest:?}"
+            );
+        }
+        bail!("the machine pauses again and again")
+    }
+
+    /// Waits until a killed node is neither in the directory nor has a session.
+    async fn gone(&self, name: &str, stalls: &Stalls) -> Gone {
+        let killed_at = Instant::now();
+        let mut known_at = killed_at;
+        // The time of the first look that found no session, and the machine's pauses until then.
+        let (mut ended, mut retries) = (None, None);
+        loop {
+            let is_known = self.client.nodes().iter().any(|node| node.name == name);
+            if is_known {
+                known_at = Instant::now();
+            }
+            if watch::session_age(&self.client, name).is_some() {
+                (ended, retries) = (None, None);
+            } else {
+                let (ended_at, lost_before) = *ended.get_or_insert_with(|| (Instant::now(), stalls.lost()));
+                // Two looks in a row must find the time over, because `stalls` may learn of a pause after this loop.
+                match retries {
+                    _ if ended_at.elapsed() < PICKED_LATEST + (stalls.lost() - lost_before) => retries = None,
+                    None => retries = Some(self.client.counts().retries),
+                    Some(_) if is_known => {}
+                    Some(retries) => return Gone { after: known_at - killed_at, retries },
+                }
+            }
+            sleep(millis(5)).await;
+        }
+    }
+
+    fn path(&self) -> &Path {
+        self.data_dir.path()
+    }
+
+    async fn end(self) -> u64 {
+        let tally = self.load.stop().await;
+        tally.assert_no_failure();
+        self.client.shutdown().await;
+        tally.answered()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
+    Box::pin(kill_again_and_again(Over::Quic, 10)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
+    Box::pin(kill_again_and_again(Over::Tcp, 3)).await?;
+    Box::pin(kill_again_and_again(Over::Unix, 3)).await
+}
+
+#[expect(clippy::print_stdout, reason = "the figures of a test")]
+async fn kill_again_and_again(over: Over, rounds: u32) -> Result<()> {
+    // Two meshes at the same time. In one, the same node comes back each time; in the other, it is
+    // always a new node.
+    let lane = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
+        let lane = Lane::start(over).await?;
+        let mut slowest = millis(0);
+        for round in 0..rounds {
+            slowest = slowest.max(lane.round(&names(round)).await?);
+        }
+        Ok((lane.end().await, slowest))
+    };
+    let (again, anew) = tokio::join!(lane(|_| "victim".to_owned()), lane(|round| format!("victim-{round}")));
+    for (calls, slowest) in [again?, anew?] {
+        println!(
+            "{rounds} kills over {over:?}: {calls} calls, none failed; the dead were gone from the directory after {slowest:?} at most"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_whose_input_ends_shuts_down_in_order() -> Result<()> {
+    let data_dir = tempfile::tempdir()?;
+    let process = Process::start(BINARY, data_dir.path(), "brief").await?;
+    let identity = Identity::dev(data_dir.path())?;
+    let client = Node::builder("client").identity(identity).config(Config::local()).start().await?;
+    let mut events = client.events();
+    watch::endpoints(&client, "tests.Work", 1).await;
+    process.end().await?;
+    let kinds = ["left", "died"];
+    let ended = watch::events_until(&mut events, &kinds, |event| kinds.contains(&event.kind()));
+    let ended = timeout(secs(10), ended).await.context("it neither left nor died")?;
+    assert_eq!(ended, [MeshEvent::Left { peer: "brief".to_owned() }]);
+    client.shutdown().await;
+    Ok(())
+}

@@ -1,0 +1,9 @@
+//! Tests of the transports through their public API.
+
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod conformance;
+mod joining;
+mod memory;
+mod quic;
+mod streams;

@@ -1,0 +1,362 @@
+//! Guarantees of TCP and Unix socket sessions beyond the conformance suite.
+
+use std::{
+    io::{ErrorKind, Read as _},
+    net::Ipv4Addr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bytes::{Bytes, BytesMut};
+use qmesh_transport::{
+    Address, Arrival, Authority, BindError, CertificateRequest, CloseCode, Credentials, HandshakeError,
+    Identity, IdentityError, IssueOptions, Issuer, Role, Session, SessionClosed, StreamConfig,
+    StreamEndpoint,
+};
+use rustls::{
+    AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme,
+    StreamOwned,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::aws_lc_rs::default_provider,
+    version::TLS13,
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+fn identity() -> Identity {
+    Identity::issued_by(&Authority::ephemeral("test").unwrap())
+}
+
+/// Timeouts long enough that no session is lost if the machine pauses for seconds.
+fn config() -> StreamConfig {
+    let mut config = StreamConfig::local();
+    config.idle_timeout = Duration::from_secs(20);
+    config
+}
+
+fn bind(address: &str, credentials: Credentials) -> StreamEndpoint {
+    StreamEndpoint::bind(&address.parse().unwrap(), credentials, config()).unwrap()
+}
+
+fn node(identity: &Identity, name: &str) -> StreamEndpoint {
+    bind("tcp://127.0.0.1:0", identity.credentials(name).unwrap())
+}
+
+async fn accept(endpoint: &StreamEndpoint) -> Result<Arc<dyn Session>, HandshakeError> {
+    endpoint.listener().accept().await.unwrap().handshake().await
+}
+
+/// Opens a session from `a` to `b`, which listens on `address`.
+async fn meet(
+    a: &StreamEndpoint,
+    b: &StreamEndpoint,
+    address: &Address,
+) -> (Arc<dyn Session>, Arc<dyn Session>) {
+    let dialer = a.dialer();
+    let (dialed, accepted) = tokio::join!(dialer.dial(address, None), accept(b));
+    (dialed.unwrap(), accepted.unwrap())
+}
+
+// === sessions ===
+
+/// Forwards all bytes until `silence` is cancelled. The connections then stay open.
+async fn relay(listener: TcpListener, target: Address, silence: CancellationToken) {
+    let (mut near, _) = listener.accept().await.unwrap();
+    let mut far = TcpStream::connect(target.socket().unwrap()).await.unwrap();
+    let passed = silence.run_until_cancelled(tokio::io::copy_bidirectional(&mut near, &mut far)).await;
+    assert!(passed.is_none(), "a connection ended");
+    std::future::pending::<()>().await;
+}
+
+#[tokio::test]
+async fn a_half_open_connection_is_noticed_as_soon_as_a_silent_session() {
+    let identity = identity();
+    let mut config = StreamConfig::local();
+    (config.idle_timeout, config.keep_alive) = (Duration::from_secs(3), Duration::from_secs(1));
+    let bind = |name| {
+        let credentials = identity.credentials(name).unwrap();
+        StreamEndpoint::bind(&"tcp://127.0.0.1:0".parse().unwrap(), credentials, config.clone()).unwrap()
+    };
+    let (a, b) = (bind("a"), bind("b"));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (through, silence) = (Address::tcp(listener.local_addr().unwrap()), CancellationToken::new());
+    let talk = async {
+        let (dialed, accepted) = meet(&a, &b, &through).await;
+        tokio::time::sleep(config.idle_timeout * 2).await;
+        silence.cancel();
+        let began = Instant::now();
+        let ends = tokio::join!(dialed.closed(), accepted.closed());
+        assert_eq!(ends, (SessionClosed::Silent, SessionClosed::Silent));
+        let took = began.elapsed();
+        assert!(took < config.idle_timeout + config.keep_alive, "after {took:?}");
+    };
+    tokio::select! {
+        () = relay(listener, b.local_address(), silence.clone()) => {}
+        () = talk => {}
+    }
+}
+
+#[tokio::test]
+async fn bulk_in_one_channel_delays_no_small_call_in_another() {
+    const ROUNDS: u32 = 200;
+    let identity = identity();
+    let (a, b) = (node(&identity, "a"), node(&identity, "b"));
+    let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
+    let mut bulk = dialed.open().await.unwrap();
+    bulk.writer.write_all(Bytes::from_static(b"!")).await.unwrap();
+    let mut arriving = accepted.accept().await.unwrap();
+    let mut small = dialed.open().await.unwrap();
+    small.writer.write_all(Bytes::from_static(b"?")).await.unwrap();
+    let mut echo = accepted.accept().await.unwrap();
+    let chunk = Bytes::from(vec![7; 1 << 20]);
+    let sending = async { while bulk.writer.write_all(chunk.clone()).await.is_ok() {} };
+    let receiving = async {
+        let mut buffer = BytesMut::new();
+        while arriving.reader.read(&mut buffer, 1 << 20).await.is_ok() {
+            buffer.clear();
+        }
+    };
+    let echoing = async {
+        let mut buffer = BytesMut::new();
+        while echo.reader.read(&mut buffer, 100).await.is_ok() {
+            if echo.writer.write_all(buffer.split().freeze()).await.is_err() {
+                return;
+            }
+        }
+    };
+    let calling = async {
+        let (mut buffer, began) = (BytesMut::new(), Instant::now());
+        for _ in 0..ROUNDS {
+            small.reader.read(&mut buffer, 100).await.unwrap();
+            small.writer.write_all(buffer.split().freeze()).await.unwrap();
+        }
+        began.elapsed() / ROUNDS
+    };
+    let each = tokio::select! {
+        each = calling => each,
+        ((), (), ()) = async { tokio::join!(sending, receiving, echoing) } => panic!("the session ended"),
+    };
+    // Waiting behind the bulk channel's whole window would take several times as long.
+    assert!(each < Duration::from_millis(20), "{each:?} for each call");
+}
+
+#[tokio::test]
+async fn closing_an_endpoint_closes_its_sessions_gracefully() {
+    let identity = identity();
+    let (a, b) = (node(&identity, "a"), node(&identity, "b"));
+    let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
+    b.close();
+    let (code, reason) = (CloseCode::SHUTDOWN, "shutting down".to_owned());
+    assert_eq!(accepted.closed().await, SessionClosed::Local { code, reason: reason.clone() });
+    assert_eq!(dialed.closed().await, SessionClosed::Peer { code, reason });
+    b.wait_idle().await;
+    assert!(b.listener().accept().await.is_none());
+    let again = StreamEndpoint::bind(&b.local_address(), identity.credentials("b").unwrap(), config());
+    assert!(again.is_ok(), "its port is free: {again:?}");
+}
+
+#[tokio::test]
+async fn a_session_knows_its_path() {
+    let identity = identity();
+    let (a, b) = (node(&identity, "a"), node(&identity, "b"));
+    let port = b.local_address().socket().unwrap().port();
+    let (dialed, accepted) = meet(&a, &b, &format!("tcp://localhost:{port}").parse().unwrap()).await;
+    for session in [&dialed, &accepted] {
+        let mut channel = session.open().await.unwrap();
+        channel.writer.write_all(Bytes::from_static(b"hello")).await.unwrap();
+        channel.writer.finish().unwrap();
+        channel.writer.delivered().await;
+        let stats = session.stats();
+        assert!(stats.bytes_sent > 0 && stats.bytes_received > 0 && !stats.round_trip.is_zero(), "{stats:?}");
+    }
+}
+
+// === certificates ===
+
+#[tokio::test]
+async fn an_endpoint_renews_its_certificate_and_keeps_its_sessions() {
+    let authority = Authority::ephemeral("test").unwrap();
+    let identity = Identity::issued_by(&authority);
+    let good = authority.issue("b", Role::Node).unwrap();
+    let mut options = IssueOptions::new("b", Role::Node);
+    (options.key, options.not_after) = (Some(good.key().clone()), SystemTime::now() - Duration::from_secs(1));
+    let expired = authority.issue_with(&options).unwrap().credentials().unwrap();
+
+    let (a, b) = (node(&identity, "a"), bind("tcp://127.0.0.1:0", expired));
+    let (dialer, address) = (a.dialer(), b.local_address());
+    let (dialed, accepted) = tokio::join!(dialer.dial(&address, None), accept(&b));
+    assert!(dialed.is_err() && accepted.is_err());
+    b.renew(good.credentials().unwrap()).unwrap();
+    let (dialed, _accepted) = meet(&a, &b, &address).await;
+    b.renew(good.credentials().unwrap()).unwrap();
+    dialed.open().await.unwrap();
+    let other = b.renew(identity.credentials("a").unwrap());
+    assert!(matches!(other, Err(IdentityError::OtherKey)));
+}
+
+/// If UDP is blocked, this is the only way for a host to join.
+#[tokio::test]
+async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = dir.path().join("authority");
+    Authority::init(&home, "home").unwrap();
+    let issuer = Issuer::open(&home).unwrap();
+    let socket = dir.path().join("cellar.sock");
+    for address in ["tcp://127.0.0.1:0", &format!("unix://{}", socket.display())] {
+        let cellar = bind(address, Identity::open(dir.path()).unwrap().credentials("cellar").unwrap());
+        let attic = tempfile::tempdir().unwrap();
+        let token = issuer.invite("attic", Role::Node, vec![cellar.local_address()]).unwrap().token();
+        let refused = tokio::join!(Identity::join(&token, attic.path()), accept(&cellar)).0.unwrap_err();
+        assert!(refused.to_string().contains("it admits no new hosts"), "{refused}");
+
+        cellar.admit_newcomers(true);
+        let answering = async {
+            let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("it has a certificate") };
+            let CertificateRequest::New(request) = newcomer.request() else { panic!("it was invited") };
+            let certified = issuer.admit(request).unwrap();
+            newcomer.answer(Ok(certified.certificate)).await;
+        };
+        let (joined, ()) = tokio::join!(Identity::join(&token, attic.path()), answering);
+        let joined = joined.unwrap().credentials("attic").unwrap();
+
+        let attic = StreamEndpoint::client(joined, config()).unwrap();
+        let answering = async {
+            let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("it asks for a session") };
+            assert!(matches!(newcomer.request(), CertificateRequest::Again(_)));
+            newcomer.answer(Err("not today".to_owned())).await;
+        };
+        let there = cellar.local_address();
+        let (answer, ()) = tokio::join!(attic.ask_for_renewal(&there), answering);
+        assert_eq!(answer.unwrap(), Err("not today".to_owned()));
+        meet(&attic, &cellar, &there).await;
+    }
+}
+
+async fn arrival(endpoint: &StreamEndpoint) -> Arrival {
+    endpoint.listener().accept().await.unwrap().arrival().await.unwrap()
+}
+
+// === invalid peers ===
+
+#[tokio::test]
+async fn a_peer_without_a_certificate_or_of_another_protocol_is_refused_and_learns_why() {
+    let endpoint = node(&identity(), "b");
+    let (dialed, accepted) = tokio::join!(stranger(&endpoint, b"qmesh/1"), accept(&endpoint));
+    assert_eq!(dialed, AlertDescription::CertificateRequired);
+    let error = accepted.unwrap_err();
+    assert!(
+        matches!(&error, HandshakeError::Refused { reason, .. } if reason == "it presented no certificate"),
+        "{error}"
+    );
+    let (dialed, accepted) = tokio::join!(stranger(&endpoint, b"h2"), accept(&endpoint));
+    assert_eq!(dialed, AlertDescription::NoApplicationProtocol);
+    assert!(matches!(accepted.unwrap_err(), HandshakeError::Transport { .. }));
+}
+
+/// Dials `endpoint` without a certificate, and returns the alert that closes the connection.
+async fn stranger(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDescription {
+    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_protocol_versions(&[&TLS13])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
+        .with_no_client_auth();
+    tls.alpn_protocols = vec![protocol.to_vec()];
+    let target = endpoint.local_address().socket().unwrap();
+    let error = tokio::task::spawn_blocking(move || {
+        let connection = ClientConnection::new(Arc::new(tls), "stranger".try_into().unwrap()).unwrap();
+        let mut stream = StreamOwned::new(connection, std::net::TcpStream::connect(target).unwrap());
+        stream.read(&mut [0]).unwrap_err()
+    });
+    match error.await.unwrap().downcast::<Error>().unwrap() {
+        Error::AlertReceived(alert) => alert,
+        other => panic!("{other}"),
+    }
+}
+
+/// Accepts every server certificate.
+#[derive(Debug)]
+struct AcceptAnyServer;
+
+impl ServerCertVerifier for AcceptAnyServer {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+}
+
+// === binding ===
+
+#[tokio::test]
+async fn an_endpoint_that_only_dials_is_dialled_by_nobody() {
+    let client = StreamEndpoint::client(identity().credentials("a").unwrap(), config()).unwrap();
+    assert!(client.local_address().is_unspecified());
+    client.close();
+    assert!(client.listener().accept().await.is_none());
+}
+
+#[tokio::test]
+async fn a_failed_bind_reports_the_reason() {
+    let credentials = identity().credentials("a").unwrap();
+    let bind = |address: &str, config: StreamConfig| {
+        StreamEndpoint::bind(&address.parse().unwrap(), credentials.clone(), config).unwrap_err()
+    };
+    let holder = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let taken = Address::tcp(holder.local_addr().unwrap()).to_string();
+    let mut senseless = config();
+    senseless.send_window = 0;
+    assert!(matches!(bind("memory://a", config()), BindError::Scheme(_)));
+    assert!(matches!(bind("tcp://mesh.example:0", config()), BindError::HostName(_)));
+    assert!(
+        matches!(bind("tcp://127.0.0.1:0", senseless), BindError::Config(error) if error.field == "send_window")
+    );
+    assert!(
+        matches!(bind(&taken, config()), BindError::Socket { source, .. } if source.kind() == ErrorKind::AddrInUse)
+    );
+}
+
+#[tokio::test]
+#[cfg(unix)]
+async fn a_unix_socket_belongs_to_one_endpoint_until_it_is_closed() {
+    let (dir, identity) = (tempfile::tempdir().unwrap(), identity());
+    let path = dir.path().join("a.sock");
+    let address = Address::unix(path.to_str().unwrap());
+    let bind = || StreamEndpoint::bind(&address, identity.credentials("a").unwrap(), config());
+    let first = bind().unwrap();
+    assert!(matches!(bind(), Err(BindError::Taken(taken)) if taken == address));
+    first.close();
+    assert!(!path.exists());
+    bind().unwrap();
+}
