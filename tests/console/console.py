@@ -20,11 +20,12 @@ import urllib.request
 from collections.abc import Callable, Mapping
 from email.message import Message
 from functools import partial
-from typing import Any, Literal, NoReturn, TypeVar
+from typing import Any, Literal, TypeVar
 
 from playwright.sync_api import Browser, Route, sync_playwright
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
 from ports import free_port
 
 Found = TypeVar("Found")
@@ -117,24 +118,13 @@ CROWDED = """async ([count, width]) => {
 }"""
 
 
-def fail(what: str) -> NoReturn:
-    sys.exit(f"console: {what}")
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        fail(what)
-
-
 def wait(what: str, ready: Callable[[], Found], seconds: float = 30) -> Found:
     """Polls until `ready` returns a value, and returns it."""
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
-        found = ready()
-        if found:
-            return found
+    while not (found := ready()):
+        check(time.monotonic() < end, f"no {what} within {seconds} s")
         time.sleep(0.1)
-    fail(f"no {what} within {seconds} s")
+    return found
 
 
 # --- the mesh, and its load ---

@@ -18,16 +18,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
+
 Found = TypeVar("Found")
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 INSIDE = "--inside"
 NODES = ["lobby", "hall", "attic", "load"]
 PATIENCE = 60
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        sys.exit(f"containers: {what}")
 
 
 def run(*command: str, **more: Any) -> str:

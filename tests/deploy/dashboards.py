@@ -21,6 +21,7 @@ from typing import Any
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "telemetry"))
 import prometheus
+from failures import check
 from ports import free_port
 
 ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
@@ -33,11 +34,6 @@ NODES = 7
 WINDOW = 10
 # The CLI's exit codes when no service responded: no node, not sent, not executed, unknown.
 UNANSWERED = [3, 5, 6, 7]
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        sys.exit(f"dashboards: {what}")
 
 
 def boards() -> Iterator[tuple[str, dict[str, Any]]]:

@@ -18,16 +18,14 @@ from typing import Any
 import kubernetes_validate
 import yaml
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
+
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 DEPLOY = os.path.join(ROOT, "examples/deploy")
 KUBERNETES = "1.37"
 MANIFESTS = ["examples/deploy/kubernetes/qmesh.yaml", "examples/deploy/kubernetes/mailboxes.yaml"]
 DROP_IN = "examples/deploy/systemd/mailboxes.conf"
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        sys.exit(f"manifests: {what}")
 
 
 def read(*path: str) -> str:

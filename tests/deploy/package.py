@@ -18,6 +18,9 @@ import sys
 import tempfile
 import time
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
+
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 INSIDE = "--inside"
 PATIENCE = 20
@@ -33,11 +36,6 @@ FILES = [
     "/usr/share/doc/qmesh/LICENSES-OF-DEPENDENCIES",
     UNIT,
 ]
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        sys.exit(f"package: {what}")
 
 
 def run(*command: str) -> str:

@@ -26,7 +26,10 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent import futures
-from typing import Any, NoReturn
+from typing import Any
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check, fail
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SHOP = os.path.join(ROOT, "examples/shop")
@@ -39,15 +42,6 @@ PARTS = ["stock", "orders", "gateway"]
 CUSTOMERS = 8
 PIECES = 1_000_000
 PATIENCE = 30
-
-
-def fail(what: str) -> NoReturn:
-    sys.exit(f"shop: {what}")
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        fail(what)
 
 
 def wait(what: str, ready: Callable[[], object]) -> None:

@@ -13,17 +13,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import LOG_DIRECTORIES
+from failures import check as check
+
 INSIDE = "--inside"
 PATIENCE = 60
 FOLDER = Path("/run/mesh")
-
-
-def check(holds: object, what: str) -> None:
-    """Unless `holds` is true, fails the scenario and prints the logs of its hosts."""
-    if not holds:
-        for log in sorted(FOLDER.glob("*.log")):
-            print(f"--- {log.name}\n{log.read_text()[-4000:]}", file=sys.stderr)
-        sys.exit(f"failed: {what}")
+LOG_DIRECTORIES.append(FOLDER)
 
 
 def wait(what: str, ready: Callable[[], object], patience: float = PATIENCE) -> float:

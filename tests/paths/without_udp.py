@@ -16,19 +16,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from namespaces import FOLDER, check
+
 INSIDE = "--inside"
 PATIENCE = 30
-FOLDER = Path("/run/mesh")
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/networks.md"
 # Each host shares a network only with the web server, which forwards no packets.
 HOSTS = {"cellar": "10.0.1", "attic": "10.0.2"}
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        for log in sorted(FOLDER.glob("*.log")):
-            print(f"--- {log.name}\n{log.read_text()[-3000:]}", file=sys.stderr)
-        sys.exit(f"without UDP: {what}")
 
 
 def wait(what: str, ready: Callable[[], object]) -> None:

@@ -26,6 +26,9 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from opentelemetry.proto.metrics.v1.metrics_pb2 import Metric
 from opentelemetry.proto.trace.v1.trace_pb2 import ScopeSpans, Span, Status
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
+
 SCHEMA = "https://opentelemetry.io/schemas/1.44.0"
 # The attributes that only attempts have, which explain the routing decision.
 DECISION = ["qmesh.candidates", "qmesh.path", "qmesh.round_trip_us", "qmesh.retries.left"]
@@ -79,11 +82,6 @@ def attributes(holder: Any) -> dict[str, Any]:
         return getattr(value, value.WhichOneof("value"))
 
     return {attribute.key: plain(attribute.value) for attribute in holder.attributes}
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        sys.exit(f"otlp: {what}")
 
 
 def run(qmesh: str, data: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:

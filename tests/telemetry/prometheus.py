@@ -16,9 +16,10 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from concurrent import futures
-from typing import Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
 from ports import free_port
 
 Found = TypeVar("Found")
@@ -33,15 +34,6 @@ SCRAPE = 1
 PATIENCE = 60
 
 
-def fail(what: str) -> NoReturn:
-    sys.exit(f"prometheus: {what}")
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        fail(what)
-
-
 def get(url: str) -> str:
     with urllib.request.urlopen(url, timeout=5) as response:
         return str(response.read(), "utf-8")
@@ -51,15 +43,15 @@ def wait(what: str, ready: Callable[[], Found], right: Callable[[Found], bool] =
     """Polls until `ready` returns an acceptable value, and returns it."""
     found: Found | OSError | None = None
     end = time.monotonic() + PATIENCE
-    while time.monotonic() < end:
+    while True:
         try:
             found = ready()
             if right(found):
                 return found
         except OSError as error:
             found = error
+        check(time.monotonic() < end, f"no {what}: {found}")
         time.sleep(0.1)
-    fail(f"no {what}: {found}")
 
 
 def query(base: str, text: str, **at: float) -> list[dict[str, Any]]:

@@ -26,22 +26,14 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import check
 from ports import free_port
 
 PATIENCE = 30
 BULK_BYTES = 256 << 20
-
-
-def fail(what: str) -> NoReturn:
-    sys.exit(f"tunnels: {what}")
-
-
-def check(holds: object, what: str) -> None:
-    if not holds:
-        fail(what)
 
 
 def wait(what: str, ready: Callable[[], object]) -> None:
