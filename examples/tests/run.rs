@@ -2,12 +2,12 @@
 
 use std::{
     env,
-    io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
+use qmesh_test_support::process::Subprocess;
 
 /// Returns the directory of the built examples, which is next to the directory of this test binary.
 fn built() -> Result<PathBuf> {
@@ -44,65 +44,35 @@ fn every_example_shows_what_it_says() -> Result<()> {
     Ok(())
 }
 
-/// A running example with piped input and output. It is killed on drop.
-struct Running {
-    process: Child,
-    output: BufReader<ChildStdout>,
+fn chat(arguments: &[&str]) -> Result<Subprocess> {
+    let mut command = tokio::process::Command::new(built()?.join("chat"));
+    Ok(Subprocess::start(command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped())))
 }
 
-impl Running {
-    fn start(example: &str, arguments: &[&str]) -> Result<Self> {
-        let mut command = Command::new(built()?.join(example));
-        let piped = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = piped.spawn()?;
-        let output = BufReader::new(process.stdout.take().context("its output is a pipe")?);
-        Ok(Self { process, output })
-    }
-
-    fn say(&mut self, line: &str) -> Result<()> {
-        let input = self.process.stdin.as_mut().context("its input is open")?;
-        Ok(writeln!(input, "{line}")?)
-    }
-
-    fn hears(&mut self, wanted: &str) -> Result<()> {
-        let mut line = String::new();
-        self.output.read_line(&mut line)?;
-        ensure!(line.contains(wanted), "{line:?} instead of {wanted:?}");
-        Ok(())
-    }
-
-    /// Closes the example's input, and checks that it exits successfully.
-    fn ends(&mut self) -> Result<()> {
-        drop(self.process.stdin.take());
-        ensure!(self.process.wait()?.success());
-        Ok(())
-    }
+/// Checks the next line that an example prints.
+async fn prints(example: &mut Subprocess, wanted: &str) -> Result<()> {
+    let line = example.hear().await.unwrap_or_default();
+    ensure!(line.contains(wanted), "{line:?} instead of {wanted:?}");
+    Ok(())
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Killing fails if the process has already exited.
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
-}
-
-#[test]
-fn a_room_is_joined_by_hand() -> Result<()> {
+#[tokio::test]
+async fn a_room_is_joined_by_hand() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path().to_str().context("a path in letters")?;
-    let mut room = Running::start("chat", &["serve", directory])?;
-    room.hears("the room is open")?;
-    let mut ada = Running::start("chat", &["join", "ada", directory])?;
-    ada.hears("ada is in the room")?;
-    let mut grace = Running::start("chat", &["join", "grace", directory])?;
-    grace.hears("grace is in the room")?;
-    ada.say("hello")?;
-    grace.hears("ada: hello")?;
-    grace.say("who is there?")?;
-    ada.hears("grace: who is there?")?;
-    ada.ends()?;
-    room.ends()?;
-    grace.hears("the room is closed")?;
-    grace.ends()
+    let mut room = chat(&["serve", directory])?;
+    prints(&mut room, "the room is open").await?;
+    let mut ada = chat(&["join", "ada", directory])?;
+    prints(&mut ada, "ada is in the room").await?;
+    let mut grace = chat(&["join", "grace", directory])?;
+    prints(&mut grace, "grace is in the room").await?;
+    ada.say("hello").await;
+    prints(&mut grace, "ada: hello").await?;
+    grace.say("who is there?").await;
+    prints(&mut ada, "grace: who is there?").await?;
+    assert_eq!(ada.ended().await.code, 0);
+    assert_eq!(room.ended().await.code, 0);
+    prints(&mut grace, "the room is closed").await?;
+    assert_eq!(grace.ended().await.code, 0);
+    Ok(())
 }

@@ -1,12 +1,10 @@
 //! A node in a separate process.
 
-use std::{path::Path, process::Stdio};
+use std::{path::Path, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
-};
+use qmesh_test_support::process::Subprocess;
+use tokio::process::Command;
 
 /// The line that the process prints when its node is up.
 const READY: &str = "ready";
@@ -21,7 +19,7 @@ pub const PATIENT: &str = "patient";
 /// [`shapes`](crate::shapes). The process exits when this value is dropped or its standard input is closed.
 #[derive(Debug)]
 pub struct Process {
-    child: Child,
+    child: Subprocess,
 }
 
 /// The path between two processes.
@@ -87,10 +85,9 @@ impl Process {
     }
 
     async fn run(command: &mut Command, name: &str) -> Result<Self> {
-        command.env(ROLE, "endpoint").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().with_context(|| format!("{name} does not start"))?;
-        let stdout = child.stdout.take().context("its output is piped")?;
-        let said = BufReader::new(stdout).lines().next_line().await?;
+        command.env(ROLE, "endpoint").stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = Subprocess::start(command);
+        let said = child.hear().await;
         ensure!(said.as_deref() == Some(READY), "{name} said {said:?}");
         Ok(Self { child })
     }
@@ -100,26 +97,31 @@ impl Process {
     /// # Errors
     /// Fails if the process has exited, or the operating system does not report its memory.
     pub fn resident_bytes(&self) -> Result<u64> {
-        let id = self.child.id().context("the process has ended")?;
-        resident_bytes_of(&id.to_string())
+        resident_bytes_of(&self.child.id().to_string())
     }
 
-    /// Kills the process (SIGKILL) and waits for it to exit.
+    /// The longest time that the process did not run since the previous call. See [`Stalls`](crate::Stalls).
     ///
     /// # Errors
-    /// Fails if the process cannot be killed.
-    pub async fn kill(mut self) -> Result<()> {
-        Ok(self.child.kill().await?)
+    /// The process has exited.
+    pub async fn longest_pause(&mut self) -> Result<Duration> {
+        self.child.say("").await;
+        let micros = self.child.hear().await.context("the process has exited")?;
+        Ok(Duration::from_micros(micros.parse()?))
+    }
+
+    /// Kills the process (SIGKILL) and waits for its exit.
+    pub async fn kill(self) {
+        self.child.kill().await;
     }
 
     /// Closes the process's standard input, so that its node shuts down gracefully, and waits for it to exit.
     ///
     /// # Errors
-    /// Fails if the process exits with an error.
-    pub async fn end(mut self) -> Result<()> {
-        drop(self.child.stdin.take());
-        let status = self.child.wait().await?;
-        ensure!(status.success(), "the process ended with {status}");
+    /// The process exited with an error.
+    pub async fn end(self) -> Result<()> {
+        let code = self.child.ended().await.code;
+        ensure!(code == 0, "the process exited with code {code}");
         Ok(())
     }
 }

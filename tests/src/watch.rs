@@ -4,26 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use qmesh::{Events, Happened, MeshEvent, Node, NodeState, Snapshot};
-use tokio::time::{Instant, sleep, timeout};
+pub use qmesh_test_support::wait::within;
+use tokio::time::{Instant, timeout};
 
 /// The age of a session after which its predecessor has closed, unless long calls keep it open.
 const SETTLED: Duration = Duration::from_millis(800);
-
-/// The poll interval of [`within`].
-const STEP: Duration = Duration::from_millis(1);
-
-/// Waits until `holds` returns true.
-///
-/// # Panics
-/// If that takes longer than `limit`. The message includes `what`.
-pub async fn within(limit: Duration, what: &str, holds: impl Fn() -> bool) {
-    let waits = async {
-        while !holds() {
-            sleep(STEP).await;
-        }
-    };
-    assert!(timeout(limit, waits).await.is_ok(), "not within {limit:?}: {what}");
-}
 
 /// Waits until `holds` is true for the directory of `node`, and returns how long that took.
 ///

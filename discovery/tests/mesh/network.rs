@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    future::ready,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use qmesh_discovery::{
     Announcement, Carrier, Config, GopherMap, GossipStopped, NodeRecord, NodeState, Protocol, ServiceRecord,
 };
+use qmesh_test_support::wait;
 use qmesh_transport::{Address, Authority, Identity, NodeId};
 use tokio::{
     sync::Notify,
@@ -223,12 +225,7 @@ impl Mesh {
     /// Lets time pass until a condition is true, and returns how long it took.
     pub(crate) async fn until(&self, what: &str, limit: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
         let began = Instant::now();
-        let wait = async {
-            while !holds(self) {
-                sleep(STEP).await;
-            }
-        };
-        assert!(timeout(limit, wait).await.is_ok(), "{what}: not within {limit:?}");
+        wait::poll(limit, STEP, what, || ready(holds(self))).await;
         began.elapsed()
     }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use qmesh::{Authority, Console, ConsoleError, MemoryNetwork, OpenConsole, Rules, prelude::*};
+use qmesh_test_support::wait::within;
 
 const TOKEN: &str = "a-token-of-some-length";
 const NODES: &str = r#""nodes""#;
@@ -188,11 +189,5 @@ async fn it_ends_with_its_node_and_when_it_is_dropped() {
     assert_eq!(ask(&console, NODES, "").0, 503, "it says so");
     drop(console);
     let is_free = || TcpListener::bind(address).is_ok();
-    for _ in 0..100 {
-        if is_free() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("the console still listens on {address}");
+    within(Duration::from_secs(30), "the console stops listening", is_free).await;
 }

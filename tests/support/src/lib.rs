@@ -1,18 +1,21 @@
-//! Tools that the unit tests of several crates share.
+//! Fixtures that the tests of several crates share.
 //!
 //! - [`golden`]: compares encoded messages with the golden vectors in `docs/protocol/vectors.txt`
 //! - [`fuzz`]: runs the fuzz targets of `fuzz/` as ordinary tests
 //! - [`seeded`]: tests properties of parsers with random inputs
+//! - [`process`]: runs a program, reads its output and sends it signals
+//! - [`wait`]: polls a condition until it holds
 //! - `postgres`: runs a PostgreSQL server for one test
 //! - `service_manager`: reads what a program tells systemd
 //!
-//! Decoders are private to their crates, so their tests are in those crates. The test data and the
-//! loops are here.
+//! This crate depends on no qmesh crate, because the unit tests of that crate would build it twice.
 
 pub mod fuzz;
 pub mod golden;
 #[cfg(unix)]
 pub mod postgres;
+pub mod process;
 pub mod seeded;
 #[cfg(unix)]
 pub mod service_manager;
+pub mod wait;

@@ -1,12 +1,14 @@
 //! A session takes the cheapest path that works, and moves when a better one appears. Each node listens
 //! on two paths in memory, of which the second one stands for TCP.
 
+use std::future::ready;
 use std::time::Duration;
 
 use qmesh::{
     Address, Authority, Identity, Node,
     testing::{Mesh, MeshBuilder, each_seed, seeds},
 };
+use qmesh_test_support::wait::poll;
 use qmesh_tests::{TestMesh, millis, secs, spawn, work};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,12 +29,8 @@ fn path(node: &Node, peer: &str) -> Option<String> {
 /// Waits until the session with a peer takes this path. Returns how long that took.
 async fn until(node: &Node, peer: &str, wanted: &str) -> Duration {
     let start = Instant::now();
-    let taken = timeout(secs(60), async {
-        while path(node, peer).as_deref() != Some(wanted) {
-            sleep(millis(5)).await;
-        }
-    });
-    taken.await.unwrap_or_else(|_| panic!("the path to {peer} is {:?}, not {wanted}", path(node, peer)));
+    let what = format!("the path to {peer} is {wanted}");
+    poll(secs(60), millis(5), &what, || ready(path(node, peer).as_deref() == Some(wanted))).await;
     start.elapsed()
 }
 

@@ -47,7 +47,7 @@ impl Server {
     /// towards the limit.
     async fn kill<T>(self, what: &str, outcome: impl Future<Output = T>) -> Result<T> {
         let (stalls, killed_at) = (Stalls::watch(), Instant::now());
-        self.process.kill().await?;
+        self.process.kill().await;
         let outcome = timeout(secs(20), outcome).await.with_context(|| format!("{what}: no outcome"))?;
         let (took, lost) = (killed_at.elapsed(), stalls.lost());
         assert!(took < KNOWN + lost, "{what}: known after {took:?}, of which the machine slept {lost:?}");
@@ -177,7 +177,7 @@ async fn kill_monitored(over: Over) -> Result<()> {
     instance.ready().await;
     service.ready().await;
     let (stalls, killed_at) = (Stalls::watch(), Instant::now());
-    server.process.kill().await?;
+    server.process.kill().await;
     for monitor in [instance, service] {
         let ended = timeout(secs(30), monitor).await.context("the end is told")?;
         assert_eq!((&ended.why, ended.certainty), (&EndReason::Silent, Certainty::Presumed), "{ended}");
@@ -207,7 +207,7 @@ async fn kill_caller(
     tokio::time::sleep(millis(200)).await;
 
     let (stalls, killed_at) = (Stalls::watch(), Instant::now());
-    caller.kill().await?;
+    caller.kill().await;
     let known = timeout(secs(20), witness.until(end)).await;
     known.with_context(|| format!("{shape}: {:?} is all that is known", tail(&witness)))?;
     let (took, lost) = (killed_at.elapsed(), stalls.lost());

@@ -25,7 +25,7 @@ struct Lane {
     client: Node,
     load: Background,
     data_dir: tempfile::TempDir,
-    _stays: Process,
+    stays: Process,
 }
 
 /// How a killed node disappeared.
@@ -52,20 +52,22 @@ impl Lane {
         load.served_by("stays").await;
         // A new node does not take silence for death yet.
         sleep(GROWN_UP).await;
-        Ok(Self { over, client, load, data_dir, _stays: stays })
+        Ok(Self { over, client, load, data_dir, stays })
     }
 
     /// Starts an endpoint, calls it, kills it, and goes on calling. Returns how long the dead
     /// endpoint stayed in the directory.
-    async fn round(&self, name: &str) -> Result<Duration> {
+    async fn round(&mut self, name: &str) -> Result<Duration> {
         for _ in 0..ROUNDS_AGAIN {
             let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
             self.load.served_by(name).await;
             watch::settled(&self.client, name).await;
 
+            // Restarts the measurement.
+            self.stays.longest_pause().await?;
             let stalls = Stalls::watch();
             let killed_at = Instant::now();
-            victim.kill().await?;
+            victim.kill().await;
             let gone = timeout(secs(10), self.gone(name, &stalls)).await;
             let Gone { after, retries } = gone.with_context(|| format!("{name} stays for ten seconds"))?;
             let lost = stalls.lost();
@@ -81,9 +83,8 @@ impl Lane {
                 assert_eq!(retries_since, 0, "{name} was picked after {PICKED_LATEST:?} without a session");
                 return Ok(after);
             }
-            // A long pause of the machine ends sessions with living nodes too, and their calls are
-            // retried.
-            let longest = stalls.longest();
+            // A long pause of either process ends their session too, and its calls are retried.
+            let longest = stalls.longest().max(self.stays.longest_pause().await?);
             ensure!(
                 longest > millis(300),
                 "the session with a living node was lost, though the machine paused for only {longest:?}"
@@ -131,12 +132,14 @@ impl Lane {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+// These tests use one thread, so that `Stalls` sees every pause of the callers. It would miss a pause of
+// another worker thread, and a late retry would look like a late pick.
+#[tokio::test]
 async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
     Box::pin(kill_again_and_again(Over::Quic, 10)).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
     Box::pin(kill_again_and_again(Over::Tcp, 3)).await?;
     Box::pin(kill_again_and_again(Over::Unix, 3)).await
@@ -147,7 +150,7 @@ async fn kill_again_and_again(over: Over, rounds: u32) -> Result<()> {
     // Two meshes at the same time. In one, the same node comes back each time; in the other, it is
     // always a new node.
     let lane = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
-        let lane = Lane::start(over).await?;
+        let mut lane = Lane::start(over).await?;
         let mut slowest = millis(0);
         for round in 0..rounds {
             slowest = slowest.max(lane.round(&names(round)).await?);

@@ -204,12 +204,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn what_root_writes_belongs_to_the_owner_of_its_folder() {
         let dir = tempfile::tempdir().unwrap();
-        if fs::metadata(dir.path()).unwrap().uid() != 0 {
-            // Only root can change a file's owner. Other users own the files that they write.
-            return;
-        }
         let (data, user, group) = (dir.path().join("data"), 61_234, 61_235);
         fs::create_dir(&data).unwrap();
         chown(&data, Some(user), Some(group)).unwrap();

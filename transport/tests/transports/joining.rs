@@ -12,15 +12,11 @@ use qmesh_transport::{
     IssueOptions, Issuer, JoinError, QuicConfig, QuicEndpoint, Role,
 };
 use quinn::{Connection, ConnectionError, VarInt, crypto::rustls::QuicClientConfig};
-use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::aws_lc_rs::default_provider,
-    version::TLS13,
-};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::PrivateKeyDer;
 use tempfile::TempDir;
 use tokio::time::timeout;
+
+use crate::insecure_tls;
 
 /// The host that holds the CA of the mesh `home`, with its node `cellar`.
 struct CaHost {
@@ -357,13 +353,7 @@ async fn dial_self_signed(
     let key = rcgen::KeyPair::generate().unwrap();
     let own = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_protocol_versions(&[&TLS13])
-        .unwrap()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
-        .with_client_auth_cert(vec![own.der().clone()], key)
-        .unwrap();
+    let mut tls = insecure_tls::client().with_client_auth_cert(vec![own.der().clone()], key).unwrap();
     tls.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
     let client = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -375,43 +365,4 @@ async fn dial_self_signed(
 async fn ended(dialled: Result<Connection, ConnectionError>) -> bool {
     let Ok(connection) = dialled else { return true };
     timeout(Duration::from_secs(10), connection.closed()).await.is_ok()
-}
-
-/// Accepts every server certificate.
-#[derive(Debug)]
-struct AcceptAnyServer;
-
-impl ServerCertVerifier for AcceptAnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod conformance;
+mod insecure_tls;
 mod joining;
 mod memory;
 mod quic;

@@ -11,16 +11,10 @@ use qmesh_transport::{
     IdentityError, IssueOptions, QuicConfig, QuicEndpoint, Role, Session, SessionClosed,
 };
 use quinn::{
-    ConnectionError, TransportErrorCode,
-    crypto::rustls::QuicClientConfig,
-    rustls::{
-        AlertDescription, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
-        client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        crypto::aws_lc_rs::default_provider,
-        pki_types::{CertificateDer, ServerName, UnixTime},
-        version::TLS13,
-    },
+    ConnectionError, TransportErrorCode, crypto::rustls::QuicClientConfig, rustls::AlertDescription,
 };
+
+use crate::insecure_tls;
 
 fn identity() -> Identity {
     Identity::issued_by(&Authority::ephemeral("test").unwrap())
@@ -91,12 +85,11 @@ async fn an_endpoint_that_only_dials_is_dialled_by_nobody() {
 }
 
 #[tokio::test]
-async fn an_unspecified_address_serves_both_families_and_shows_real_addresses() {
+#[ignore = "needs IPv6 on the loopback interface"]
+async fn an_unspecified_ipv6_address_serves_both_families_and_shows_real_addresses() {
     let identity = identity();
     let credentials = identity.credentials("b").unwrap();
-    let Ok(b) = QuicEndpoint::bind(&"quic://[::]:0".parse().unwrap(), credentials, config()) else {
-        return; // This machine has no IPv6.
-    };
+    let b = QuicEndpoint::bind(&"quic://[::]:0".parse().unwrap(), credentials, config()).unwrap();
     let port = b.local_address().socket().unwrap().port();
     let a = node(&identity, "a");
     let address = Address::quic((Ipv4Addr::LOCALHOST, port).into());
@@ -172,12 +165,7 @@ async fn a_failed_bind_reports_the_reason() {
 
 /// Dials `endpoint` without a certificate, and returns the connection's close reason.
 async fn stranger(endpoint: &QuicEndpoint, protocol: &[u8]) -> ConnectionError {
-    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_protocol_versions(&[&TLS13])
-        .unwrap()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
-        .with_no_client_auth();
+    let mut tls = insecure_tls::client().with_no_client_auth();
     tls.alpn_protocols = vec![protocol.to_vec()];
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
     let client = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -195,52 +183,12 @@ fn alert(error: &ConnectionError) -> Option<AlertDescription> {
         .map(AlertDescription::from)
 }
 
-/// Accepts every server certificate.
-#[derive(Debug)]
-struct AcceptAnyServer;
-
-impl ServerCertVerifier for AcceptAnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
-}
-
 #[tokio::test]
-async fn a_socket_that_does_not_reach_an_address_says_so_at_once() {
+#[ignore = "needs IPv6 on the loopback interface"]
+async fn a_dial_between_ipv4_and_ipv6_fails_at_once() {
     let identity = identity();
     let credentials = identity.credentials("a").unwrap();
-    let Ok(v6) = QuicEndpoint::bind(&"quic://[::1]:0".parse().unwrap(), credentials, config()) else {
-        return; // This machine has no IPv6.
-    };
+    let v6 = QuicEndpoint::bind(&"quic://[::1]:0".parse().unwrap(), credentials, config()).unwrap();
     let v4 = node(&identity, "b");
     for (own, there) in [(&v6, &v4), (&v4, &v6)] {
         let begin = tokio::time::Instant::now();

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use mdns_sd::IfKind;
+use qmesh_test_support::wait::within;
 
 use super::*;
 
-/// Starts a daemon on a port that real multicast DNS does not use. Each test has its own port.
+/// Starts a daemon on a port that real multicast DNS does not use. Each test has its own port, below the
+/// ephemeral range, so that no socket of another test can get it.
 fn node(port: u16, mesh: &str, number: u8) -> Mdns {
     let daemon = ServiceDaemon::new_with_port(port).unwrap();
     daemon.disable_interface(IfKind::All).unwrap();
@@ -16,31 +18,22 @@ fn node(port: u16, mesh: &str, number: u8) -> Mdns {
         .unwrap()
 }
 
-/// Waits in real time until `holds` is true, because the daemons are threads with real clocks.
-fn until(what: &str, holds: impl Fn() -> bool) {
-    for _ in 0..200 {
-        if holds() {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    panic!("{what}: not within ten seconds");
-}
-
-#[test]
-fn nodes_of_one_mesh_find_each_other_and_no_others_and_notice_who_stops() {
+/// Runs in real time, because the daemons are threads with real clocks.
+#[tokio::test]
+async fn nodes_of_one_mesh_find_each_other_and_no_others_and_notice_who_stops() {
     let (lobby, cellar, stranger) =
-        (node(53_531, "test", 1), node(53_531, "test", 2), node(53_531, "other", 3));
+        (node(23_531, "test", 1), node(23_531, "test", 2), node(23_531, "other", 3));
+    let limit = Duration::from_secs(10);
     let address = |port: u16| Address::quic(([127, 0, 0, 1], port).into());
     for (mdns, port) in [(&lobby, 1001), (&cellar, 1002), (&stranger, 1003)] {
         mdns.announce(&[Address::memory("unseen"), address(port)]).unwrap();
     }
-    until("the lobby finds the cellar", || lobby.found().unwrap() == [address(1002)]);
-    until("the cellar finds the lobby", || cellar.found().unwrap() == [address(1001)]);
+    within(limit, "the lobby finds the cellar", || lobby.found().unwrap() == [address(1002)]).await;
+    within(limit, "the cellar finds the lobby", || cellar.found().unwrap() == [address(1001)]).await;
     assert_eq!(stranger.found().unwrap(), []);
 
     drop(cellar);
-    until("the lobby notices", || lobby.found().unwrap().is_empty());
+    within(limit, "the lobby notices", || lobby.found().unwrap().is_empty()).await;
 }
 
 #[test]
@@ -50,7 +43,7 @@ fn the_network_learns_a_hash_of_the_mesh() {
 
 #[test]
 fn without_a_socket_address_nothing_is_told() {
-    let mdns = node(53_532, "test", 1);
+    let mdns = node(23_532, "test", 1);
     mdns.announce(&[Address::memory("lobby")]).unwrap();
     assert_eq!(mdns.found().unwrap(), []);
 }

@@ -97,12 +97,3 @@ async fn assert_stale(counter: &CounterClient) -> String {
     assert!(begun.elapsed() < Duration::from_millis(50), "{:?}", begun.elapsed());
     failures[0].detail().to_owned()
 }
-
-/// Waits until something holds.
-async fn until(holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < SOON, "it does not come true");
-        sleep(Duration::from_millis(5)).await;
-    }
-}

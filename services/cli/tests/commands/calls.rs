@@ -75,9 +75,9 @@ async fn one_node_tells_of_all() {
         "{ran:?}"
     );
     // A stopped node delays the combined response by at most its own timeout.
-    second.signal("STOP").await;
+    second.signal("STOP");
     let all = host.json(&["tree", "--all"]).await;
-    second.signal("CONT").await;
+    second.signal("CONT");
     assert!(names(&all["dev"]["actors"], "path").contains(&"node/service/clock.Clock".to_owned()), "{all}");
     assert!(all["b"]["failed"].is_object() || all["b"].is_null(), "{all}");
 }
@@ -104,7 +104,7 @@ async fn a_killed_node_costs_the_next_command_nothing() {
     let first = host.dev().await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     host.eventually(&["nodes", "--node", "b"], |nodes| names(nodes, "name").len() == 2).await;
-    first.signal("KILL").await;
+    first.signal("KILL");
     assert_eq!(first.ended().await, -1);
     assert!(host.path().join(".qmesh/nodes/dev/address").exists(), "it had no time to clean up");
     let said = host.json(&["call", "echo.Echo/Say", r#"{"text":"still"}"#]).await;

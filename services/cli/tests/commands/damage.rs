@@ -32,7 +32,7 @@ async fn a_flipped_bit_costs_one_message_and_a_lost_page_needs_salvage() {
     }
     let in_use = host.run(&["mailbox", "verify", &file]).await;
     assert!(in_use.code == 1 && in_use.stderr.contains("in use"), "{in_use:?}");
-    first.signal("KILL").await;
+    first.signal("KILL");
     first.ended().await;
     assert_eq!(verify(&host, &[&file]).await.0, 0);
 
@@ -45,7 +45,7 @@ async fn a_flipped_bit_costs_one_message_and_a_lost_page_needs_salvage() {
     let second = post(&host, &file).await;
     assert_eq!(count(&host, &["receive", "--count", "19"]).await, 19);
     assert_eq!((count(&host, &["peek"]).await, count(&host, &["dead"]).await), (0, 1));
-    second.signal("TERM").await;
+    second.signal("TERM");
     assert_eq!(second.ended().await, 0);
 
     bytes.truncate(3 << 20);

@@ -7,6 +7,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
+use qmesh_test_support::process::signal;
 use serde_json::Value;
 
 /// Runs the demo with its temporary files in `place`.
@@ -74,8 +75,7 @@ fn a_mesh_that_stays_is_found_by_the_commands_that_are_printed() {
     assert!(seen["nodes"].as_array().unwrap().iter().any(|node| node["node"] == "caller"), "{seen}");
     assert!(seen["findings"].as_array().unwrap().iter().any(|one| one["kind"] == "ejected"), "{seen}");
     assert!(seen["services"].to_string().contains(r#""ejected_by":["caller"]"#), "{seen}");
-    let interrupt = ["-INT", &demo.id().to_string()];
-    assert!(Command::new("kill").args(interrupt).status().unwrap().success());
+    signal(demo.id(), "INT");
     assert!(demo.wait().unwrap().success());
 }
 

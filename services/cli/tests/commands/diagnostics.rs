@@ -19,7 +19,7 @@ fn has(events: &[Value], wanted: &Value) -> bool {
 }
 
 /// Waits until `qmesh events --follow -o json` prints an event with the `wanted` fields.
-async fn next(talk: &mut crate::host::Talk, wanted: &Value) -> Value {
+async fn next(talk: &mut crate::host::Subprocess, wanted: &Value) -> Value {
     loop {
         let line = talk.hear().await.expect("it goes on");
         let event: Value = serde_json::from_str(&line).unwrap();
@@ -57,7 +57,7 @@ async fn events_of_all_nodes_are_told_and_followed() {
     assert!(people.ends_with("  dev  clock.Clock takes calls\n") && people.lines().count() == 1, "{people}");
 
     let mut follower = host.talk(&["events", "--follow", "-o", "json", "--node", "dev", "--of", "b"]);
-    second.signal("KILL").await;
+    second.signal("KILL");
     second.ended().await;
     next(&mut follower, &json!({"node": "dev", "event": "died", "peer": "b"})).await;
     // Event sequence numbers continue after the node's restart.
@@ -65,12 +65,12 @@ async fn events_of_all_nodes_are_told_and_followed() {
     let started = next(&mut follower, &json!({"node": "b", "event": "started"})).await;
     let before = all.iter().filter(|event| event["node"] == "b").map(|event| event["seq"].as_u64().unwrap());
     assert!(started["seq"].as_u64() > before.max(), "{started}");
-    follower.interrupt().await;
+    follower.signal("INT");
     assert_eq!(follower.ended().await.code, 130);
 }
 
 /// Calls `node` until `qmesh tap -o json` prints one of the calls.
-async fn tapped(host: &Host, tap: &mut crate::host::Talk, node: &str) {
+async fn tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
     let calls = async {
         loop {
             host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#, "--node", node]).await;
@@ -101,12 +101,12 @@ async fn who_follows_the_mesh_goes_on_with_another_node_where_the_asked_one_dies
     tapped(&host, &mut calls, "dev").await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     next(&mut events, &json!({"node": "b", "event": "joined", "peer": "dev"})).await;
-    dev.signal("KILL").await;
+    dev.signal("KILL");
     dev.ended().await;
     next(&mut events, &json!({"node": "b", "event": "died", "peer": "dev"})).await;
     tapped(&host, &mut calls, "b").await;
     for follower in [events, calls] {
-        follower.interrupt().await;
+        follower.signal("INT");
         let ran = follower.ended().await;
         assert!(ran.stderr.contains("; asking b instead"), "{ran:?}");
     }
@@ -135,7 +135,7 @@ async fn the_doctor_finds_nothing_in_a_mesh_that_is_well_and_a_seed_that_is_not_
         .await;
     let paths = host.run(&["doctor", "--paths"]).await;
     assert!(paths.stdout.starts_with("b talks to dev over unix\ndev talks to b over unix\n"), "{paths:?}");
-    second.signal("TERM").await;
+    second.signal("TERM");
     assert_eq!(second.ended().await, 0);
 
     let _third = host.start(&["serve", "echo.Echo", "--name", "c", "--seed", "quic://127.0.0.1:9"]).await;

@@ -13,6 +13,7 @@ use std::{
 
 use qmesh::{Outcome, prelude::*};
 use qmesh_services::mailbox::{MailboxError, Mailboxes, Message, Receive};
+use qmesh_test_support::wait::until;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -20,6 +21,9 @@ use tokio::{
 };
 
 use crate::host::{Host, Running};
+
+/// The time limit for each step of progress.
+const PROGRESS_MAX: Duration = Duration::from_secs(90);
 
 const SERVE: [&str; 4] = ["mailbox", "serve", "--name", "post"];
 
@@ -124,11 +128,11 @@ async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), a
         // Most kills come under load, and some while the node opens its file.
         if random.random_ratio(4, 5) {
             let earlier = acknowledged();
-            until(|| acknowledged() > earlier).await;
+            until(PROGRESS_MAX, || acknowledged() > earlier).await;
         }
         sleep(Duration::from_millis(random.random_range(0..300))).await;
         before(&mut random).await;
-        post.signal("KILL").await;
+        post.signal("KILL");
         post.ended().await;
         after(&mut random);
         (post, kills) = (host.start(&serve).await, kills + 1);
@@ -138,24 +142,13 @@ async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), a
         let ledger = ledger.lock().unwrap();
         ledger.synced.difference(&ledger.delivered).count()
     };
-    until(|| missing() == 0).await;
+    until(PROGRESS_MAX, || missing() == 0).await;
     assert!(receivers.try_join_next().is_none(), "a receiver has failed");
     let ledger = ledger.lock().unwrap();
 
     println!("{kills} kills, {} synced, {} acknowledged", ledger.synced.len(), ledger.acknowledged.len());
     assert_eq!(ledger.delivered_after_ack, BTreeSet::new());
     assert_eq!(ledger.refused.intersection(&ledger.delivered).next(), None);
-}
-
-#[track_caller]
-fn until(holds: impl Fn() -> bool) -> impl Future<Output = ()> {
-    let (end, place) = (Instant::now() + Duration::from_secs(90), std::panic::Location::caller());
-    async move {
-        while !holds() {
-            assert!(Instant::now() < end, "the condition at {place} never held");
-            sleep(Duration::from_millis(5)).await;
-        }
-    }
 }
 
 #[tokio::test]
@@ -271,14 +264,14 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
     let (mail, ids) =
         (Mailboxes::new(&node), (0..200).map(|number| format!("id-{number}-end")).collect::<Vec<_>>());
     mail.send(Message::to("bob", "first")).await.unwrap();
-    until(|| node.traffic().sessions.iter().any(|session| session.path == "unix")).await;
+    until(PROGRESS_MAX, || node.traffic().sessions.iter().any(|session| session.path == "unix")).await;
     for wave in ids.chunks(8) {
         let sends = wave.iter().map(|id| (mail.clone(), prepare(Message::to("bob", "text").id(id))));
         let sends: JoinSet<_> =
             sends.map(|(mail, message)| async move { mail.send(message).await.unwrap() }).collect();
         sends.join_all().await;
     }
-    post.signal("TERM").await;
+    post.signal("TERM");
     post.ended().await;
 
     let (mut written, mut synced, mut told, mut early) =

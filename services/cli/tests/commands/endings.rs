@@ -15,7 +15,7 @@ async fn sigterm_lets_the_calls_at_work_finish() {
     let call = host.json(&["call", "clock.Clock/wait", r#"{"millis":10000}"#, "--timeout", "60s"]);
     let end = async {
         host.eventually(&["tree"], is_busy).await;
-        dev.signal("TERM").await;
+        dev.signal("TERM");
         dev.ended().await
     };
     let (answer, code) = tokio::join!(call, end);
@@ -45,9 +45,9 @@ async fn sigterm_lets_streams_finish() {
     let (near, far) = tokio::join!(ticks("dev"), ticks("between"));
     let mut endless = host.talk(&["call", "clock.Clock/ticks", r#"{"every_ms":100}"#, "--node", "between"]);
     endless.hear().await.expect("a first tick");
-    between.signal("TERM").await;
+    between.signal("TERM");
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-    dev.signal("TERM").await;
+    dev.signal("TERM");
     for talk in [near, far] {
         let ran = talk.ended_by_itself().await;
         assert_eq!((ran.code, ran.stdout.lines().count()), (0, 29), "{ran:?}");
@@ -64,10 +64,10 @@ async fn a_second_signal_ends_a_node_at_once() {
     let call = host.run(&["call", "clock.Clock/wait", r#"{"millis":50000}"#, "--timeout", "50s"]);
     let end = async {
         host.eventually(&["tree"], is_busy).await;
-        dev.signal("INT").await;
+        dev.signal("INT");
         // Signals of one kind merge if they come faster than they are handled.
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-        dev.signal("TERM").await;
+        dev.signal("TERM");
         dev.ended().await
     };
     let (call, code) = tokio::join!(call, end);
@@ -80,7 +80,7 @@ async fn a_node_keeps_its_id_over_its_lives() {
     let host = Host::new();
     let first = host.dev().await;
     let id = first.about["id"].clone();
-    first.signal("KILL").await;
+    first.signal("KILL");
     first.ended().await;
     let second = host.dev().await;
     assert_eq!(second.about["id"], id);

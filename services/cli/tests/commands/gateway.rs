@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use qmesh_test_support::{process::PATIENCE, wait::eventually};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -37,7 +38,7 @@ async fn at_a_node_for_development_everybody_on_this_host_may_call() {
     let host = Host::new();
     let dev = host.start(&["dev", "--no-mdns", "--gateway", "0"]).await;
     assert_eq!(say(&dev, None).await, hello());
-    dev.signal("INT").await;
+    dev.signal("INT");
     assert_eq!(dev.ended().await, 0);
 }
 
@@ -49,12 +50,10 @@ async fn a_gateway_serves_other_nodes_by_tokens_and_rules_and_counts() {
     let gateway =
         host.start(&["gateway", "0", "--tokens", "tokens", "--gateway-allow", allow, "--metrics", "0"]).await;
     let _echo = host.start(&["serve", "echo.Echo"]).await;
-    let served = async {
-        while say(&gateway, Some(TOKEN)).await != hello() {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), served).await.unwrap();
+    eventually(PATIENCE, "the gateway finds the service", async || {
+        say(&gateway, Some(TOKEN)).await == hello()
+    })
+    .await;
     assert_eq!(say(&gateway, None).await.0, 401);
     assert_eq!(post(&gateway, "/echo.Echo/Fail", Some(TOKEN), "{}").await.0, 403);
 

@@ -1,23 +1,18 @@
 //! A host for a test: a directory, and the processes that run in it.
 
-use std::{
-    fmt::Debug,
-    path::Path,
-    process::{ExitStatus, Stdio},
-    time::Duration,
-};
+use std::{path::Path, process::Stdio, time::Duration};
 
+use qmesh_test_support::process::{self, PATIENCE};
+pub(crate) use qmesh_test_support::process::{Ran, Subprocess};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    process::{Child, ChildStdin, ChildStdout, Command},
-    time::{Instant, sleep, timeout},
+    process::Command,
+    time::{Instant, sleep},
 };
 
-/// Timeout for each step. It is generous, since the machine may be busy.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// With this preset, sessions survive a short pause of the machine. A killed node is noticed after
 /// 5 to 6.5 seconds.
 const PATIENT: [&str; 2] = ["--preset", "lan"];
@@ -27,25 +22,9 @@ const NO_NODE: i32 = 3;
 /// A directory with its own mesh.
 pub(crate) struct Host(TempDir);
 
-/// The result of a finished command.
-#[derive(Debug)]
-pub(crate) struct Ran {
-    pub(crate) code: i32,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
-}
-
-/// A running command with its input and output. Dropping this kills it.
-pub(crate) struct Talk {
-    child: Child,
-    input: Option<ChildStdin>,
-    output: Option<Lines<BufReader<ChildStdout>>>,
-}
-
 /// A node in a process of its own. Dropping this kills it.
 pub(crate) struct Running {
-    child: Child,
-    stdout: Lines<BufReader<ChildStdout>>,
+    process: Subprocess,
     /// The node's startup summary.
     pub(crate) about: Value,
 }
@@ -71,31 +50,19 @@ impl Host {
     }
 
     pub(crate) async fn run_with_bytes(&self, args: &[&str], input: &[u8]) -> Ran {
-        Self::to_its_end(self.command(args), input).await
+        process::run(self.command(args), input).await
     }
 
     /// Runs a command to completion, with environment variables.
     pub(crate) async fn run_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Ran {
         let mut command = self.command(args);
         command.envs(variables.iter().copied());
-        Self::to_its_end(command, b"").await
-    }
-
-    async fn to_its_end(mut command: Command, input: &[u8]) -> Ran {
-        let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // A command that reads no input may be gone already.
-        let _gone = child.stdin.take().unwrap().write_all(input).await;
-        let ended = timeout(STEP_TIMEOUT, child.wait_with_output()).await;
-        let ended = ended.unwrap_or_else(|_| panic!("{command:?} does not end")).unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        Ran { code: code(ended.status), stdout: text(ended.stdout), stderr: text(ended.stderr) }
+        process::run(command, b"").await
     }
 
     /// Starts a command whose input and output the test holds.
-    pub(crate) fn talk(&self, args: &[&str]) -> Talk {
-        let mut child = self.command(args).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (input, output) = (child.stdin.take(), child.stdout.take().unwrap());
-        Talk { child, input, output: Some(BufReader::new(output).lines()) }
+    pub(crate) fn talk(&self, args: &[&str]) -> Subprocess {
+        Subprocess::start(self.command(args).stdin(Stdio::piped()).stderr(Stdio::piped()))
     }
 
     /// Runs a command that must succeed, and reads its answer as JSON.
@@ -128,11 +95,9 @@ impl Host {
     }
 
     async fn until_it_runs(mut command: Command) -> Running {
-        let mut child = command.stdin(Stdio::null()).spawn().unwrap();
-        let mut stdout = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = timeout(STEP_TIMEOUT, stdout.next_line()).await.unwrap().unwrap();
-        let first = first.unwrap_or_else(|| panic!("{command:?} ended and printed nothing"));
-        Running { child, stdout, about: serde_json::from_str(&first).unwrap() }
+        let mut process = Subprocess::start(command.stdin(Stdio::null()));
+        let first = process.hear().await.unwrap_or_else(|| panic!("{command:?} ended and printed nothing"));
+        Running { process, about: serde_json::from_str(&first).unwrap() }
     }
 
     /// Starts `qmesh dev`, without announcing it in the local network.
@@ -149,7 +114,7 @@ impl Host {
 
     /// Repeats a command as `eventually` does. It may fail, and its exit code is returned as well.
     pub(crate) async fn ends_with(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> (i32, Value) {
-        let end = Instant::now() + STEP_TIMEOUT;
+        let end = Instant::now() + PATIENCE;
         loop {
             let ran = self.run(&[args, &["-o", "json"]].concat()).await;
             if ran.code != NO_NODE {
@@ -170,7 +135,7 @@ impl Host {
         let mut shell = self.environment(Command::new("script"));
         shell.args(["--quiet", "--return", "--command", line, "/dev/null"]);
         shell.env("qmesh", env!("CARGO_BIN_EXE_qmesh")).env("TERM", "xterm").env("SHELL", "/bin/sh");
-        let written = timeout(STEP_TIMEOUT, shell.stdin(Stdio::null()).output()).await;
+        let written = tokio::time::timeout(PATIENCE, shell.stdin(Stdio::null()).output()).await;
         written.unwrap_or_else(|_| panic!("{line} does not end")).unwrap().stdout
     }
 
@@ -195,73 +160,6 @@ impl Host {
     }
 }
 
-// === impl Talk ===
-
-impl Talk {
-    /// Writes a line.
-    pub(crate) async fn say(&mut self, line: &str) {
-        let line = format!("{line}\n");
-        self.input.as_mut().unwrap().write_all(line.as_bytes()).await.unwrap();
-    }
-
-    /// Writes lines until the command reads no more, and returns how many bytes were written.
-    pub(crate) async fn say_all_that_fits(&mut self, line: &str) -> usize {
-        let input = self.input.as_mut().unwrap();
-        let (lines, mut taken) = (format!("{line}\n").repeat(1000), 0);
-        while let Ok(written) =
-            timeout(Duration::from_secs(2), input.write(&lines.as_bytes()[taken % lines.len()..])).await
-        {
-            taken += written.unwrap();
-        }
-        taken
-    }
-
-    /// Waits for the next line that it prints.
-    pub(crate) async fn hear(&mut self) -> Option<String> {
-        timeout(STEP_TIMEOUT, self.output.as_mut().unwrap().next_line()).await.unwrap().unwrap()
-    }
-
-    /// Closes its standard output.
-    pub(crate) fn stop_listening(&mut self) {
-        self.output = None;
-    }
-
-    pub(crate) async fn interrupt(&self) {
-        self.signal("INT").await;
-    }
-
-    /// Sends a signal, for example `TERM`.
-    pub(crate) async fn signal(&self, signal: &str) {
-        self::signal(&self.child, signal).await;
-    }
-
-    /// Closes its standard input, and waits until it ends.
-    pub(crate) async fn ended(mut self) -> Ran {
-        self.input = None;
-        self.ended_by_itself().await
-    }
-
-    /// Waits until it ends, while its standard input stays open.
-    pub(crate) async fn ended_by_itself(mut self) -> Ran {
-        let mut stdout = String::new();
-        while self.output.is_some() {
-            match self.hear().await {
-                Some(line) => stdout.extend([&line, "\n"]),
-                None => self.output = None,
-            }
-        }
-        let _input = self.input.take();
-        let ended = timeout(STEP_TIMEOUT, self.child.wait_with_output()).await.expect("it ends").unwrap();
-        Ran { code: code(ended.status), stdout, stderr: String::from_utf8(ended.stderr).unwrap() }
-    }
-}
-
-/// Sends a signal, for example `TERM`.
-async fn signal(child: &Child, signal: &str) {
-    let id = child.id().unwrap().to_string();
-    assert!(Command::new("kill").args([&format!("-{signal}"), &id]).status().await.unwrap().success());
-}
-
 // === impl Running ===
 
 impl Running {
@@ -270,8 +168,8 @@ impl Running {
     }
 
     /// Sends a signal, for example `TERM`.
-    pub(crate) async fn signal(&self, signal: &str) {
-        self::signal(&self.child, signal).await;
+    pub(crate) fn signal(&self, signal: &str) {
+        self.process.signal(signal);
     }
 
     /// Reads its metrics as Prometheus does.
@@ -287,8 +185,7 @@ impl Running {
 
     /// The next value that it prints.
     pub(crate) async fn next(&mut self) -> Value {
-        let line = timeout(STEP_TIMEOUT, self.stdout.next_line()).await.unwrap().unwrap();
-        serde_json::from_str(&line.expect("it prints more")).unwrap()
+        serde_json::from_str(&self.process.hear().await.expect("it prints more")).unwrap()
     }
 
     /// Waits until it ends, and returns the exit code.
@@ -297,18 +194,10 @@ impl Running {
     }
 
     /// Waits until it ends, and returns the exit code and what it printed.
-    pub(crate) async fn ended_with_words(mut self) -> (i32, String) {
-        let mut said = String::new();
-        while let Some(line) = timeout(STEP_TIMEOUT, self.stdout.next_line()).await.unwrap().unwrap() {
-            said.extend([&line, "\n"]);
-        }
-        (code(timeout(STEP_TIMEOUT, self.child.wait()).await.unwrap().unwrap()), said)
+    pub(crate) async fn ended_with_words(self) -> (i32, String) {
+        let ran = self.process.ended().await;
+        (ran.code, ran.stdout)
     }
-}
-
-/// The exit code, or -1 for a process that was killed by a signal.
-fn code(status: ExitStatus) -> i32 {
-    status.code().unwrap_or(-1)
 }
 
 /// The values of a field in a list, in order.

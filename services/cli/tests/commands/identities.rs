@@ -37,7 +37,7 @@ async fn nodes_of_two_hosts_find_each_other_by_a_seed() {
     let now = guest.json(&[&["call", "clock.Clock/now"], &ask[..]].concat()).await;
     assert_eq!(now["node"], "beta", "reached through the other node");
     for node in [alpha, beta] {
-        node.signal("TERM").await;
+        node.signal("TERM");
         assert_eq!(node.ended().await, 0);
     }
 }

@@ -44,7 +44,7 @@ async fn a_host_joins_by_a_token_and_its_node_needs_no_flags() {
     assert_eq!(ran.code, 0, "{ran:?}");
     attic.eventually(&ask, |nodes| names(nodes, "name") == ["attic", "cellar"]).await;
     for node in [node, cellar] {
-        node.signal("TERM").await;
+        node.signal("TERM");
         assert_eq!(node.ended().await, 0);
     }
 }
@@ -64,7 +64,7 @@ async fn a_token_that_is_of_no_use_says_what_to_do() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let nowhere = invite(&office, &["loft", "--node", &silent.local_addr().unwrap().to_string()]).await;
     check(thief.run(&["join", &nowhere]).await, 3, "no node of mesh `home` has answered");
-    cellar.signal("TERM").await;
+    cellar.signal("TERM");
     assert_eq!(cellar.ended().await, 0);
     let ran = Host::new().run(&["ca", "invite", "attic"]).await;
     check(ran, 1, "qmesh ca init");
@@ -98,7 +98,7 @@ async fn to_revoke_a_host_with_an_authority_names_whom_it_takes_out() {
     assert_eq!(revoked["also_revoked"], serde_json::json!(["loft"]), "{revoked}");
     office.eventually(&ask, |nodes| names(nodes, "name") == ["cellar"]).await;
     for node in [third, node] {
-        node.signal("KILL").await;
+        node.signal("KILL");
     }
 }
 
@@ -118,7 +118,7 @@ async fn an_authority_of_its_own_lets_a_host_invite_others_without_the_first_key
     let ask = ["nodes", "--node", node.url()];
     loft.eventually(&ask, |nodes| names(nodes, "name") == ["attic", "cellar", "loft"]).await;
     for node in [third, node, cellar] {
-        node.signal("TERM").await;
+        node.signal("TERM");
         assert_eq!(node.ended().await, 0);
     }
 }

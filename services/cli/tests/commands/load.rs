@@ -13,7 +13,7 @@ async fn a_load_calls_at_its_pace_and_counts_how_the_calls_end() {
     assert_eq!(load.about["node"], "load");
     host.eventually(&["nodes", "--node", "dev"], |nodes| nodes.to_string().contains("\"load\"")).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    load.signal("TERM").await;
+    load.signal("TERM");
     let (least, most) = (200, (began.elapsed().as_millis() / 10 + 1).try_into().unwrap());
     let (code, said) = load.ended_with_words().await;
     let ends: Value = serde_json::from_str(&said).unwrap();
@@ -32,7 +32,7 @@ async fn a_load_whose_calls_fail_says_so() {
     host.eventually(&["services", "--node", "load"], |services| services.to_string().contains("echo.Echo"))
         .await;
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    load.signal("TERM").await;
+    load.signal("TERM");
     let (code, said) = load.ended_with_words().await;
     let ends: Value = serde_json::from_str(&said).unwrap();
     assert_eq!((code, &ends["answered"]), (1, &json!(0)), "{said}");

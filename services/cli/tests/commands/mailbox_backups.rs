@@ -49,14 +49,10 @@ async fn a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe() {
     assert!(refused.code == 6 && refused.stdout.is_empty(), "{refused:?}");
     let piped = old.run(&["mailbox", "export", "-"]).await;
     assert!(piped.code == 0 && piped.stderr.contains("exported 5 messages"), "{}", piped.stderr);
-    #[cfg(target_os = "linux")]
-    {
-        let shown = old.on_a_terminal("$qmesh mailbox export mail.jsonl --force").await;
-        assert!(String::from_utf8_lossy(&shown).contains(" of 5 messages"));
-    }
+    assert_eq!(old.json(&["mailbox", "export", "mail.jsonl", "--force"]).await, contents);
 
     let (backup, away) = (fs::read(&file).unwrap(), nodes.remove(1));
-    away.signal("KILL").await;
+    away.signal("KILL");
     away.ended().await;
     let failed = old.run(&["mailbox", "export", "mail.jsonl", "--force", "--wait", "1s"]).await;
     assert!(failed.code == 1 && failed.stderr.starts_with("error: b"), "{failed:?}");
@@ -79,7 +75,7 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
     let node = host.start(&serve).await;
     send(&host).await;
     let backup = host.run(&["mailbox", "export", "-"]).await.stdout;
-    node.signal("TERM").await;
+    node.signal("TERM");
     assert_eq!(node.ended().await, 0);
     for (wrong, why) in [
         (backup.replace("300-EUR", "900-EUR"), "damaged in line 4"),
@@ -109,4 +105,16 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
     assert_eq!((&imported["present"], &imported["damaged"]), (&json!(3), &json!(1)));
     host.json(&["mailbox", "purge", "box3.dead", "--as", "box3"]).await;
     assert_eq!(host.json(&["mailbox", "export", "mail.jsonl", "--force"]).await["messages"], 3);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs `script` of util-linux"]
+async fn an_export_shows_its_progress_on_a_terminal() {
+    let host = Host::new();
+    let _nodes = posts(&host, &["a", "b"]).await;
+    send(&host).await;
+    assert_eq!(host.run_with_bytes(&["mailbox", "send", "large"], &vec![0xff; 4 << 20]).await.code, 0);
+    let shown = host.on_a_terminal("$qmesh mailbox export mail.jsonl").await;
+    assert!(String::from_utf8_lossy(&shown).contains(" of 5 messages"));
 }

@@ -26,7 +26,7 @@ async fn the_only_node_tells_a_missing_file_from_a_first_start() {
     let host = Host::new();
     let first = serve(&host, "post", &["--file", "mail.db"]).await;
     host.json(&["mailbox", "set", "bob", "--as", "bob", "--sender", "client/ada"]).await;
-    first.signal("TERM").await;
+    first.signal("TERM");
     assert_eq!(first.ended().await, 0);
     std::fs::remove_file(host.path().join("mail.db")).unwrap();
 
@@ -45,9 +45,9 @@ async fn an_unfinished_hand_over_ends_with_an_error_and_a_node_that_keeps_its_ma
     let keeping = serve(&host, "north", &["--on-stop", "keep"]).await;
     let leaving = host.talk(&["mailbox", "serve", "--name", "south"]);
     host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_both)).await;
-    keeping.signal("TERM").await;
+    keeping.signal("TERM");
     assert_eq!(keeping.ended().await, 0);
-    leaving.signal("TERM").await;
+    leaving.signal("TERM");
     let ended = leaving.ended().await;
     assert!(ended.code == 1 && ended.stderr.contains("hand-over of mailboxes is unfinished"), "{ended:?}");
 }
@@ -60,9 +60,9 @@ async fn a_second_node_takes_a_send_just_after_the_first_one_was_paused() {
     let first = host.json(&["mailbox", "send", "bob", "1", "--delay", "30d"]).await;
     assert!(host.run(&["mailbox", "peek", "bob", "--as", "bob"]).await.stdout.contains("delayed by 30d"));
     let owner = &nodes[usize::from(first["node"] == "south")];
-    owner.signal("STOP").await;
+    owner.signal("STOP");
     let second = host.run(&["mailbox", "send", "bob", "2", "--or-second-node"]).await;
-    owner.signal("CONT").await;
+    owner.signal("CONT");
     assert!(second.code == 0 && second.stdout.contains("until the node"), "{second:?}");
 }
 
@@ -75,7 +75,7 @@ async fn a_worker_goes_on_when_its_node_restarts_during_its_first_command() {
     let mut worker =
         host.talk(&["mailbox", "receive", "bob", "--as", "bob", "--count", "1", "--exec", command]);
     assert_eq!(worker.hear().await.unwrap(), "begun");
-    first.signal("TERM").await;
+    first.signal("TERM");
     assert_eq!(first.ended().await, 0);
     let _second = serve(&host, "post", &[]).await;
     std::fs::write(host.path().join("restarted"), "").unwrap();

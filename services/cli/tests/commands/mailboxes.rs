@@ -25,7 +25,7 @@ async fn a_message_waits_over_a_restart_and_only_its_owner_reads_it() {
     let (receipt, repeated) = (host.json(&send).await, host.json(&send).await);
     assert_eq!((&receipt["durability"], &receipt["is_repeat"]), (&json!("synced"), &json!(false)));
     assert_eq!(repeated["is_repeat"], true);
-    first.signal("TERM").await;
+    first.signal("TERM");
     assert_eq!(first.ended().await, 0);
 
     let _second = post(&host, &[]).await;
@@ -96,7 +96,7 @@ async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
     let (code, _) =
         host.ends_with(&["doctor"], |seen| seen.to_string().contains("mailbox_stores_differ")).await;
     assert_ne!(code, 0);
-    file.signal("TERM").await;
+    file.signal("TERM");
     let log = file.ended().await.stderr;
     assert_eq!(log.matches("may end up in two stores").count(), 1, "{log}");
 }

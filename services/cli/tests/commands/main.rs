@@ -29,11 +29,11 @@ mod probes;
 mod qtalk_listeners;
 mod qtalk_peers;
 mod revocations;
-#[cfg(target_os = "linux")]
-mod screens;
 mod shut_out;
 mod streams;
 mod telemetry;
+#[cfg(target_os = "linux")]
+mod terminal;
 mod topics;
 mod traces;
 mod traffic;

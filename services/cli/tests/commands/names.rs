@@ -71,7 +71,7 @@ async fn no_node_answers_for_one_that_is_down() {
     let host = Host::new();
     let down = host.start(&["serve", "echo.Echo", "--name", "rack-11-2"]).await;
     let listen = down.url().to_owned();
-    down.signal("KILL").await;
+    down.signal("KILL");
     down.ended().await;
     // Another node listens at the same address.
     let _other = host.start(&["serve", "echo.Echo", "--name", "rack-1-12", "--listen", &listen]).await;

@@ -60,13 +60,13 @@ async fn a_service_manager_hears_that_a_node_is_ready_lives_and_ends() {
     gaps.sort();
     assert!(gaps[10] < Duration::from_millis(200), "{gaps:?}");
     // A process that hangs sends no notifications.
-    node.signal("STOP").await;
+    node.signal("STOP");
     manager.hear_for(Duration::from_millis(300));
     assert_eq!(manager.hear_for(Duration::from_secs(1)), [""; 0]);
-    node.signal("CONT").await;
+    node.signal("CONT");
     manager.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     assert_eq!(manager.hear(), "WATCHDOG=1");
-    node.signal("TERM").await;
+    node.signal("TERM");
     loop {
         match manager.hear().as_str() {
             "WATCHDOG=1" => {}
@@ -83,7 +83,7 @@ async fn without_a_watchdog_a_node_says_only_that_it_is_ready() {
     let node = host.start_with(&["serve", "clock.Clock"], &[("NOTIFY_SOCKET", &manager.1)]).await;
     assert_eq!(manager.hear(), "READY=1");
     assert_eq!(manager.hear_for(Duration::from_secs(1)), [""; 0]);
-    node.signal("TERM").await;
+    node.signal("TERM");
     assert_eq!(node.ended().await, 0);
 }
 
@@ -99,7 +99,7 @@ async fn a_probe_tells_a_ready_node_from_one_that_drains_or_is_gone() {
     let mut stream = host.talk(&["call", "echo.Echo/repeat", "--node", "dev"]);
     stream.say("\"hello\"").await;
     assert_eq!(stream.hear().await.as_deref(), Some("\"hello\""));
-    dev.signal("TERM").await;
+    dev.signal("TERM");
     host.eventually(&["nodes", "--node", "other"], |nodes| nodes.to_string().contains("draining")).await;
     let drains = host.run(&health).await;
     assert_eq!(host.run(&[&health[..], &["--live"]].concat()).await.code, 0, "a drain needs no restart");

@@ -45,7 +45,7 @@ async fn a_node_for_development_prints_its_listeners_and_counts_their_sessions_o
     let sessions: Vec<_> =
         metrics.lines().filter(|line| line.starts_with("qmesh_gateway_qtalk_sessions")).collect();
     assert!(matches!(sessions[..], [line] if line.ends_with(" 2")), "{metrics}");
-    dev.signal("INT").await;
+    dev.signal("INT");
     assert_eq!(dev.ended().await, 0);
 }
 

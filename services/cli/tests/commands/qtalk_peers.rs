@@ -3,6 +3,7 @@
 use std::{fs, future::pending};
 
 use qmesh_qtalk::{Call, Codec, Dialect, Handlers, ListenOptions, Listener, Peer, PeerConfig};
+use qmesh_test_support::process::signal;
 use serde_json::{Value, json};
 use tokio::{process::Command, task::JoinSet};
 
@@ -160,7 +161,7 @@ async fn an_imported_program_is_a_service_whenever_it_listens() {
     let _program = Program::listen(&socket, Codec::Cbor).await;
     host.eventually(&["services"], |services| names(services, "name") == ["text.Tools"]).await;
     assert_eq!(host.json(&upper).await, "HI");
-    node.signal("INT").await;
+    node.signal("INT");
     assert_eq!(node.ended().await, 0);
 }
 
@@ -177,11 +178,11 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
 
     let pid = || fs::read_to_string(host.path().join("pid")).unwrap().trim().to_owned();
     let first = pid();
-    assert!(Command::new("kill").args(["-KILL", &first]).status().await.unwrap().success());
+    signal(first.parse().unwrap(), "KILL");
     host.eventually(&["services"], |_| pid() != first).await;
     host.eventually(&["services"], |services| names(services, "name") == ["child.Echo"]).await;
     assert_eq!(host.json(&say).await, json!("hi"));
-    import.interrupt().await;
+    import.signal("INT");
     // The child shares the standard error, so this also waits for the child's end.
     assert_eq!(import.ended_by_itself().await.code, 0);
 }

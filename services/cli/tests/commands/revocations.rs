@@ -31,7 +31,7 @@ async fn a_revoked_node_is_out_until_it_has_a_new_certificate() {
         (names(&listed["revoked"], "name"), &listed["number"]),
         (vec!["beta".into()], &revoked["number"])
     );
-    beta.signal("KILL").await;
+    beta.signal("KILL");
 
     let out = east.path().display().to_string();
     let renewed = office.run(&["ca", "issue", "beta", "--renew", "--out", &out]).await;

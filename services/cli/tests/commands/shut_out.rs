@@ -24,9 +24,9 @@ async fn a_killed_node_is_missed_and_one_that_left_is_not() {
     let (killed, left) = (host.start(&killed).await, host.start(&left).await);
     let nodes = ["nodes", "--node", dev.url()];
     host.eventually(&nodes, |nodes| names(nodes, "name").len() == 3).await;
-    left.signal("TERM").await;
+    left.signal("TERM");
     assert_eq!(left.ended().await, 0);
-    killed.signal("KILL").await;
+    killed.signal("KILL");
     killed.ended().await;
 
     // Programs get only the living nodes.
@@ -90,7 +90,7 @@ async fn a_node_that_all_refuse_is_not_healthy_and_one_that_finds_nobody_is() {
     let stranger = others.dev().await;
     let alone = host.start(&["serve", "echo.Echo", "--name", "alone", "--seed", "quic://127.0.0.1:9"]).await;
     assert_eq!(host.run(&["health", "--node", alone.url()]).await.code, 0);
-    alone.signal("TERM").await;
+    alone.signal("TERM");
     alone.ended().await;
 
     let refused = host.start(&["serve", "echo.Echo", "--name", "refused", "--seed", stranger.url()]).await;
@@ -131,7 +131,7 @@ async fn a_node_that_was_killed_before_the_others_came_is_not_called_unknown() {
     let host = Host::new();
     let killed = host.start(&["serve", "echo.Echo", "--name", "killed"]).await;
     let said = format!("error: killed ran here, at {}, and no longer answers\n", killed.url());
-    killed.signal("KILL").await;
+    killed.signal("KILL");
     killed.ended().await;
     let _dev = host.dev().await;
     for question in [&["nodes", "--node", "killed"][..], &["tree", "killed"]] {
@@ -160,7 +160,7 @@ async fn a_load_with_nobody_to_call_ends_at_once() {
     let (_, found) = host.ends_with(&["doctor"], finds).await;
     assert_eq!(found["findings"][0]["what"], "load calls echo.Echo, which no node serves");
     let asked = tokio::time::Instant::now();
-    load.signal("TERM").await;
+    load.signal("TERM");
     let (code, said) = load.ended_with_words().await;
     assert_eq!(code, 1, "{said}");
     assert!(asked.elapsed().as_secs() < 8, "its calls would wait for 10 s: {:?}", asked.elapsed());
@@ -179,7 +179,7 @@ async fn a_tree_shows_no_session_with_a_node_that_has_left() {
     let up =
         host.eventually(&tree, |tree| session(tree).is_some_and(|actor| actor["connected"] == true)).await;
     assert_eq!(session(&up).unwrap()["state"], "running");
-    other.signal("TERM").await;
+    other.signal("TERM");
     other.ended().await;
     host.eventually(&tree, |tree| session(tree).is_none()).await;
 }

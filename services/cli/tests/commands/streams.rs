@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use qmesh::{Identity, Node, Receiver, Sender, stream};
+use qmesh_test_support::process::Subprocess;
 use serde_json::{Value, json};
-use tokio::{sync::watch, time::timeout};
+use tokio::{io::AsyncWriteExt as _, sync::watch, time::timeout};
 
 use crate::host::Host;
 
@@ -184,7 +185,7 @@ async fn an_interrupted_call_is_cancelled_and_its_stream_is_cut() {
         let mut talk = scene.host.talk(&["call", "tests.Flow/take", "--node", "dev"]);
         talk.say(&number.to_string()).await;
         scene.until(|seen| seen.taken.last() == Some(&number)).await;
-        talk.signal(signal).await;
+        talk.signal(signal);
         assert_eq!(talk.ended_by_itself().await.code, code);
         scene
             .until(|seen| seen.end.as_ref().is_some_and(|end| end.is_err() && seen.ends == number - 6))
@@ -219,7 +220,7 @@ async fn a_stream_that_breaks_prints_what_came_and_why_it_ended() {
         let line: Value = serde_json::from_str(&talk.hear().await.unwrap()).unwrap();
         assert_eq!(line["node"], "far", "a node asks itself first");
     }
-    far.signal("KILL").await;
+    far.signal("KILL");
     let ran = talk.ended_by_itself().await;
     assert_eq!(ran.code, 7, "{ran:?}");
     let told: Value = serde_json::from_str(&ran.stderr).unwrap();
@@ -232,9 +233,9 @@ async fn whoever_is_slow_slows_the_other_end() {
     let mut scene = Scene::new().await;
     // If the service does not read, the command stops reading its input.
     let mut talk = scene.host.talk(&["call", "tests.Flow/hold", "--node", "dev"]);
-    let taken = talk.say_all_that_fits("12345678").await;
+    let taken = say_all_that_fits(&mut talk, "12345678").await;
     assert!(taken < 16 << 20, "{taken} bytes were taken for nobody");
-    talk.interrupt().await;
+    talk.signal("INT");
     assert_eq!(talk.ended_by_itself().await.code, 130);
 
     // If the output is not read, the service waits.
@@ -251,7 +252,7 @@ async fn whoever_is_slow_slows_the_other_end() {
         assert!(given < 5_000_000, "{given} items for a terminal that shows none");
     }
     // The command handles the signal although it cannot print.
-    talk.interrupt().await;
+    talk.signal("INT");
     assert_eq!(talk.ended_by_itself().await.code, 130);
     scene.until(|seen| seen.gone).await;
     scene.node.shutdown().await;
@@ -289,4 +290,15 @@ async fn a_call_whose_streams_are_still_for_too_long_ends() {
     let ran = scene.host.run(&["call", "clock.Clock/now", "--idle", "1", "--node", "far"]).await;
     assert!(ran.code == 2 && ran.stderr.contains("has no streams"), "{ran:?}");
     scene.node.shutdown().await;
+}
+
+/// Writes lines until the command stops reading, and returns the number of bytes written.
+async fn say_all_that_fits(command: &mut Subprocess, line: &str) -> usize {
+    let (lines, mut taken) = (format!("{line}\n").repeat(1000), 0);
+    while let Ok(written) =
+        timeout(Duration::from_secs(2), command.stdin().write(&lines.as_bytes()[taken % lines.len()..])).await
+    {
+        taken += written.unwrap();
+    }
+    taken
 }

@@ -16,6 +16,7 @@ async fn screen(host: &Host, columns: u16, line: &str) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs `script` of util-linux"]
 async fn the_demo_leaves_nothing_but_lines() {
     let host = Host::new();
     std::fs::write(host.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
@@ -28,6 +29,7 @@ async fn the_demo_leaves_nothing_but_lines() {
 }
 
 #[tokio::test]
+#[ignore = "needs `script` of util-linux"]
 async fn a_node_first_says_where_it_runs_and_then_what_happens() {
     let host = Host::new();
     let line = "RUST_LOG=qmesh=info $qmesh dev --no-mdns & \
@@ -49,6 +51,7 @@ async fn a_node_first_says_where_it_runs_and_then_what_happens() {
 }
 
 #[tokio::test]
+#[ignore = "needs `script` of util-linux"]
 async fn tables_fit_and_keep_their_words() {
     let host = Host::new();
     let dev = host.dev().await;
@@ -68,6 +71,7 @@ async fn tables_fit_and_keep_their_words() {
 }
 
 #[tokio::test]
+#[ignore = "needs `script` of util-linux"]
 async fn errors_are_broken_between_words() {
     let host = Host::new();
     let call = "$qmesh call echo.Echo/Say hello";
@@ -82,6 +86,7 @@ async fn errors_are_broken_between_words() {
 }
 
 #[tokio::test]
+#[ignore = "needs `script` of util-linux"]
 async fn a_terminal_that_can_only_print_is_only_printed_on() {
     let host = Host::new();
     let _dev = host.dev().await;
@@ -96,6 +101,7 @@ async fn a_terminal_that_can_only_print_is_only_printed_on() {
 }
 
 #[tokio::test]
+#[ignore = "needs `script` of util-linux"]
 async fn times_are_those_of_the_readers_zone() {
     let host = Host::new();
     let _dev = host.dev().await;

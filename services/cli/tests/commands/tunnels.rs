@@ -1,5 +1,6 @@
 //! `qmesh expose` and `qmesh forward`: reaching an ordinary server by name.
 
+use qmesh_test_support::{process::PATIENCE, wait::eventually};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -29,11 +30,9 @@ async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
             break stream;
         }
     };
-    forwarder.signal("TERM").await;
+    forwarder.signal("TERM");
     // The port is free again, while its connection goes on.
-    while TcpListener::bind(&port).await.is_err() {
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually(PATIENCE, "the port is free", async || TcpListener::bind(&port).await.is_ok()).await;
     stream.write_all(b"bye").await.unwrap();
     drop(stream);
     let mut answer = Vec::new();

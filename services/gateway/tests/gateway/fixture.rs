@@ -13,6 +13,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use qmesh::{Authority, Config, Identity, MemoryNetwork, Node, NodeBuilder};
 use qmesh_gateway::{Callers, Gateway, Port};
+use qmesh_test_support::wait;
 use serde_json::Value;
 use tokio::{
     net::TcpStream,
@@ -54,12 +55,7 @@ pub(crate) fn with_cart(node: NodeBuilder) -> NodeBuilder {
 
 /// Waits until something holds.
 pub(crate) async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, Box::pin(wait)).await.unwrap_or_else(|_| panic!("it does not happen: {what}"));
+    wait::eventually(PATIENCE, what, holds).await;
 }
 
 impl Fixture {

@@ -8,6 +8,7 @@ use qmesh_services::{
     store::{Postgres, Store as _},
 };
 use qmesh_test_support::postgres::Server;
+use qmesh_test_support::wait::eventually;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{UnixListener, UnixStream},
@@ -61,15 +62,6 @@ impl Relay {
     }
 }
 
-async fn until(mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(secs(60), waiting).await.unwrap();
-}
-
 fn both(first: &Server, second: &Server) -> String {
     format!("host={},{} user=qmesh dbname=postgres", first.folder().display(), second.folder().display())
 }
@@ -80,8 +72,10 @@ async fn a_store_outlives_its_connections_to_postgres_and_stays_fenced() {
     let server = Server::start();
     server.sql("ALTER DATABASE postgres SET idle_session_timeout = '300ms'");
     let mut store = open(&format!("{} application_name=store", server.url())).await;
-    until(|| server.query("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'store'") == "0")
-        .await;
+    eventually(secs(60), "the store has no connection", async || {
+        server.query("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'store'") == "0"
+    })
+    .await;
     write(&mut store, 1).await;
     server.restart();
     write(&mut store, 2).await;
@@ -149,13 +143,16 @@ async fn hosts_of_postgres_that_are_silent_or_read_only_are_passed_over_and_lost
     assert_fails(try_open(&standby.url()).await, "does not allow writes");
     let mut store = open(&both(&standby, &primary)).await;
     write(&mut store, 2).await;
-    until(|| written(&standby) == "1 2").await;
+    eventually(secs(60), "the standby has both messages", async || written(&standby) == "1 2").await;
     standby.promote();
     write(&mut store, 3).await;
     // The old primary keeps its connections, and takes no more writes.
     primary.sql("ALTER SYSTEM SET default_transaction_read_only = on");
     primary.sql("SELECT pg_reload_conf()");
-    until(|| primary.query("SHOW transaction_read_only") == "on").await;
+    eventually(secs(60), "the primary is read-only", async || {
+        primary.query("SHOW transaction_read_only") == "on"
+    })
+    .await;
     assert_fails(try_write(&mut store, 4).await, "has lost 1 commits");
     store.open(None).await.unwrap();
     assert_eq!(store.load("a").await.unwrap().len(), 2);
@@ -195,7 +192,7 @@ async fn no_send_fails_and_no_receipt_is_lost_when_postgres_restarts_and_its_sta
     });
     let more = async || {
         let before = sent.get();
-        until(|| sent.get() > before + 40).await;
+        eventually(secs(60), "sends succeed", async || sent.get() > before + 40).await;
     };
     let meanwhile = async |server: &Arc<Server>, change: fn(&Server)| {
         let server = Arc::clone(server);

@@ -3,13 +3,14 @@
 use std::{io::ErrorKind, time::Duration};
 
 use qmesh_services::tunnel::End;
+use qmesh_test_support::wait::until;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, Interest},
     net::TcpStream,
     time::timeout,
 };
 
-use super::scene::{Scene, accept, ask, socket, soon, until};
+use super::scene::{PATIENCE, Scene, accept, ask, socket, soon};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_bytes_arrive_in_both_directions_at_once() {
@@ -36,7 +37,7 @@ async fn all_bytes_arrive_in_both_directions_at_once() {
     };
     let ((), back) = soon(async { tokio::join!(echo, client) }).await;
     assert!(back == all, "{} of {} bytes came back", back.len(), all.len());
-    until(|| port.connections().ends.contains_key(&End::Finished)).await;
+    until(PATIENCE, || port.connections().ends.contains_key(&End::Finished)).await;
     let counted = port.connections();
     let length = u64::try_from(all.len()).unwrap();
     assert_eq!((counted.sent_bytes, counted.received_bytes, counted.open.len()), (length, length, 0));
@@ -86,7 +87,7 @@ async fn a_reset_by_the_client_resets_the_server() {
     client.set_zero_linger().unwrap();
     drop(client);
     assert_eq!(soon(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
-    until(|| port.connections().ends.contains_key(&End::ClientReset)).await;
+    until(PATIENCE, || port.connections().ends.contains_key(&End::ClientReset)).await;
 }
 
 #[tokio::test]
@@ -102,7 +103,7 @@ async fn a_client_that_has_sent_all_may_still_reset_the_server() {
     drop(client);
     // The server learns of it without having written anything.
     soon(stream.ready(Interest::ERROR)).await.unwrap();
-    until(|| port.connections().ends.contains_key(&End::ClientReset)).await;
+    until(PATIENCE, || port.connections().ends.contains_key(&End::ClientReset)).await;
 }
 
 #[tokio::test]
@@ -117,7 +118,7 @@ async fn a_reset_by_the_server_resets_the_client_after_what_was_sent_before() {
     stream.set_zero_linger().unwrap();
     drop(stream);
     assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
-    until(|| port.connections().ends.contains_key(&End::ServerReset)).await;
+    until(PATIENCE, || port.connections().ends.contains_key(&End::ServerReset)).await;
 }
 
 #[tokio::test]

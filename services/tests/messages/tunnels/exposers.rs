@@ -4,12 +4,13 @@ use std::{io::ErrorKind, time::Duration};
 
 use qmesh::{Rules, ServiceClient as _};
 use qmesh_services::tunnel::{Exposure, TunnelClient};
+use qmesh_test_support::wait::until;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
 };
 
-use super::scene::{Scene, accept, exposers_of_db, listener, socket, soon};
+use super::scene::{PATIENCE, Scene, accept, exposers_of_db, listener, socket, soon};
 
 /// So long that no check happens.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -72,7 +73,7 @@ async fn a_tunnel_is_in_the_directory_while_its_server_accepts() {
     let exposure = Exposure::of(address.clone()).check_every(Duration::from_millis(50));
     let _host = scene.exposer("host", exposure).await;
     let app = scene.node("app").start().await.unwrap();
-    super::scene::until(|| app.nodes().len() == 2).await;
+    until(PATIENCE, || app.nodes().len() == 2).await;
     assert!(app.directory().snapshot().endpoints("db").is_empty());
     let server = TcpListener::bind(socket(&address)).await.unwrap();
     exposers_of_db(&app, 1).await;

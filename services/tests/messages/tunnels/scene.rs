@@ -4,6 +4,7 @@ use std::{future::Future, time::Duration};
 
 use qmesh::{Address, Authority, Config, Identity, MemoryNetwork, Node, NodeBuilder};
 use qmesh_services::tunnel::{Exposure, Forwarder, Forwarding};
+use qmesh_test_support::wait::until;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -11,7 +12,7 @@ use tokio::{
 };
 
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Scene {
     network: MemoryNetwork,
@@ -36,15 +37,6 @@ pub(crate) fn any_port() -> Address {
 /// Waits for something that is sure to happen.
 pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
     timeout(PATIENCE, what).await.expect("it happens in time")
-}
-
-pub(crate) async fn until(is_so: impl Fn() -> bool) {
-    soon(async {
-        while !is_so() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
 }
 
 /// Sends this, ends the direction, and reads all that comes.
@@ -93,7 +85,7 @@ impl Scene {
 }
 
 pub(crate) async fn exposers_of_db(node: &Node, count: usize) {
-    until(|| node.directory().snapshot().endpoints("db").len() == count).await;
+    until(PATIENCE, || node.directory().snapshot().endpoints("db").len() == count).await;
 }
 
 /// Accepts the next connection that says something or ends after its client did. Checks only open one and

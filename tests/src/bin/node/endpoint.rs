@@ -4,16 +4,17 @@
 //! The node serves `tests.Work` and `tests.Shapes`. With a shape, it serves nothing and makes an endless call
 //! to that method of `tests.Shapes`. It uses the local preset; with `patient`, its sessions survive pauses of
 //! the machine. With an address, it listens only there. The process prints `ready` when the node is up, and
-//! shuts down when its standard input is closed.
+//! shuts down when its standard input is closed. For each line of input, it prints its longest pause since
+//! the previous line, in microseconds.
 
 use anyhow::{Context, Result, bail};
 use qmesh::{prelude::*, stream};
 use qmesh_tests::{
-    PATIENT, TestMesh,
+    PATIENT, Stalls, TestMesh,
     shapes::{self, ShapesClient, Witness},
     work,
 };
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<()> {
@@ -39,13 +40,22 @@ pub(crate) async fn main() -> Result<()> {
             None => std::future::pending().await,
         }
     };
-    let (mut stdin, mut ignored) = (tokio::io::stdin(), Vec::new());
     tokio::select! {
         ended = calls => ended?,
-        // The input itself is ignored; its end means shutdown.
-        read = stdin.read_to_end(&mut ignored) => drop(read?),
+        ended = report_pauses() => ended?,
     }
     node.shutdown().await;
+    Ok(())
+}
+
+/// Answers each line of input, and returns when the input ends.
+#[expect(clippy::print_stdout, reason = "the test waits for these lines")]
+async fn report_pauses() -> Result<()> {
+    let (mut lines, mut stalls) = (BufReader::new(stdin()).lines(), Stalls::watch());
+    while lines.next_line().await?.is_some() {
+        println!("{}", stalls.longest().as_micros());
+        stalls = Stalls::watch();
+    }
     Ok(())
 }
 

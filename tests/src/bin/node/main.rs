@@ -15,7 +15,17 @@ fn main() -> Result<ExitCode> {
         Ok("child") => child::main().map(|()| ExitCode::SUCCESS),
         Ok("endpoint") => endpoint::main().map(|()| ExitCode::SUCCESS),
         Ok("gateway") => Ok(gateway::main()),
-        Ok("worker") => Ok(qmesh::run(|node| node.serve(work::server()))),
-        _ => bail!("set {ROLE} to child, endpoint, gateway or worker"),
+        Ok("worker") => Ok(worker()),
+        #[cfg(unix)]
+        Ok("detached") => {
+            // A new session has no controlling terminal.
+            rustix::process::setsid()?;
+            Ok(worker())
+        }
+        _ => bail!("set {ROLE} to child, endpoint, gateway, worker or detached"),
     }
+}
+
+fn worker() -> ExitCode {
+    qmesh::run(|node| node.serve(work::server()))
 }

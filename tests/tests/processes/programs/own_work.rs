@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use qmesh_test_support::process::Ran;
 use tokio::time::Instant;
 
 use super::host::{GATEWAY, Host, WORKER};
@@ -27,10 +28,10 @@ async fn work_that_asks_may_finish_and_still_call_others() {
     let _worker = host.start(WORKER, &["--name", "w"], &[]).await;
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
     gateway.says("hello").await;
-    gateway.signal("TERM").await;
+    gateway.signal("TERM");
     gateway.logs("what=\"the program's own work\"").await;
     gateway.says("w").await;
-    let (code, log) = gateway.ended().await;
+    let Ran { code, stderr: log, .. } = gateway.ended().await;
     assert_eq!(code, 0, "{log}");
 }
 
@@ -41,9 +42,9 @@ async fn work_that_takes_too_long_is_cut() {
     let variables = [("QMESH_GATEWAY_LAST_CALL", "1h"), ("QMESH_GATEWAY_DRAIN", "1s")];
     let mut gateway = host.start(GATEWAY, &[], &variables).await;
     gateway.says("hello").await;
-    gateway.signal("TERM").await;
+    gateway.signal("TERM");
     gateway.logs("the program's own work was aborted after the drain timeout").await;
-    assert_eq!(gateway.ended().await.0, 0);
+    assert_eq!(gateway.ended().await.code, 0);
 }
 
 #[tokio::test]
@@ -52,7 +53,7 @@ async fn work_that_does_not_ask_holds_up_nothing() {
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
     gateway.says("hello").await;
     let begun = Instant::now();
-    gateway.signal("TERM").await;
-    assert_eq!(gateway.ended().await.0, 0);
+    gateway.signal("TERM");
+    assert_eq!(gateway.ended().await.code, 0);
     assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use qmesh::{Authority, IssueOptions, Outcome, PrivateKey, Reason, Role};
+use qmesh_test_support::process::Ran;
 use qmesh_tests::work::WorkClient;
 
 use super::host::{GATEWAY, Host, WORKER};
@@ -24,7 +25,7 @@ async fn sighup_applies_changed_rules_and_says_what_needs_a_restart() {
 
     host.write("rules.toml", rules("node/second"));
     host.write("qmesh.toml", "name = \"w\"\nauthorize = \"rules.toml\"\nzone = \"attic\"\nlog = \"info\"\n");
-    worker.signal("HUP").await;
+    worker.signal("HUP");
     worker.logs("the rules in rules.toml apply now").await;
     worker.logs("zone is attic in the settings; restart the program to apply it").await;
     worker.logs("the log shows info now").await;
@@ -34,10 +35,10 @@ async fn sighup_applies_changed_rules_and_says_what_needs_a_restart() {
     let refused = first.client::<WorkClient>().whoami().await.unwrap_err();
     assert_eq!((refused.outcome(), refused.reason()), (Outcome::NotExecuted, Reason::Refused), "{refused}");
 
-    worker.signal("HUP").await;
+    worker.signal("HUP");
     worker.logs("SIGHUP: no setting has changed").await;
-    worker.signal("TERM").await;
-    assert_eq!(worker.ended().await.0, 0);
+    worker.signal("TERM");
+    assert_eq!(worker.ended().await.code, 0);
 }
 
 #[tokio::test]
@@ -46,10 +47,10 @@ async fn a_change_of_the_programs_own_settings_needs_a_restart() {
     let host = Host::new(table);
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
     host.write("qmesh.toml", format!("{}[others]\nport = 1\n", table.replace("hello", "good day")));
-    gateway.signal("HUP").await;
+    gateway.signal("HUP");
     gateway.logs("gateway.greeting has changed; restart the program to apply it").await;
-    gateway.signal("TERM").await;
-    let (code, log) = gateway.ended().await;
+    gateway.signal("TERM");
+    let Ran { code, stderr: log, .. } = gateway.ended().await;
     assert!(code == 0 && !log.contains("others"), "{log}");
 }
 
@@ -63,12 +64,12 @@ async fn wrong_settings_change_nothing() {
         ("qmesh.toml", "authorise = \"rules.toml\"\n", "did you mean authorize?"),
     ] {
         host.write(file, text);
-        worker.signal("HUP").await;
+        worker.signal("HUP");
         let line = worker.logs("all settings stay as they are").await;
         assert!(line.contains(told), "{line}");
     }
     std::fs::remove_file(host.path().join("qmesh.toml")).unwrap();
-    worker.signal("HUP").await;
+    worker.signal("HUP");
     let line = worker.logs("all settings stay as they are").await;
     assert!(line.contains("qmesh.toml is gone"), "{line}");
     let client = host.client("client").await;
@@ -89,7 +90,7 @@ async fn sighup_takes_over_a_renewed_certificate() {
     for _ in 0..2 {
         order.not_after += Duration::from_hours(24);
         authority.issue_with(&order).unwrap().write(host.path()).unwrap();
-        worker.signal("HUP").await;
+        worker.signal("HUP");
         said.push(worker.logs("SIGHUP: ").await);
     }
     assert!(said.iter().any(|line| line.contains("the new certificate applies now")), "{said:?}");
@@ -104,11 +105,11 @@ async fn the_service_manager_hears_of_each_step() {
     let hear = || qmesh_test_support::service_manager::hear(&manager).unwrap();
     let worker = host.start(WORKER, &[], &[("NOTIFY_SOCKET", path.to_str().unwrap())]).await;
     assert_eq!(hear(), "READY=1\n");
-    worker.signal("HUP").await;
+    worker.signal("HUP");
     let reloading = hear();
     assert!(reloading.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{reloading}");
     assert_eq!(hear(), "READY=1\n");
-    worker.signal("TERM").await;
+    worker.signal("TERM");
     assert_eq!(hear(), "STOPPING=1\n");
-    assert_eq!(worker.ended().await.0, 0);
+    assert_eq!(worker.ended().await.code, 0);
 }

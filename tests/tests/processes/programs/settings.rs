@@ -32,9 +32,9 @@ async fn a_flag_overrides_a_variable_which_overrides_the_file() {
     assert_eq!(setting(&host.settings(WORKER, &[], &flags).await, "listen").1, "qmesh.toml, line 3");
     // The values are those that the node gets.
     let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
-    worker.signal("TERM").await;
+    worker.signal("TERM");
     worker.logs("TERM").await;
-    assert_eq!(worker.ended().await.0, 0);
+    assert_eq!(worker.ended().await.code, 0);
     assert!(host.path().join(".qmesh/nodes/flag").exists());
 }
 
@@ -61,10 +61,10 @@ async fn another_file_can_be_named() {
 async fn programs_can_read_the_log() {
     let host = Host::new("log_format = \"json\"\n");
     let mut worker = host.start(WORKER, &[], &[]).await;
-    worker.signal("TERM").await;
+    worker.signal("TERM");
     let line: Value = serde_json::from_str(&worker.logs("qmesh::event").await).unwrap();
     assert_eq!((&line["target"], &line["level"]), (&json!("qmesh::event"), &json!("INFO")), "{line}");
-    assert_eq!(worker.ended().await.0, 0);
+    assert_eq!(worker.ended().await.code, 0);
     host.write("qmesh.toml", format!("log_format = \"json\"\n{GATEWAY_TABLE}"));
     let ran = host.run(GATEWAY, &["--console"], &[]).await;
     assert!(ran.stderr.contains("console: http://") && ran.stderr.contains("is running at"), "{ran:?}");

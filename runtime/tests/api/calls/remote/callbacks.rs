@@ -11,9 +11,10 @@ use qmesh::{
     raw::{RawAnswer, RawBody, RawCall, RawClient, RawError, RawRequest, RawServer, RawService},
     testing::Mesh,
 };
+use qmesh_test_support::wait::until;
 use tokio::time::{Instant, sleep};
 
-use super::{Count, CounterClient, CounterContract, CounterServer, SOON, assert_stale, counters, until};
+use super::{Count, CounterClient, CounterContract, CounterServer, SOON, assert_stale, counters};
 
 async fn start(node: &Node) -> Callback<CounterClient> {
     node.callback(CounterServer::new(Count::default)).await.unwrap()
@@ -85,7 +86,7 @@ async fn a_dropped_callback_finishes_its_running_calls_and_leaves_nothing_behind
     }
     assert_eq!(here.bump().try_send().unwrap_err().reason(), Reason::Stale);
     assert_eq!(running.await.unwrap(), Ok(1000));
-    until(|| Arc::strong_count(&held) == 1 && channels() == before).await;
+    until(SOON, || Arc::strong_count(&held) == 1 && channels() == before).await;
     assert!(actors(&mesh.node(0), "callback").is_empty());
     mesh.shutdown().await;
 }
@@ -127,7 +128,7 @@ async fn a_callback_restarts_after_a_panic_until_it_is_given_up() {
     counter.explode().await.unwrap_err();
     assert_eq!(counter.add(1).await.unwrap(), 1);
     counter.explode().await.unwrap_err();
-    until(|| actors(&mesh.node(0), "callback").is_empty()).await;
+    until(SOON, || actors(&mesh.node(0), "callback").is_empty()).await;
     assert_stale(&counter).await;
     drop(callback);
     mesh.shutdown().await;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use qmesh::{Certainty, EndReason, Reason, Remote, RestartPolicy, Rules, prelude::*, testing::Mesh};
+use qmesh_test_support::wait::until;
 use tokio::time::{Instant, sleep};
 
-use super::{Count, CounterClient, CounterServer, SOON, assert_stale, counters, until};
+use super::{Count, CounterClient, CounterServer, SOON, assert_stale, counters};
 
 fn counter_of(mesh: &Mesh, number: usize) -> Remote<CounterClient> {
     mesh.node(number).remote().unwrap()
@@ -107,7 +108,7 @@ async fn a_reference_works_again_when_a_node_that_was_cut_off_returns() {
     assert_eq!(counter.add(1).await.unwrap(), 1);
     mesh.cut(0, 1);
     mesh.cut(0, 2);
-    until(|| mesh.node(1).nodes().len() == 2).await;
+    until(SOON, || mesh.node(1).nodes().len() == 2).await;
     assert_stale(&counter).await;
     mesh.heal();
     mesh.agree(SOON).await;
@@ -162,7 +163,7 @@ async fn a_reference_outlives_a_panic_but_not_the_giving_up_of_its_service() {
     assert_eq!(counter.add(1).await.unwrap(), 1, "the state is new");
 
     counter.explode().await.unwrap_err();
-    until(|| mesh.node(1).directory().snapshot().endpoints("remote.Counter").len() == 2).await;
+    until(SOON, || mesh.node(1).directory().snapshot().endpoints("remote.Counter").len() == 2).await;
     assert_stale(&counter).await;
     assert_stale(&remote.client(&mesh.node(0))).await;
     assert_eq!(mesh.node(0).remote::<CounterClient>(), None);
@@ -203,7 +204,7 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
 
     mesh.restart(2).await;
     let instances = |node: &Node| node.directory().snapshot().endpoints("remote.Counter").len();
-    until(|| mesh.nodes().iter().all(|node| instances(node) == 3)).await;
+    until(SOON, || mesh.nodes().iter().all(|node| instances(node) == 3)).await;
     let mut moved = 0;
     for (key, remote) in &entities {
         let (place, entity) = (counters.by_key(key).place().await.unwrap(), remote.client(&mesh.node(1)));
