@@ -42,27 +42,13 @@ pub(crate) fn now() -> UnixTime {
 }
 
 #[cfg(test)]
-mod tests {
-    use qmesh_test_support::fuzz::{Target, try_all};
-
-    use super::*;
-
-    #[test]
-    fn no_bytes_break_a_decoder() {
-        // Create the credentials first, so that their memory is not attributed to any target.
-        credentials();
-        let target = |name, run, held_max| Target { name, run, held_max };
-        try_all(
-            "discovery_",
-            &[
-                target("discovery_address_file", discovery_address_file, 4 << 10),
-                target("discovery_gossip_filter", discovery_gossip_filter, 6 << 20),
-                target("discovery_gossip_message", discovery_gossip_message, 6 << 20),
-                target("discovery_pulse_machine", discovery_pulse_machine, 1 << 20),
-                target("discovery_pulse_message", discovery_pulse_message, 1 << 20),
-                target("discovery_record", discovery_record, 32 << 10),
-                target("discovery_record_text", discovery_record_text, 16 << 10),
-            ],
-        );
-    }
+qmesh_test_support::fuzz_test! {
+    "discovery_", setup = credentials();
+    discovery_address_file: 4 << 10,
+    discovery_gossip_filter: 6 << 20,
+    discovery_gossip_message: 6 << 20,
+    discovery_pulse_machine: 1 << 20,
+    discovery_pulse_message: 1 << 20,
+    discovery_record: 32 << 10,
+    discovery_record_text: 16 << 10,
 }

@@ -475,43 +475,29 @@ impl RawReader for Peer {
 }
 
 #[cfg(test)]
-mod tests {
-    use qmesh_test_support::fuzz::{Target, try_all};
-
-    use super::*;
-
-    #[test]
-    fn no_bytes_break_a_decoder() {
-        let target = |name, run, held_max| Target { name, run, held_max };
-        // Start the node first, so that its memory is not attributed to any input.
-        runtime_served(b"");
-        try_all(
-            "runtime_",
-            &[
-                target("runtime_caller", runtime_caller, 16 << 10),
-                target("runtime_claim", runtime_claim, 8 << 10),
-                target("runtime_control", runtime_control, 8 << 10),
-                // As with plain MessagePack.
-                target("runtime_exact", runtime_exact, 2 << 20),
-                target("runtime_failure", runtime_failure, 8 << 10),
-                target("runtime_frames", runtime_frames, 32 << 10),
-                target("runtime_hello", runtime_hello, 8 << 10),
-                target("runtime_items", runtime_items, 2 << 20),
-                target("runtime_json", runtime_json, 16 << 10),
-                // A claimed length allocates at most 1 MiB, and only while the value is decoded.
-                target("runtime_msgpack", runtime_msgpack, 2 << 20),
-                target("runtime_open", runtime_open, 8 << 10),
-                target("runtime_head", runtime_head, 64 << 10),
-                target("runtime_notes", runtime_notes, 1 << 20),
-                target("runtime_opened", runtime_opened, 8 << 10),
-                target("runtime_question", runtime_question, 32 << 10),
-                target("runtime_remote", runtime_remote, 16 << 10),
-                // As with any value in MessagePack.
-                target("runtime_served", runtime_served, 2 << 20),
-                target("runtime_stream", runtime_stream, 20 << 10),
-                target("runtime_peers", runtime_peers, 256 << 10),
-                target("runtime_traceparent", runtime_traceparent, 32 << 10),
-            ],
-        );
-    }
+qmesh_test_support::fuzz_test! {
+    "runtime_", setup = runtime_served(b"");
+    runtime_caller: 16 << 10,
+    runtime_claim: 8 << 10,
+    runtime_control: 8 << 10,
+    // As with plain MessagePack.
+    runtime_exact: 2 << 20,
+    runtime_failure: 8 << 10,
+    runtime_frames: 32 << 10,
+    runtime_hello: 8 << 10,
+    runtime_items: 2 << 20,
+    runtime_json: 16 << 10,
+    // A claimed length allocates at most 1 MiB, and only while the value is decoded.
+    runtime_msgpack: 2 << 20,
+    runtime_open: 8 << 10,
+    runtime_head: 64 << 10,
+    runtime_notes: 1 << 20,
+    runtime_opened: 8 << 10,
+    runtime_question: 32 << 10,
+    runtime_remote: 16 << 10,
+    // As with any value in MessagePack.
+    runtime_served: 2 << 20,
+    runtime_stream: 20 << 10,
+    runtime_peers: 256 << 10,
+    runtime_traceparent: 32 << 10,
 }

@@ -15,29 +15,17 @@ pub use crate::{
 };
 
 #[cfg(test)]
-mod tests {
-    use qmesh_test_support::fuzz::{Target, try_all};
-
-    use super::*;
-
-    #[test]
-    fn no_bytes_break_a_decoder() {
-        let target = |name, run, held_max| Target { name, run, held_max };
-        try_all(
-            "services_",
-            &[
-                target("services_backup", services_backup, 256 << 10),
-                target("services_block", services_block, 64 << 10),
-                target("services_journal", services_journal, 4 << 20),
-                target("services_lease", services_lease, 1 << 10),
-                target("services_page", services_page, 1 << 20),
-                target("services_nats", services_nats, 1 << 10),
-                target("services_qight", services_qight, 16 << 10),
-                target("services_topic_frames", services_topic_frames, 4 << 10),
-                target("services_postgres", services_postgres, 4 << 10),
-                target("services_connection_string", services_connection_string, 64 << 10),
-                target("services_socks", services_socks, 2 << 10),
-            ],
-        );
-    }
+qmesh_test_support::fuzz_test! {
+    "services_";
+    services_backup: 256 << 10,
+    services_block: 64 << 10,
+    services_journal: 4 << 20,
+    services_lease: 1 << 10,
+    services_page: 1 << 20,
+    services_nats: 1 << 10,
+    services_qight: 16 << 10,
+    services_topic_frames: 4 << 10,
+    services_postgres: 4 << 10,
+    services_connection_string: 64 << 10,
+    services_socks: 2 << 10,
 }

@@ -31,35 +31,23 @@ pub fn transport_node_id(bytes: &[u8]) {
 }
 
 #[cfg(test)]
-mod tests {
-    use qmesh_test_support::fuzz::{Target, try_all};
-
-    use super::*;
-
-    #[test]
-    fn no_bytes_break_a_decoder() {
-        let target = |name, run, held_max| Target { name, run, held_max };
-        try_all(
-            "transport_",
-            &[
-                target("transport_address", transport_address, 4 << 10),
-                target("transport_certificates", transport_certificates, 64 << 10),
-                target("transport_first_bytes", transport_first_bytes, 128 << 10),
-                target("transport_gopher_pipe", transport_gopher_pipe, 4 << 10),
-                target("transport_http_proxy", transport_http_proxy, 8 << 10),
-                target("transport_invitation", transport_invitation, 16 << 10),
-                target("transport_join_answer", transport_join_answer, 8 << 10),
-                target("transport_join_request", transport_join_request, 4 << 10),
-                target("transport_memory_frame", transport_memory_frame, 8 << 10),
-                target("transport_mux_hello", transport_mux_hello, 4 << 10),
-                target("transport_mux_session", transport_mux_session, 16 << 10),
-                target("transport_node_id", transport_node_id, 4 << 10),
-                target("transport_pem", transport_pem, 64 << 10),
-                target("transport_proxy_answer", transport_proxy_answer, 32 << 10),
-                target("transport_revocations", transport_revocations, 64 << 10),
-                target("transport_spiffe", transport_spiffe, 4 << 10),
-                target("transport_websocket", transport_websocket, 512 << 10),
-            ],
-        );
-    }
+qmesh_test_support::fuzz_test! {
+    "transport_";
+    transport_address: 4 << 10,
+    transport_certificates: 64 << 10,
+    transport_first_bytes: 128 << 10,
+    transport_gopher_pipe: 4 << 10,
+    transport_http_proxy: 8 << 10,
+    transport_invitation: 16 << 10,
+    transport_join_answer: 8 << 10,
+    transport_join_request: 4 << 10,
+    transport_memory_frame: 8 << 10,
+    transport_mux_hello: 4 << 10,
+    transport_mux_session: 16 << 10,
+    transport_node_id: 4 << 10,
+    transport_pem: 64 << 10,
+    transport_proxy_answer: 32 << 10,
+    transport_revocations: 64 << 10,
+    transport_spiffe: 4 << 10,
+    transport_websocket: 512 << 10,
 }

@@ -9,24 +9,12 @@ pub use crate::protocols::{
 };
 
 #[cfg(test)]
-mod tests {
-    use qmesh_test_support::fuzz::{Target, try_all};
-
-    use super::*;
-
-    #[test]
-    fn no_bytes_break_a_decoder() {
-        let target = |name, run, held_max| Target { name, run, held_max };
-        try_all(
-            "gateway_",
-            &[
-                target("gateway_gob", gateway_gob, 2 << 20),
-                target("gateway_graphql_document", gateway_graphql_document, 1 << 20),
-                target("gateway_graphql_request", gateway_graphql_request, 16 << 10),
-                target("gateway_graphql_socket", gateway_graphql_socket, 16 << 10),
-                target("gateway_publish", gateway_publish, 64 << 10),
-                target("gateway_socket", gateway_socket, 16 << 10),
-            ],
-        );
-    }
+qmesh_test_support::fuzz_test! {
+    "gateway_";
+    gateway_gob: 2 << 20,
+    gateway_graphql_document: 1 << 20,
+    gateway_graphql_request: 16 << 10,
+    gateway_graphql_socket: 16 << 10,
+    gateway_publish: 64 << 10,
+    gateway_socket: 16 << 10,
 }

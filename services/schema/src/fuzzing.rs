@@ -95,24 +95,10 @@ fn use_fully(contract: &Contract) {
 }
 
 #[cfg(test)]
-mod tests {
-    use qmesh_test_support::fuzz::{Target, try_all};
-
-    use super::*;
-
-    #[test]
-    fn no_bytes_break_a_decoder() {
-        // Initialize the static first, so that its allocations are not counted.
-        LazyLock::force(&CONTRACTS);
-        let target = |name, run, held_max| Target { name, run, held_max };
-        try_all(
-            "schema_",
-            &[
-                target("schema_description", schema_description, 512 << 10),
-                target("schema_descriptors", schema_descriptors, 512 << 10),
-                target("schema_lock", schema_lock, 512 << 10),
-                target("schema_values", schema_values, 64 << 10),
-            ],
-        );
-    }
+qmesh_test_support::fuzz_test! {
+    "schema_", setup = LazyLock::force(&CONTRACTS);
+    schema_description: 512 << 10,
+    schema_descriptors: 512 << 10,
+    schema_lock: 512 << 10,
+    schema_values: 64 << 10,
 }

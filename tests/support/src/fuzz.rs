@@ -14,15 +14,35 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner},
 };
 
+/// Defines the test of a crate's fuzz targets: the prefix of their names, an optional `setup` whose memory counts
+/// for no target, and each target with its [memory limit](Target::held_max).
+///
+/// The crate needs `allocation-counter` as a dev-dependency. That crate installs a global allocator, which other
+/// users of this one must not get.
+#[macro_export]
+macro_rules! fuzz_test {
+    ($prefix:literal $(, setup = $setup:expr)?; $($target:ident: $held_max:expr,)+) => {
+        #[test]
+        fn no_bytes_break_a_decoder() {
+            $($setup;)?
+            $crate::fuzz::try_all($prefix, &[$($crate::fuzz::Target {
+                name: stringify!($target),
+                measure: |bytes| ::allocation_counter::measure(|| $target(bytes)).bytes_max,
+                held_max: $held_max,
+            }),+]);
+        }
+    };
+}
+
 /// A fuzz target and its memory limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// The name of the target, of its file in `fuzz/fuzz_targets` and of its folder in
     /// `fuzz/corpus`.
     pub name: &'static str,
-    /// Takes any bytes, and panics if the decoder is wrong.
-    pub run: fn(&[u8]),
-    /// The most memory that `run` may allocate at once for any input, in bytes.
+    /// Runs the target, and returns its peak allocation in bytes. Panics if the decoder is wrong.
+    pub measure: fn(&[u8]) -> u64,
+    /// The most memory that the target may allocate at once for any input, in bytes.
     pub held_max: u64,
 }
 
@@ -84,7 +104,7 @@ impl Target {
     }
 
     fn check(&self, bytes: &[u8], most: &Cell<u64>) -> Result<(), String> {
-        let held = allocation_counter::measure(|| (self.run)(bytes)).bytes_max;
+        let held = (self.measure)(bytes);
         most.set(most.get().max(held));
         if held <= self.held_max {
             return Ok(());
