@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Write},
-    sync::{Arc, Mutex},
+    sync::{Arc, LazyLock, Mutex},
 };
 
 use futures_util::StreamExt as _;
@@ -11,7 +11,11 @@ use qmesh::{Context, Receiver, Sampling};
 use qmesh_tests::{TestMesh, millis, secs, spans::Spans, watch};
 use serde_json::Value;
 use tokio::time::sleep;
-use tracing::{info, info_span, subscriber::DefaultGuard, warn};
+use tracing::{
+    Dispatch, Subscriber, info, info_span,
+    subscriber::{DefaultGuard, NoSubscriber},
+    warn,
+};
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _};
 
 #[qmesh::service(name = "tests.Talk")]
@@ -93,6 +97,16 @@ impl Write for Log {
     }
 }
 
+/// Sets the subscriber of this thread.
+///
+/// While only one subscriber exists, `tracing` lets the first thread that reaches a span disable it for all
+/// threads. That may be a test without a subscriber, so a second one is kept alive.
+pub(crate) fn subscribe(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
+    static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::default()));
+    LazyLock::force(&SECOND);
+    tracing::subscriber::set_default(subscriber)
+}
+
 impl Log {
     fn lines(&self) -> Vec<String> {
         let lines = String::from_utf8(self.0.lock().unwrap().clone()).unwrap();
@@ -103,14 +117,14 @@ impl Log {
     fn json(&self) -> DefaultGuard {
         let log = self.clone();
         let lines = fmt().json().with_env_filter(EnvFilter::new("info")).with_writer(move || log.clone());
-        tracing::subscriber::set_default(lines.finish())
+        subscribe(lines.finish())
     }
 
     /// Logs warnings from now on, as the command line writes them.
     fn warnings(&self) -> DefaultGuard {
         let log = self.clone();
         let lines = fmt().compact().with_ansi(false).with_env_filter(EnvFilter::new("warn"));
-        tracing::subscriber::set_default(lines.with_writer(move || log.clone()).finish())
+        subscribe(lines.with_writer(move || log.clone()).finish())
     }
 }
 
@@ -175,7 +189,7 @@ async fn spans_that_a_program_exports_are_sampled_as_the_call_is() {
         watch::agree(&nodes, secs(10)).await;
         let layer = tracing_opentelemetry::layer().with_tracer(spans.provider("host").tracer("a program"));
         let layer = layer.with_filter(EnvFilter::new("mesh=info,qmesh::call=info"));
-        let exporting = tracing::subscriber::set_default(tracing_subscriber::registry().with(layer));
+        let exporting = subscribe(tracing_subscriber::registry().with(layer));
         nodes[1].client::<TalkClient>().trace().await.unwrap();
         sleep(secs(1)).await;
         drop(exporting);

@@ -428,7 +428,7 @@ async fn spans_of_the_handlers_own_are_below_its_span() {
     let layer = tracing_opentelemetry::layer().with_tracer(spans.provider("far").tracer("a program"));
     let filter = tracing_subscriber::filter::filter_fn(|metadata| metadata.name() == "of the handler");
     let layer = tracing_subscriber::Layer::with_filter(layer, filter);
-    let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry().with(layer));
+    let _subscriber = crate::logs::subscribe(tracing_subscriber::registry().with(layer));
     nodes[0].client::<SpanningClient>().work().await.unwrap();
     let expected = [
         "below: client tests.Spanning/work =ok",
