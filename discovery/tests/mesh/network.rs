@@ -20,7 +20,7 @@ use qmesh_transport::{Address, Authority, Identity, NodeId};
 use tokio::{
     sync::Notify,
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -27,7 +27,7 @@ where
 
 /// [`poll`] for a condition that does I/O.
 pub async fn eventually(limit: Duration, what: &str, holds: impl AsyncFn() -> bool) {
-    poll(limit, LONG_STEP, what, || holds()).await;
+    poll(limit, LONG_STEP, what, || async { holds().await }).await;
 }
 
 /// [`poll`] for a condition that is cheap to check.

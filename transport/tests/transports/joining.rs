@@ -12,7 +12,7 @@ use qmesh_transport::{
     IssueOptions, Issuer, JoinError, QuicConfig, QuicEndpoint, Role,
 };
 use quinn::{Connection, ConnectionError, VarInt, crypto::rustls::QuicClientConfig};
-use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::{PrivateKeyDer, UnixTime};
 use tempfile::TempDir;
 use tokio::time::timeout;
 

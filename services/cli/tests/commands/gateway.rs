@@ -1,12 +1,11 @@
 //! `qmesh gateway`, and `--gateway` of the other commands that run a node.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use qmesh_test_support::{process::PATIENCE, wait::eventually};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    time::{sleep, timeout},
 };
 
 use crate::host::{Host, Running};

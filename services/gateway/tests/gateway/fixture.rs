@@ -15,10 +15,7 @@ use qmesh::{Authority, Config, Identity, MemoryNetwork, Node, NodeBuilder};
 use qmesh_gateway::{Callers, Gateway, Port};
 use qmesh_test_support::wait;
 use serde_json::Value;
-use tokio::{
-    net::TcpStream,
-    time::{sleep, timeout},
-};
+use tokio::{net::TcpStream, time::timeout};
 
 use crate::{basket::Basket, contract::CartServer};
 

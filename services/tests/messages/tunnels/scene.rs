@@ -8,7 +8,7 @@ use qmesh_test_support::wait::until;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 /// Longer than anything here takes on a busy machine.
