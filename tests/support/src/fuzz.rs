@@ -14,11 +14,11 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner},
 };
 
-/// Defines the test of a crate's fuzz targets: the prefix of their names, an optional `setup` whose memory counts
-/// for no target, and each target with its [memory limit](Target::held_max).
+/// Defines the test of a crate's fuzz targets: the prefix of their names, an optional `setup` whose memory
+/// counts for no target, and each target with its [memory limit](Target::held_max).
 ///
-/// The crate needs `allocation-counter` as a dev-dependency. That crate installs a global allocator, which other
-/// users of this one must not get.
+/// The crate needs `allocation-counter` as a dev-dependency. That crate installs a global allocator, which
+/// other users of this one must not get.
 #[macro_export]
 macro_rules! fuzz_test {
     ($prefix:literal $(, setup = $setup:expr)?; $($target:ident: $held_max:expr,)+) => {
