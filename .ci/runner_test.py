@@ -1,5 +1,6 @@
 """Tests the runner in a temporary directory, with stub steps."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -36,7 +37,8 @@ class RunnerTest(unittest.TestCase):
 
     def assert_exited(self, id_file: str) -> None:
         stat = Path("/proc", (self.root / id_file).read_text().strip(), "stat")
-        self.assertTrue(not stat.exists() or ") Z " in stat.read_text())
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            self.assertIn(") Z ", stat.read_text())
 
     def test_a_step_runs_with_its_prerequisites_only(self) -> None:
         self.step("apt", '[ "$CI_PROGRAMS" = wanted ]')
