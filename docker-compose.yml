@@ -1,19 +1,20 @@
-# Three nodes of one mesh with a load between them, and what shows what goes on:
+# A mesh of three nodes under load, with dashboards and traces:
 #
 #   docker compose up --build                         # the first build takes some minutes
-#   docker compose run --rm client nodes              # any command line of qmesh, as a guest
+#   docker compose run --rm client nodes              # any qmesh command
 #   docker compose run --rm client call echo.Echo/WhoAmI
 #   docker compose stop hall                          # it drains: no call fails
 #   docker compose kill attic                         # and look again
 #
-# Ports, all of this host alone:
+# Published ports, on loopback only:
 #
 #   3000   Grafana      http://127.0.0.1:3000    dashboards for the mesh, one service, and messages and gateways
 #   9090   Prometheus   http://127.0.0.1:9090
 #   16686  Jaeger       http://127.0.0.1:16686   each call as one trace over all nodes
 #
-# Within the network `mesh`, which leads nowhere else: 4433/udp of each node (QUIC, mutual TLS) and its 9464 (metrics), and 4317
-# of the collector (OTLP). `examples/deploy/README.md` says what is tested of this, and what else belongs to a real deployment.
+# On the internal network `mesh`, each node listens on 4433/udp (QUIC, mutual TLS) and 9464 (metrics), and the
+# collector on 4317 (OTLP). `examples/deploy/README.md` describes what is tested, and what else a real
+# deployment needs.
 
 x-hardened: &hardened
   restart: unless-stopped
@@ -28,11 +29,11 @@ x-qmesh: &qmesh
     context: .
     dockerfile: examples/deploy/Dockerfile
   networks: [mesh]
-  # What a node remembers between its lives is who was there; its seeds tell it again.
+  # A node persists only its known peers, which it can rediscover through its seeds.
   tmpfs: ["/data:uid=10001,gid=10001,mode=0700,size=16m"]
-  # A node that is asked to stop finishes its calls, for 25 s at most, and sends its last traces.
+  # A stopping node drains for at most 25 s, and flushes its traces.
   stop_grace_period: 35s
-  # The binary asks its own node, over the way that everybody takes. It may ask and nothing more: it is no member.
+  # The binary queries its own node over the normal port, with a client certificate. It is not a member.
   healthcheck:
     test: [CMD, qmesh, health, --cert, /secrets/probe.pem, --node, "quic://127.0.0.1:4433"]
     interval: 5s
@@ -42,14 +43,14 @@ x-qmesh: &qmesh
 
 x-environment: &environment
   RUST_LOG: info
-  # Prometheus asks for metrics; traces are sent.
+  # Prometheus scrapes metrics; traces are pushed.
   OTEL_EXPORTER_OTLP_TRACES_ENDPOINT: http://collector:4317
-  # All of them, as this is a demonstration. A share, in production: parentbased_traceidratio and 0.01.
+  # This demo samples every trace. In production, use parentbased_traceidratio and 0.01.
   OTEL_TRACES_SAMPLER: parentbased_always_on
 
 services:
-  # Who belongs to the mesh. It runs before the nodes, makes keys where there are none, renews their certificates and ends. It
-  # alone sees the key of the authority, and has no network.
+  # Issues the certificates. It runs before the nodes, generates missing keys, renews certificates and exits.
+  # Only this container sees the CA key, and it has no network.
   secrets:
     image: qmesh:dev
     build:
@@ -59,7 +60,7 @@ services:
     network_mode: none
     read_only: true
     cap_drop: [ALL]
-    # To hand each volume to the user of the nodes, and to renew what is in it.
+    # Needed to chown each volume to the nodes' user, and to renew the certificates in it.
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
     security_opt: ["no-new-privileges:true"]
     entrypoint: [/bin/sh, /secrets.sh]
@@ -73,7 +74,7 @@ services:
       - load:/secrets/load
       - client:/secrets/client
 
-  # The seed: the only node that the others are told of.
+  # The seed: the only node whose address the others are configured with.
   lobby:
     <<: *qmesh
     depends_on: &with-secrets
@@ -123,7 +124,7 @@ services:
       - --seed=quic://lobby:4433
       - --metrics=0.0.0.0:9464
 
-  # A fourth node that serves nothing: it calls both services, and says at its end how the calls ended.
+  # A load generator: it calls both services, and reports the outcomes when it exits.
   load:
     <<: *qmesh
     depends_on: *with-secrets
@@ -143,7 +144,7 @@ services:
       - --seed=quic://lobby:4433
       - --metrics=0.0.0.0:9464
 
-  # A command line, for `docker compose run --rm client …`.
+  # The CLI, for `docker compose run --rm client …`.
   client:
     <<: *qmesh
     profiles: [tools]
@@ -188,7 +189,7 @@ services:
     networks: [view]
     depends_on: [prometheus, jaeger]
     ports: ["127.0.0.1:3000:3000"]
-    # Whoever reaches the port may look, and nobody may change anything: there is no password to forget.
+    # Anonymous read-only access, so there is no password to manage.
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer

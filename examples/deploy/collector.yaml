@@ -1,18 +1,19 @@
-# Takes the traces of all nodes and hands them to Jaeger. With another exporter they go elsewhere, and no node is changed.
+# Receives the traces of all nodes and forwards them to Jaeger. To use another backend, change the exporter;
+# the nodes need no change.
 receivers:
   otlp:
     protocols:
       grpc: { endpoint: "0.0.0.0:4317" }
 
 processors:
-  # In this order: what is too much is refused before it is kept.
+  # The order matters: excess data is rejected before it is buffered.
   memory_limiter: { check_interval: 1s, limit_mib: 256, spike_limit_mib: 64 }
   batch: {}
 
 exporters:
   otlp_grpc:
     endpoint: jaeger:4317
-    # Within this host. To another one, name its authority in `ca_file` instead.
+    # Jaeger runs on this host. For a remote host, set `ca_file` to its CA instead.
     tls: { insecure: true }
 
 service:

@@ -1,4 +1,4 @@
-# What Prometheus asks, and how often. A dead node must not go unseen for long, so it asks often.
+# Scrape targets. The interval is short so that a dead node is noticed quickly.
 global:
   scrape_interval: 5s
   scrape_timeout: 4s

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Fills the volumes below /secrets: the authority's with its key, and one of each node with what that node proves itself by.
+# Fills the volumes below /secrets: one with the CA key, and one with the credentials of each node.
 #
 #   secrets.sh MESH NODE... CLIENT:client...
 #
-# The volume of a node has its certificate, and that of a client named `probe`, which asks whether the node is ready. The volume
-# of a client has its own alone. Keys stay what they are: whoever has one gets a newer certificate for it.
+# A node's volume contains its certificate, and the certificate of the client `probe` for readiness checks. A
+# client's volume contains only its own certificate. Existing keys are kept, and get a new certificate.
 set -eu
 owner=10001:10001
 mesh=$1

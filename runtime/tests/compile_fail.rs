@@ -1,4 +1,4 @@
-//! Contracts that `#[qmesh::service]` refuses, and its error messages.
+//! Contracts that `#[qmesh::service]` rejects, and its error messages.
 //!
 //! Each `compile_fail/*.rs` is compiled with the libraries of this test, so that nothing is built
 //! twice. The messages of rustc must be those in the `.stderr` file beside it. To update these files,
@@ -13,7 +13,7 @@ use std::{
 
 const RUSTC: &[&str] = &qmesh_rustc_command::rustc_command!();
 
-/// The folder of this package in the workspace.
+/// The directory of this package in the workspace.
 const PACKAGE: &str = "runtime";
 
 #[test]
@@ -40,11 +40,12 @@ fn what_cannot_be_a_contract_is_refused_in_words_that_help() {
     );
 }
 
-/// Compiles a case. Returns what is wrong with its messages, if anything is.
+/// Compiles a case. Returns a description of the mismatch if its messages are not the expected ones.
 fn check(case: &Path, overwrite: bool) -> Option<String> {
     let output = Command::new(RUSTC[0])
         .args(&RUSTC[1..])
-        // Cargo calls rustc there, and rustc quotes sources of qmesh by their paths from there.
+        // Cargo runs rustc in the workspace root, and rustc prints the paths of qmesh's sources relative to
+        // it.
         .current_dir("..")
         .args(["--crate-type=bin", "--emit=metadata", "--out-dir", env!("CARGO_TARGET_TMPDIR")])
         .args(["--verbose", "--diagnostic-width=140", "-Adead_code"])
@@ -64,8 +65,7 @@ fn check(case: &Path, overwrite: bool) -> Option<String> {
     (said != expected).then(|| format!("--- {} says\n{said}--- instead of\n{expected}", case.display()))
 }
 
-/// The messages of rustc about a case, without all that depends on the machine or changes with the
-/// sources of qmesh.
+/// Returns rustc's messages for a case, without the parts that depend on the machine or on qmesh's sources.
 fn messages(stderr: &str, case: &Path) -> String {
     let endings = ["error: aborting due to", "For more information about", "Some errors have detailed"];
     let is_ending = |message: &str| endings.iter().any(|ending| message.starts_with(ending));
@@ -75,7 +75,7 @@ fn messages(stderr: &str, case: &Path) -> String {
     messages.map(|message| portable(message, case)).collect::<Vec<_>>().join("\n")
 }
 
-/// A message without the folder of this package, and without line numbers outside of the case.
+/// Strips this package's directory from a message, and the line numbers of files other than the case.
 fn portable(message: &str, case: &Path) -> String {
     let mut lines = Vec::new();
     let (mut is_case, mut margin, mut digits_max) = (true, 0, 1);

@@ -2,8 +2,8 @@
 //! chitchat and must fail here: it is counted under its name, no node is reported dead because of
 //! it, and every node can still announce changes.
 //!
-//! Attacks that need a genuine signature (records with another version, from strangers, or from the
-//! past) are tested at the filter.
+//! Attacks that need a genuine signature (records with another version, from non-members, or replayed) are
+//! covered by the filter's tests.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn stays_healthy(mut mesh: Mesh, ids: &[NodeId]) {
     mesh.map(victim).announce(|own| own.services.push(service("still.Here"))).unwrap();
     sleep(Duration::from_secs(1)).await;
 
-    // If the report had changed the viewer's gossip, a new node would learn it from there.
+    // If the report had corrupted the viewer's gossip state, a new node would inherit the corruption.
     let newcomer = mesh.start_behind(viewer, "newcomer").await;
     let all: Vec<_> = ids.iter().copied().chain([newcomer]).collect();
     mesh.until("a newcomer sees all", Duration::from_secs(2), |mesh| mesh.agree(&all)).await;

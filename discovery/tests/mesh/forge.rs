@@ -2,7 +2,7 @@
 
 use qmesh_transport::NodeId;
 
-/// The start of a delta about a run of a node.
+/// The header of a delta about one incarnation of a node.
 pub(crate) struct Delta(Vec<u8>);
 
 pub(crate) const SET: u8 = 0;
@@ -33,7 +33,7 @@ impl Delta {
         self
     }
 
-    /// The message as an ACK, which needs no question.
+    /// Encodes the message as an ACK, which is accepted without a preceding request.
     pub(crate) fn ack(self) -> Vec<u8> {
         let mut message = header(2);
         message.push(2);
@@ -44,7 +44,7 @@ impl Delta {
     }
 }
 
-/// A SYN whose digest contains one run of a node.
+/// A SYN whose digest contains one incarnation of a node.
 pub(crate) fn syn(
     mesh: &str,
     id: NodeId,

@@ -38,8 +38,8 @@ pub(crate) async fn two_that_meet_know_each_other_at_once(protocol: Protocol) {
     mesh.throughout("they do not forget each other", 5 * SECOND, acquainted).await;
 }
 
-/// Settings with which silence alone is noticed late. chitchat is as slow with a node whose first
-/// signs of life had long gaps between them.
+/// Settings that make the failure detector slow. chitchat is equally slow for a node whose first heartbeats
+/// were far apart.
 fn slow_detector(protocol: Protocol) -> Config {
     let mut config = Config::local();
     config.protocol = protocol;
@@ -49,7 +49,7 @@ fn slow_detector(protocol: Protocol) -> Config {
 
 pub(crate) async fn silence_after_a_dead_session_is_death(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::of_config(slow_detector(protocol), 5).await;
-    // A run that is too young to know anybody reports no silent node as dead.
+    // A node that has only just started does not declare unresponsive peers dead.
     mesh.throughout("all live", 15 * SECOND, |mesh| mesh.agree(&ids)).await;
     let dead = ids.swap_remove(2);
     mesh.kill(dead);
@@ -61,7 +61,7 @@ pub(crate) async fn silence_after_a_dead_session_is_death(protocol: Protocol) {
 
 pub(crate) async fn a_node_that_stood_still_declares_no_other_dead(protocol: Protocol) {
     let (mesh, ids) = Mesh::of(protocol, 5).await;
-    // Slow messages leave time for a wrong verdict before the first sign of life.
+    // Delayed messages leave time for a false suspicion before the first heartbeat arrives.
     mesh.slow_by(30);
     mesh.throughout("all live", 10 * SECOND, |mesh| mesh.agree(&ids)).await;
     // No task runs during this jump of the clock.
@@ -161,7 +161,7 @@ pub(crate) async fn the_last_to_leave_waits_for_nobody(protocol: Protocol) {
     assert!(protocol != Protocol::Chitchat || took < mesh.config.interval / 4, "{took:?}");
 }
 
-/// Lets a node leave, and returns how long that takes.
+/// Makes a node leave, and returns how long that took.
 async fn leave(mesh: &Mesh, id: NodeId) -> Duration {
     let began = Instant::now();
     mesh.map(id).leave().await;

@@ -1,8 +1,8 @@
 //! A mesh of many nodes in one thread and in virtual time. Nodes join, leave, die, come back and
 //! send false reports.
 //!
-//! Each promise of a membership protocol is a test function that takes the protocol. The list below
-//! runs every function with every protocol.
+//! Each guarantee of a membership protocol is a test function that takes the protocol. The list below runs
+//! every function with every protocol.
 
 #![expect(clippy::unwrap_used, reason = "a helper that fails should fail its test")]
 #![expect(clippy::print_stdout, reason = "prints measured times, to compare the protocols")]

@@ -1,4 +1,4 @@
-//! An in-memory carrier between many nodes, with a delay and cuts.
+//! An in-memory network of many nodes, with latency and partitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -55,7 +55,7 @@ struct Links {
     behind: Mutex<BTreeMap<NodeId, NodeId>>,
     /// One in this many messages is lost; none if it is 0.
     lost_of: AtomicU64,
-    /// How many milliseconds a message takes beyond the usual time.
+    /// Extra latency of each message, in milliseconds.
     slowed_by: AtomicU64,
     sent: AtomicU64,
 }
@@ -184,12 +184,12 @@ impl Mesh {
         self.links.up.lock().remove(&id);
     }
 
-    /// Cuts some nodes off from all others, and removes any previous cut.
+    /// Partitions these nodes from all others, replacing any previous partition.
     pub(crate) fn cut_off(&self, ids: &[NodeId]) {
         *self.links.cut_off.lock() = ids.iter().copied().collect();
     }
 
-    /// Loses one in this many messages from now on.
+    /// Drops one in every `messages` messages from now on.
     pub(crate) fn lose_one_of(&self, messages: u64) {
         self.links.lost_of.store(messages, Relaxed);
     }
@@ -222,14 +222,14 @@ impl Mesh {
         self.map(viewer).directory().snapshot().nodes().map(|record| record.id).eq(wanted.iter().copied())
     }
 
-    /// Lets time pass until a condition is true, and returns how long it took.
+    /// Advances time until a condition is true, and returns how long it took.
     pub(crate) async fn until(&self, what: &str, limit: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
         let began = Instant::now();
         wait::poll(limit, STEP, what, || ready(holds(self))).await;
         began.elapsed()
     }
 
-    /// Lets time pass while a condition must stay true.
+    /// Advances time, and asserts that a condition stays true.
     pub(crate) async fn throughout(&self, what: &str, time: Duration, holds: impl Fn(&Self) -> bool) {
         let began = Instant::now();
         while began.elapsed() < time {
@@ -239,7 +239,7 @@ impl Mesh {
     }
 }
 
-/// Restarts gossip when it ends, like the supervisor of the runtime.
+/// Restarts gossip when it exits, as the runtime's supervisor does.
 async fn supervise(map: GopherMap) {
     while map.stopped().await != GossipStopped::InOrder {
         map.restart().await.unwrap();

@@ -1,4 +1,4 @@
-//! Network cuts that heal.
+//! Network partitions that heal.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::network::Mesh;
 
-/// Cuts `away` off for a time, heals the cut and lets one pair's session come up again, as the seed
+/// Partitions the `away` nodes for `time`, then heals the partition and reconnects one pair, as the seed
 /// actor would.
 async fn cut_and_heal(mesh: &Mesh, ids: &[NodeId], away: usize, time: Duration) {
     let (cut_off, rest) = ids.split_at(away);

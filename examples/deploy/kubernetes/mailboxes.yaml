@@ -1,11 +1,12 @@
-# Two nodes that keep mailboxes, each in a file on a volume of its own. They join the mesh of qmesh.yaml, whose comments apply:
+# Two nodes that store mailboxes, each in a file on its own volume. They join the mesh of qmesh.yaml, whose
+# comments also apply here:
 #
 #   for node in mail-0 mail-1; do qmesh ca issue "$node" --out secrets; done
 #   kubectl create secret generic mail-certificates --from-file=secrets
 #   kubectl apply -f mailboxes.yaml
 #
-# Before you lower `replicas`, apply `--on-stop=hand-over`. Delete a claim only when `qmesh doctor` names no node that is away.
-# Where messages have to outlive a volume, use `--postgres`, and no claims.
+# Before you lower `replicas`, apply `--on-stop=hand-over`. Delete a claim only when `qmesh doctor` reports no
+# node as away. If messages must survive the loss of a volume, use `--postgres` instead of claims.
 
 apiVersion: v1
 kind: Service
@@ -59,7 +60,7 @@ spec:
           args:
             - mailbox
             - serve
-            # A rolling update moves no message. The mailboxes of a pod are away while it restarts.
+            # A rolling update moves no messages. A pod's mailboxes are unavailable while it restarts.
             - --on-stop=keep
             - --instance=node/mail-*
             - --cert=/secrets/$(POD).pem

@@ -1,4 +1,4 @@
-# Three nodes of one mesh in Kubernetes. Who belongs to it is decided outside, where the authority's key is kept:
+# Three nodes of one mesh in Kubernetes. Issue their certificates outside the cluster, where the CA key is:
 #
 #   qmesh ca init --mesh demo
 #   for node in qmesh-0 qmesh-1 qmesh-2; do qmesh ca issue "$node" --out secrets; done
@@ -6,7 +6,7 @@
 #   kubectl create secret generic qmesh-certificates --from-file=secrets
 #   kubectl apply -f qmesh.yaml
 #
-# The image is that of examples/deploy/Dockerfile, in a registry that the cluster reaches.
+# Build the image from examples/deploy/Dockerfile, and push it to a registry that the cluster can reach.
 
 apiVersion: v1
 kind: Service
@@ -14,8 +14,8 @@ metadata:
   name: qmesh
   labels: { app: qmesh }
 spec:
-  # Headless: its name resolves to all nodes, and is what a node asks first. Calls never pass through it, for nodes know each
-  # other's addresses by gossip.
+  # Headless: the name resolves to all nodes, and serves as the seed. Calls never pass through it, because
+  # nodes learn each other's addresses by gossip.
   clusterIP: None
   # A node that starts has to find the others before it is ready.
   publishNotReadyAddresses: true
@@ -45,8 +45,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # SIGTERM is all that a drain takes: a node tells the others by gossip that it drains, they call elsewhere, and it finishes
-      # what it has, for 25 s at most. A hook before the stop would only make it later.
+      # SIGTERM starts the drain: the node announces it by gossip, callers switch to other nodes, and calls in
+      # flight get up to 25 s to finish. A preStop hook would only delay this.
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
@@ -69,7 +69,7 @@ spec:
             - clock.Clock
             - --cert=/secrets/$(POD).pem
             - --listen=quic://0.0.0.0:4433
-            # Of a cluster with IPv6: quic://[$(ADDRESS)]:4433.
+            # In an IPv6 cluster: quic://[$(ADDRESS)]:4433.
             - --advertise=quic://$(ADDRESS):4433
             - --dns=qmesh.$(NAMESPACE).svc:4433
             - --metrics=0.0.0.0:9464
@@ -84,13 +84,14 @@ spec:
           ports:
             - { name: mesh, containerPort: 4433, protocol: UDP }
             - { name: metrics, containerPort: 9464, protocol: TCP }
-          # Ready: it and its services take calls. A node that drains or whose services were given up is not.
+          # Ready: the node and its services accept calls. A node is not ready while it drains, or after its
+          # services have failed permanently.
           readinessProbe:
             exec:
               command: [qmesh, health, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
             periodSeconds: 5
             timeoutSeconds: 5
-          # Alive: it answers, and no service was given up. What its peers do never restarts it.
+          # Live: the node responds, and no service has failed permanently. Peers do not affect this probe.
           livenessProbe:
             exec:
               command: [qmesh, health, --live, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
@@ -111,7 +112,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            # Of all certificates, a node sees its own: the folder that has its name.
+            # Each node mounts only the directory with its own certificate.
             - { name: certificates, mountPath: /secrets, subPathExpr: $(POD), readOnly: true }
             - { name: data, mountPath: /data }
       volumes:
@@ -135,11 +136,11 @@ spec:
               - { key: authority.pem, path: qmesh-2/authority.pem }
               - { key: probe.pem, path: qmesh-2/probe.pem }
               - { key: probe.key.pem, path: qmesh-2/probe.key.pem }
-        # What a node remembers between its lives is who was there; DNS tells it again.
+        # A node persists only its known peers, which it can rediscover through DNS.
         - name: data
           emptyDir: { medium: Memory, sizeLimit: 16Mi }
 ---
-# Nodes of the cluster are emptied one by one.
+# Evict one pod at a time when cluster nodes are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-//! Who may read and send, and what a signature proves.
+//! Read and send permissions, and message signatures.
 
 use qmesh::{Authority, Identity, ServiceClient as _};
 use qmesh_services::mailbox::{MailboxClient, MailboxError, Message, Settings};

@@ -1,4 +1,4 @@
-//! Backups: what an export has, when it fails, and what an import makes of it.
+//! Backups: the contents of an export, its failures, and importing it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -60,7 +60,8 @@ fn records(backup: &[u8]) -> Vec<Value> {
     records
 }
 
-/// A backup as in `docs/protocol/formats.md`, of messages from 1970 whose ids count from 1 in each mailbox.
+/// Builds a backup in the format of `docs/protocol/formats.md`. Its messages date from 1970, and their ids
+/// start at 1 in each mailbox.
 fn old_backup(mailboxes: usize, messages: usize) -> Vec<u8> {
     let message = |number: usize| {
         let (mailbox, at) = (format!("box-{}", number / messages), number % messages + 1);
@@ -86,7 +87,7 @@ fn old_backup(mailboxes: usize, messages: usize) -> Vec<u8> {
     lines.flat_map(seal).collect()
 }
 
-/// Gives the mailbox `bob` settings, and messages with every field.
+/// Configures the mailbox `bob`, and sends it messages that use every field.
 async fn fill(bob: &User) {
     let message = |id: &'static str| Message::to("bob", id).id(id).ttl(FOR_EVER);
     bob.mail.configure("bob", Settings::default().receiver("node/ada").sender("node/shop-*")).await.unwrap();
@@ -103,12 +104,13 @@ async fn fill(bob: &User) {
     bob.mail.send(Message::to("bob/bytes", vec![0, 255, 10]).id("bytes").ttl(FOR_EVER)).await.unwrap();
 }
 
-/// What `fill` has left.
+/// Reads the messages that `fill` stored.
 async fn contents(bob: &User) -> [Vec<Envelope>; 3] {
     [bob.peek("bob").await, bob.peek("bob.dead").await, bob.peek("bob/bytes").await]
 }
 
-/// Writes a backup of the present format to `QMESH_WRITE_BACKUP`, for the test below. A new format gets a new file.
+/// Writes a backup in the current format to `QMESH_WRITE_BACKUP`, for the test below. Add a new file for each
+/// new format.
 #[tokio::test(start_paused = true)]
 #[ignore = "makes a fixture, and checks nothing"]
 async fn write_a_backup_of_the_present_format() {
@@ -220,7 +222,7 @@ async fn an_export_under_load_has_every_receipt_while_nodes_join_and_leave_and_l
     let mut steps = 0;
     let export = async {
         sleep(secs(1)).await;
-        // The export begins while mailboxes move.
+        // The export starts while mailboxes move.
         nodes.push(scene.post("north", |_| {}).await);
         sleep(Duration::from_millis(250)).await;
         has_begun.set(true);
@@ -344,7 +346,7 @@ async fn a_repeated_import_doubles_nothing_and_leaves_out_what_was_acknowledged(
     assert_eq!(import(&backup).await, (100 - had, had - 10, 10));
     assert!(bob.ids("box-0").await.into_iter().eq((11..=100).map(|id| id.to_string())));
 
-    // A restart forgets the acknowledged ones, and only those.
+    // A restart forgets only the acknowledged messages.
     nodes.remove(0).shutdown().await;
     let _post = scene.post("post", |_| {}).await;
     assert_eq!(import(&backup).await, (10, 90, 0));
@@ -446,7 +448,8 @@ async fn a_backup_goes_from_a_file_to_postgres_and_back() {
     assert_eq!(bob.import(&backup).await.unwrap().stored, 1505);
     assert_eq!(bob.import(&backup).await.unwrap().present, 1505);
     join_all(nodes.iter().map(Node::shutdown)).await;
-    // This node has loaded few mailboxes when the export begins, and another one takes some meanwhile.
+    // This node has loaded few mailboxes when the export starts, and another node takes some over during the
+    // export.
     let mut nodes = vec![post("south").await];
     let join = async |step| nodes.extend(if step == 0 { Some(post("east").await) } else { None });
     let again = Box::pin(export_slowly(&bob, join)).await.unwrap();

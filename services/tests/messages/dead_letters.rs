@@ -1,4 +1,4 @@
-//! How messages become dead letters, and how they come back.
+//! How messages become dead letters, and how they are retried.
 
 use qmesh_services::mailbox::{DeadReason, Message};
 use tokio::time::{Instant, sleep};
@@ -68,7 +68,7 @@ async fn a_message_that_crashes_its_node_is_not_tried_for_ever() {
     assert_eq!((bob.ready().await.len(), bob.peek("bob.dead").await.len()), (0, 1));
 }
 
-/// The paused clock moves on only when all tasks wait.
+/// The paused clock advances only when all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn receivers_that_find_nothing_do_not_wake_each_other() {
     let scene = Scene::new();

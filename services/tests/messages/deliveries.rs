@@ -1,4 +1,4 @@
-//! Sending, leases, order and bounds, at one instance.
+//! Sending, leases, ordering and limits, on one instance.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Hand-overs that are interrupted, restarts beside a node that is away, and nodes that come back without their store.
+//! Interrupted handovers, restarts while another node is down, and nodes that return without their store.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn start(scene: &Scene, names: &[&str]) -> Vec<Node> {
     nodes
 }
 
-/// Sends to each mailbox. Returns those that took the message, with their nodes.
+/// Sends to each mailbox. Returns the mailboxes that accepted the message, with their nodes.
 async fn open(user: &User) -> Vec<(String, String)> {
     let mut open = Vec::new();
     for name in names() {
@@ -58,7 +58,7 @@ async fn after_a_kill_during_a_leave_only_the_half_moved_mailbox_waits() {
     let before = open(&bob).await;
     let large = of("north", &before)[0];
     slow_to_move(&scene, &bob, large).await;
-    // An empty mailbox of the node that stays has to work, too.
+    // An empty mailbox on the remaining node must work too.
     let mut others = (0..).map(|number| format!("empty-{number}"));
     let empty = loop {
         let name = others.next().unwrap();
@@ -225,7 +225,7 @@ async fn a_member_with_a_new_or_outdated_store_serves_nothing_until_it_is_forgot
         if is_outdated {
             std::fs::write(scene.file("north"), copy).unwrap();
         }
-        // A restart does not make it forget.
+        // This state survives a restart.
         for _ in 0..2 {
             start(&scene, &["north"]).await.remove(0).shutdown().await;
         }

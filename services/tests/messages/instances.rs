@@ -1,4 +1,4 @@
-//! Several instances: mailboxes that move under load, owners that are away, and a store that all share.
+//! Several instances: mailboxes that move under load, unavailable owners, and a shared store.
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
@@ -17,8 +17,8 @@ fn names() -> impl Iterator<Item = String> {
     (0..MAILBOXES).map(|number| format!("box-{number}"))
 }
 
-/// Sends numbers to all mailboxes while `changes` goes on, and receives them more slowly. Each number has to
-/// come first in its turn, and never after its ack. Returns the nodes that stored messages.
+/// Sends numbers to all mailboxes while `changes` runs, and receives them more slowly. First deliveries must
+/// be in order, and no number may be redelivered after its ack. Returns the nodes that stored messages.
 async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -> BTreeSet<String> {
     let is_over = &Cell::new(false);
     let flows = names().map(|name| async move {
@@ -97,7 +97,7 @@ async fn messages_move_first_and_in_order_when_nodes_join_leave_and_crash_under_
     }
 }
 
-/// Two instances, and a mailbox of each.
+/// Starts two instances, and returns them with one mailbox owned by each.
 async fn two(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
     let nodes = [scene.post("post", |_| {}).await, scene.post("north", |_| {}).await];
     sleep(secs(3)).await;

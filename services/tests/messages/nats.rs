@@ -1,4 +1,4 @@
-//! The listener for NATS, spoken to over a socket. `tests/messages` has the public clients.
+//! The NATS listener, tested over a raw socket. `tests/messages` tests it with the public clients.
 
 use futures_util::FutureExt as _;
 use qmesh::{Rules, prelude::*};

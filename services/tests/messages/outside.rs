@@ -1,4 +1,4 @@
-//! `mailbox.Messages`, as a gateway calls it for callers from outside.
+//! `mailbox.Messages`, as a gateway calls it for external clients.
 
 use qmesh::{CallError, Caller, Decision, Json, NodeRef, ServiceError, prelude::*};
 use qmesh_services::mailbox::{Message, Settings};

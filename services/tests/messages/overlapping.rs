@@ -1,4 +1,4 @@
-//! Sends that overlap share calls, and each still gets its own true answer.
+//! Concurrent sends are batched into shared calls, and each send still gets its own result.
 
 use std::{
     sync::{
@@ -114,7 +114,7 @@ async fn when_the_instance_crashes_before_its_answer_arrives_each_outcome_is_unk
         scene.crash(post).await;
     };
     let (results, ()) = tokio::join!(send_all(&ada, 1..100), crash);
-    // The later attempts were not executed, since the instance is away.
+    // The later attempts were not executed, since the instance is down.
     assert!(
         results.iter().all(|result| result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown))
     );

@@ -1,4 +1,4 @@
-//! PostgreSQL as it is hosted: roles, identity, pages and poolers.
+//! Hosted PostgreSQL: roles, identity, pagination and poolers.
 
 mod outages;
 mod tls;
@@ -15,7 +15,7 @@ async fn try_open(url: &str) -> Result<Postgres, StoreError> {
     Ok(store)
 }
 
-/// A store that has taken the mailbox `a`.
+/// Opens a store that owns the mailbox `a`.
 async fn open(url: &str) -> Postgres {
     let mut store = try_open(url).await.unwrap();
     store.load("a").await.unwrap();

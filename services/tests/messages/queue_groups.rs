@@ -13,7 +13,7 @@ async fn member(topics: &Topics, policy: WhenSlow) -> Subscription {
     topics.subscribe(Subscribe::to("jobs").group("workers").when_slow(policy)).await.unwrap()
 }
 
-/// The numbers that come until the subscription ends or is silent.
+/// Collects numbers until the subscription closes or goes idle.
 async fn numbers(member: &mut Subscription) -> Vec<u8> {
     let mut numbers = Vec::new();
     while let Ok(Ok(item)) = timeout(secs(1), member.next()).await {

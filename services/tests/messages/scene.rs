@@ -1,4 +1,4 @@
-//! A mesh in memory, with a folder for the files of its mailboxes.
+//! An in-memory mesh, with a directory for its mailbox files.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -15,7 +15,7 @@ pub(crate) struct Scene {
     folder: TempDir,
 }
 
-/// A node, and its client of mailboxes.
+/// A node and its mailbox client.
 pub(crate) struct User {
     pub(crate) node: Node,
     pub(crate) mail: Mailboxes,
@@ -46,7 +46,7 @@ impl Scene {
         self.builder(name).serve(self.service(name).limits(limits).server()).start().await.unwrap()
     }
 
-    /// Ends a node as a crash does.
+    /// Stops a node as if it had crashed.
     pub(crate) async fn crash(&self, node: Node) {
         self.network.crash(node.name());
         drop(node);
@@ -65,7 +65,7 @@ impl Scene {
 }
 
 impl User {
-    /// Sends each text to bob.
+    /// Sends each string to bob.
     pub(crate) async fn send(&self, texts: &[&'static str]) {
         for text in texts {
             self.mail.send(Message::to("bob", *text)).await.unwrap();

@@ -1,4 +1,4 @@
-//! A database whose rows somebody changes, and instances that name different databases.
+//! A database whose rows are modified externally, and instances that are configured with different databases.
 
 use qmesh::{Node, ServiceClient as _};
 use qmesh_services::mailbox::{

@@ -1,4 +1,4 @@
-//! What outlives a node: files of earlier versions, and times while its clock jumps.
+//! Persistence: files written by earlier versions, and timestamps across clock jumps.
 
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use crate::scene::{Scene, secs, text};
 
 const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
 
-/// A payload whose end lies in a block, from format 3 on.
+/// A payload whose tail is stored in a block, since format 3.
 fn with_a_tail() -> Vec<u8> {
     (0..251).cycle().take(16 << 10).collect()
 }
 
-/// Writes a file of the present format to `QMESH_WRITE_MAILBOXES`, for the test below. A new format gets a new file.
+/// Writes a file in the current format to `QMESH_WRITE_MAILBOXES`, for the test below. Add a new file for
+/// each new format.
 #[tokio::test(start_paused = true)]
 #[ignore = "makes a fixture, and checks nothing"]
 async fn write_a_file_of_the_present_format() {
@@ -34,14 +35,14 @@ async fn write_a_file_of_the_present_format() {
     batch.remove(0).fail("later").await.unwrap();
     bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOR_EVER)).await.unwrap();
     bob.mail.send(Message::to("bob/tail", with_a_tail()).ttl(FOR_EVER)).await.unwrap();
-    // The tables take over what the journal has.
+    // This moves the journal's contents into the tables.
     post.shutdown().await;
     let post = scene.post("post", |_| {}).await;
     sleep(secs(3)).await;
     let whole = message("whole").key("k").content_type("text/plain").header("a", "b");
     bob.mail.clone().signing().send(whole).await.unwrap();
     bob.mail.send(message("delayed").delay(FOR_EVER)).await.unwrap();
-    // As a crash leaves it, so that the journal has messages.
+    // Copy the file as a crash would leave it, with messages in the journal.
     let left = std::fs::read(scene.file("post")).unwrap();
     post.shutdown().await;
     let packed = zstd::encode_all(&left[..], 19).unwrap();
@@ -70,12 +71,12 @@ async fn a_file_of_format_4_opens_whole() {
     assert!(tails == [with_a_tail()]);
 }
 
-/// Checks what the files of all formats have. Returns the payloads of `bob/tail`.
+/// Checks the contents that the files of all formats share. Returns the payloads of `bob/tail`.
 async fn opens_whole(packed: &[u8]) -> Vec<Bytes> {
     let scene = Scene::new();
     std::fs::write(scene.file("post"), zstd::decode_all(packed).unwrap()).unwrap();
     assert!(Embedded::verify(&scene.file("post")).unwrap().is_sound());
-    // The first start gives the file the present format.
+    // The first start migrates the file to the current format.
     scene.post("post", |_| {}).await.shutdown().await;
     let (_post, ada, bob) =
         (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);

@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::scene::{Scene, secs};
 
-/// These nodes publish and subscribe, and suffer all faults but their own end. One more node also crashes.
+/// The number of nodes that publish and subscribe, and get every fault except crashes. One additional node
+/// also crashes.
 const STEADY: usize = 3;
 const MESSAGES: u64 = 400;
 
@@ -20,7 +21,7 @@ struct Books {
     missed: u64,
 }
 
-/// Reads until nothing comes any more, and checks the order of each publisher.
+/// Reads until the subscription is idle, and checks the order of each publisher's messages.
 async fn read(mut subscription: Subscription, pause: Duration) -> Books {
     let (mut books, mut next) = (Books::default(), BTreeMap::new());
     while let Ok(item) = timeout(secs(30), subscription.next()).await {

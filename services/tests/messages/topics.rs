@@ -1,4 +1,4 @@
-//! Publishing and subscribing in a mesh that works.
+//! Publishing and subscribing in a healthy mesh.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::scene::{Scene, secs};
 
-/// All items that come within a second, as texts.
+/// Collects the items that arrive within a second, as strings.
 async fn items(subscription: &mut Subscription) -> Vec<String> {
     let mut items = Vec::new();
     while let Ok(item) = timeout(secs(1), subscription.next()).await {
@@ -63,7 +63,7 @@ async fn one_copy_crosses_to_a_node_and_none_where_nobody_listens() {
     let scene = Scene::new();
     let (_ada, topics) = scene.topics("ada").await;
     let mut followers = Vec::new();
-    // These nodes follow ada by hand, so that the test sees the bytes that come.
+    // These nodes follow ada by hand, so that the test sees the raw bytes.
     for (name, filter) in [("bob", "films"), ("eve", "books")] {
         let node = scene.builder(name).start().await.unwrap();
         let (interest, changes) = qmesh::stream(1);

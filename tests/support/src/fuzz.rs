@@ -37,8 +37,7 @@ macro_rules! fuzz_test {
 /// A fuzz target and its memory limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// The name of the target, of its file in `fuzz/fuzz_targets` and of its folder in
-    /// `fuzz/corpus`.
+    /// The name of the target, of its file in `fuzz/fuzz_targets` and of its directory in `fuzz/corpus`.
     pub name: &'static str,
     /// Runs the target, and returns its peak allocation in bytes. Panics if the decoder is wrong.
     pub measure: fn(&[u8]) -> u64,
@@ -48,12 +47,12 @@ pub struct Target {
 
 /// The number of random inputs for each target.
 const CASES: u32 = 2_000;
-/// The longest input of random bytes.
+/// Maximum length of a random input.
 const NOISE_MAX: usize = 600;
 /// How many prefixes of each input in the corpus are tried, the shortest ones first.
 const CUTS_MAX: usize = 300;
 
-/// Runs all targets of one crate. Their names begin with `prefix`.
+/// Runs all targets of one crate. Their names start with `prefix`.
 ///
 /// # Panics
 /// If a target fails; the message has the smallest input that was found. Also if `targets` and
@@ -130,7 +129,7 @@ fn apply(bytes: &mut Vec<u8>, kind: u8, (at, to): (Index, Index), new: &[u8]) {
     let (one, other) = (at.index(bytes.len() + 1), to.index(bytes.len() + 1));
     let range = one.min(other)..one.max(other);
     match kind {
-        // The largest value is the most likely to break the check of a length.
+        // The largest value is the most likely to break a length check.
         0 => bytes.iter_mut().skip(one).take(new.len().min(4)).for_each(|byte| *byte = 0xff),
         1 => bytes.iter_mut().skip(one).zip(new).for_each(|(byte, new)| *byte = *new),
         2 => drop(bytes.splice(one..one, new.iter().copied())),
@@ -148,7 +147,7 @@ fn sorted(targets: &[Target]) -> Vec<String> {
     names
 }
 
-/// The targets in `fuzz/` whose names begin with `prefix`.
+/// The targets in `fuzz/` whose names start with `prefix`.
 fn names(prefix: &str) -> Vec<String> {
     let files = entries("fuzz_targets").into_iter();
     let names = files.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned()));

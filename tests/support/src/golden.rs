@@ -14,10 +14,10 @@ const TEXT: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs
 pub const CERTIFICATE: &str = include_str!("../identity/certificate.pem");
 /// The private key of [`CERTIFICATE`].
 pub const KEY: &str = include_str!("../identity/key.pem");
-/// The authority that issued [`CERTIFICATE`].
+/// The CA that issued [`CERTIFICATE`].
 pub const AUTHORITY: &str = include_str!("../identity/authority.pem");
-/// The folder of another authority of the same mesh, whose key signs a list of revoked certificates.
-/// It is used only in tests.
+/// The directory of a second CA of the same mesh, whose key signs a revocation list. It is used only in
+/// tests.
 pub const REVOKING_AUTHORITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/identity/revoking");
 /// A time at which [`CERTIFICATE`] is valid, in seconds since 1970.
 pub const TIME: u64 = 1_800_000_000;

@@ -6,7 +6,7 @@
 //! - [`process`]: runs a program, reads its output and sends it signals
 //! - [`wait`]: polls a condition until it holds
 //! - `postgres`: runs a PostgreSQL server for one test
-//! - `service_manager`: reads what a program tells systemd
+//! - `service_manager`: reads the notifications that a program sends to systemd
 //!
 //! This crate depends on no qmesh crate, because the unit tests of that crate would build it twice.
 

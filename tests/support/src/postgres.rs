@@ -25,7 +25,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Makes a database, and starts its server.
+    /// Creates a database, and starts its server.
     #[must_use]
     pub fn start() -> Self {
         let server = Self::new(5432);
@@ -37,11 +37,11 @@ impl Server {
     /// Starts a server that also listens on 127.0.0.1, with these lines of `pg_hba.conf`. The role `ada` has the
     /// password `hunter2`.
     ///
-    /// Its folder has these certificates as `NAME.crt` and `NAME.key`. The server shows `server`.
+    /// Its directory contains these certificates as `NAME.crt` and `NAME.key`. The server presents `server`.
     ///
     /// | name | is |
     /// |---|---|
-    /// | `root`, `other` | a self-signed authority, with its name and `localhost` as names |
+    /// | `root`, `other` | a self-signed CA, valid for its own name and `localhost` |
     /// | `server` | issued by `root` for `db.test` and `localhost` |
     /// | `ada` | issued by `root` without extensions, for that role |
     ///
@@ -78,19 +78,19 @@ impl Server {
         standby
     }
 
-    /// What a client connects to.
+    /// The connection URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("host={} port={} user=qmesh dbname=postgres", self.folder().display(), self.port)
     }
 
-    /// Where its socket and its certificates are.
+    /// The directory that contains the socket and the certificates.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// A file in its folder.
+    /// The path of a file in the server's directory.
     #[must_use]
     pub fn file(&self, name: &str) -> PathBuf {
         self.folder().join(name)
@@ -107,13 +107,13 @@ impl Server {
         drop(self.query(statements));
     }
 
-    /// The answer to a query of the superuser.
+    /// Runs a query as the superuser, and returns its output.
     #[must_use]
     pub fn query(&self, query: &str) -> String {
         self.query_at(&self.url(), query)
     }
 
-    /// Adds lines to `postgresql.conf`. They count from the next start.
+    /// Adds lines to `postgresql.conf`. They take effect at the next start.
     ///
     /// # Panics
     /// If the file cannot be written.
@@ -130,23 +130,23 @@ impl Server {
         self.restart();
     }
 
-    /// Ends the server as a crash would, if it runs, and starts it.
+    /// Crashes the server if it is running, and starts it.
     pub fn restart(&self) {
         let options = format!("-p {} -k {}", self.port, self.folder().display());
         self.run("pg_ctl", &["restart", "--wait", "--mode=immediate", "--log=log", "-o", &options]);
     }
 
-    /// Ends the server as a crash would.
+    /// Stops the server as if it had crashed.
     pub fn crash(&self) {
         self.run("pg_ctl", &["stop", "--wait", "--mode=immediate"]);
     }
 
-    /// Makes a standby the primary.
+    /// Promotes a standby to primary.
     pub fn promote(&self) {
         self.run("pg_ctl", &["promote", "--wait"]);
     }
 
-    /// The statements of `pg_dump` that replace the tables with what they are now, as a command for [`sql`](Self::sql).
+    /// Dumps the tables with `pg_dump`. Returns a command for [`sql`](Self::sql) that restores them.
     #[must_use]
     pub fn dump(&self) -> &'static str {
         self.run("pg_dump", &["--clean", "--if-exists", "--file=dump.sql", &self.url()]);
@@ -161,7 +161,7 @@ impl Server {
 
     fn initialize(&self) {
         self.run("initdb", &["--auth=trust", "--username=qmesh", "--no-sync"]);
-        // No test cuts the power. Without this, each start after a crash syncs a thousand files.
+        // No test simulates power loss. With fsync, each start after a crash syncs a thousand files.
         self.configure("listen_addresses = ''\nfsync = off");
     }
 

@@ -1,4 +1,4 @@
-//! Reads what a program tells its service manager.
+//! Reads the notifications that a program sends to its service manager.
 
 use std::{io, os::unix::net::UnixDatagram};
 
@@ -10,7 +10,7 @@ pub fn hear(socket: &UnixDatagram) -> io::Result<String> {
     let mut text = [0; 256];
     loop {
         match socket.recv(&mut text) {
-            // The end of any child process interrupts a read that has a timeout.
+            // The exit of any child process interrupts a read that has a timeout.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             length => return Ok(String::from_utf8_lossy(&text[..length?]).into_owned()),
         }

@@ -5,7 +5,7 @@ pub(crate) struct Crate {
     pub(crate) name: &'static str,
     /// From the lowest to the highest. A layer includes its submodules, except those that are listed themselves.
     pub(crate) layers: &'static [&'static str],
-    /// Imports from a lower layer of a higher one: the lower layer, the higher layer, and the reason.
+    /// Permitted upward imports: the lower layer, the higher layer that it imports, and the reason.
     pub(crate) exceptions: &'static [(&'static str, &'static str, &'static str)],
     /// Import cycles: one of the files, and the reason.
     pub(crate) cycles: &'static [(&'static str, &'static str)],

@@ -1,7 +1,7 @@
 //! The import graph of a crate: which file uses which.
 //!
-//! Edges come from `use` declarations, and from paths that start with `crate` or `super`. A re-export is no edge: a use
-//! of a re-exported name counts for the file that defines the name.
+//! Edges come from `use` declarations, and from paths that start with `crate` or `super`. A re-export is not
+//! an edge: using a re-exported name depends on the file that defines the name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@ use crate::{
     packages, root, sources,
 };
 
-/// The most files in one import cycle.
+/// Maximum number of files in one import cycle.
 const CYCLE_FILES_MAX: usize = 13;
 
 fn graphs() -> Vec<(&'static Crate, Graph)> {

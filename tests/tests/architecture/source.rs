@@ -237,7 +237,7 @@ impl<'ast> Visit<'ast> for Found {
         self.add_use(&item.tree, Vec::new(), !matches!(item.vis, syn::Visibility::Inherited));
     }
 
-    /// `pub(in crate::a)` is no dependency on `a`.
+    /// `pub(in crate::a)` is not a dependency on `a`.
     fn visit_visibility(&mut self, _: &'ast syn::Visibility) {}
 
     fn visit_path(&mut self, path: &'ast syn::Path) {

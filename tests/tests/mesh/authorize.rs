@@ -208,7 +208,7 @@ async fn a_peer_that_sends_what_it_may_not_is_answered_and_counted() {
     TestMesh::end([host]).await;
 }
 
-/// Asks a node to call a method, as a command line does. Returns the answer.
+/// Requests a call through a node, as the CLI does. Returns the response.
 async fn asked(mesh: &TestMesh, node: &str, method: &str) -> Value {
     let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (_session, mut control) = guest.introduce("tests").await.unwrap();

@@ -1,4 +1,4 @@
-//! Streams that stall, or that saturate a link, hold up nothing else.
+//! Streams that stall or saturate a link do not block other traffic.
 
 use std::{
     num::NonZeroU64,
@@ -20,7 +20,8 @@ use qmesh_transport::Link;
 use tokio::time::{Instant, sleep, timeout};
 
 static CHUNK: [u8; 1 << 16] = [7; 1 << 16];
-/// Seven channels would fill it. `tests/paths/backpressure.py` has the default window, and 1,024 streams.
+/// A session window that seven channels would fill. `tests/paths/backpressure.py` uses the default window and
+/// 1,024 streams.
 const SESSION_WINDOW: u32 = 8 << 20;
 
 #[qmesh::service(name = "tests.Files")]
@@ -81,8 +82,8 @@ async fn time_download(client: &FilesClient, chunks: usize) -> Duration {
     began.elapsed()
 }
 
-/// Stalls streams that fit into the window of a channel, longer ones, and uploads. Then resumes them, the
-/// last one first.
+/// Stalls downloads that fit into a channel's window, longer downloads, and uploads. Then resumes them in
+/// reverse order.
 async fn stall_and_resume(path: &str, listen: impl Fn(usize) -> String + Send + Sync + 'static) {
     let mut config = Config::lan();
     config.quic.idle_timeout = secs(60);

@@ -1,4 +1,4 @@
-//! Calls go where callers get answers: outlier ejection, distance, latency and weights, with default settings.
+//! Load balancing with default settings: outlier ejection, locality, latency and weights.
 
 mod fixture;
 
@@ -16,7 +16,7 @@ const CALLS: usize = 20_000;
 /// 0.3 % of the calls.
 const FAILED_MAX: usize = 60;
 
-/// Node 0 gets into this condition. Its callers are on the node `home`.
+/// Puts node 0 into `condition`, and calls from the node `home`.
 #[expect(clippy::print_stdout, reason = "the figures of a test")]
 async fn few_calls_fail(condition: Condition, home: usize, method: Method) {
     for callers in [1, 8, 64] {

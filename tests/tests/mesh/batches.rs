@@ -1,4 +1,5 @@
-//! Calls and one-way sends that travel and run together. Each of them has the fate that it would have alone.
+//! Calls and one-way sends that are sent and run in batches. Each has the same outcome as it would have
+//! alone.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,23 +10,23 @@ use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use tokio::time::{Instant, advance, sleep, timeout};
 
-/// What a handler does before it notes its number.
+/// The action of a handler before it records its number.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     Nothing,
     Waits,
     /// Takes 10 µs without waiting.
     Computes,
-    /// Notes how many slots of the service are taken.
+    /// Records how many of the service's slots are in use.
     CountsSlots,
     Panics,
-    /// Begins a call of `tests.Faulty` and drops it. The first attempt keeps its share of the retries.
+    /// Starts a call to `tests.Faulty` and drops it. The first attempt keeps its share of the retry budget.
     DropsACall,
     /// Calls `tests.Faulty` until no retry is left.
     Retries,
 }
 
-/// A number that the service cannot read if it ends in 3, and whose `Deserialize` panics if it ends in 7.
+/// A number that fails to decode if it ends in 3, and whose `Deserialize` panics if it ends in 7.
 #[derive(Debug, Serialize)]
 pub(crate) struct Brittle(u64);
 
@@ -129,7 +130,7 @@ async fn host_and_guest(mesh: &TestMesh, noted: &Noted) -> ([Node; 2], StepsClie
     host_and_guest_with(mesh, noted, |server| server).await
 }
 
-/// The same, for a service with other settings.
+/// Like `host_and_guest`, for a service with other settings.
 async fn host_and_guest_with(
     mesh: &TestMesh,
     noted: &Noted,
@@ -171,8 +172,8 @@ fn taken_slots(host: &Node) -> usize {
     service.unwrap().queue_depth.unwrap()
 }
 
-/// How many sends of the guest were handled, were refused, and have an unknown outcome. A sender counts the sends of a
-/// channel when the channel ends.
+/// Counts the guest's sends that were handled, were rejected, and have an unknown outcome. A sender updates
+/// these counts when the channel closes.
 async fn outcomes(nodes: [Node; 2]) -> (u64, u64, u64) {
     let guest = nodes[1].clone();
     TestMesh::end(nodes).await;
@@ -185,7 +186,7 @@ async fn a_send_that_cannot_be_read_is_refused_alone_and_gives_its_slot_back() {
     let (mesh, noted) = (TestMesh::new(), Noted::default());
     let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
     let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never).queue(20)).await;
-    // Some runs begin with a send that cannot be read, and some end with one.
+    // Some batches start with an undecodable send, and some end with one.
     let mut expected = Vec::new();
     for first in 0..10 {
         for number in first..first + 60 {
@@ -369,7 +370,7 @@ async fn quick_calls_travel_together_and_slow_calls_are_spread() {
         async |calls| at_second(join_all((0..calls).map(async |_| client.quick().await.unwrap())).await);
     let slow =
         async |calls| at_second(join_all((0..calls).map(async |_| client.slow().await.unwrap())).await);
-    // Both endpoints answer both methods, so that the guest knows how long they take.
+    // Call both methods on both endpoints, so that the guest has latency estimates.
     for _ in 0..20 {
         slow(8).await;
         quick(1).await;

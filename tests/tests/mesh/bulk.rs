@@ -1,4 +1,4 @@
-//! Streams of large items: items that are not copied, and streams that give way to calls.
+//! Streams of large items: zero-copy items, and streams that yield to calls.
 
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ impl Bulk for Source {
     async fn ping(&self) {}
 }
 
-/// Bytes that show a lost, repeated or moved part.
+/// A byte pattern that reveals a lost, duplicated or reordered part.
 fn chunk(size: usize) -> Bytes {
     (0..251).cycle().skip(size % 251).take(size).collect()
 }
@@ -123,7 +123,7 @@ async fn an_item_that_cannot_be_read_ends_the_stream_after_the_items_before_it()
         assert_eq!(numbers.recv().await.unwrap(), Some(Small(number)));
     }
     assert_eq!(numbers.recv().await.unwrap_err().reason(), Reason::BadReply);
-    // The receiver is still there, and the sender is stopped all the same.
+    // The sender is stopped even though the receiver still exists.
     timeout(secs(1), stopped.recv()).await.unwrap().unwrap();
     assert!(numbers.recv().now_or_never().unwrap().is_err(), "a stream that failed never looks complete");
     TestMesh::end(nodes).await;
@@ -145,7 +145,7 @@ async fn receivers_that_are_left_in_the_middle_of_a_large_item_hold_up_no_other_
         left.push(client.text().await.unwrap());
     }
     sleep(secs(1)).await;
-    // Each begins to decode its item. There are more of them than the blocking pool takes at a time.
+    // Each receiver starts to decode its item. There are more of them than the blocking pool runs at once.
     left.retain_mut(|texts| texts.recv().now_or_never().is_none());
     let mut other = client.text().await.unwrap();
     assert_eq!(timeout(secs(5), other.recv()).await.unwrap().unwrap().unwrap().len(), 300_000);
@@ -155,7 +155,7 @@ async fn receivers_that_are_left_in_the_middle_of_a_large_item_hold_up_no_other_
     TestMesh::end(nodes).await;
 }
 
-/// Makes a call each millisecond, however long the path is.
+/// Makes a call every millisecond, regardless of latency.
 async fn call_for_ever(client: &BulkClient) -> ! {
     loop {
         let client = client.clone();

@@ -170,7 +170,7 @@ async fn a_tool_with_wrong_arguments_is_told_what_is_wrong() {
     TestMesh::end(nodes).await;
 }
 
-/// A contract with the same signatures, but only here may a call run twice.
+/// A contract with the same signatures, but only this version allows a call to run twice.
 mod careless {
     #[qmesh::service(name = "tests.Till")]
     pub(crate) trait Till {

@@ -1,4 +1,4 @@
-//! What `qmesh doctor` finds in a mesh with a fault, and that it finds nothing in a healthy one.
+//! The findings of `qmesh doctor` for each fault. A healthy mesh has none.
 
 use qmesh::{
     Address, Authority, Code, Config, Context, Finding, Identity, MemoryNetwork, Node, RestartPolicy, Status,
@@ -57,7 +57,7 @@ async fn found(node: &Node, kind: &str) -> Vec<Finding> {
     node.diagnose().await.findings.into_iter().filter(|finding| finding.kind == kind).collect()
 }
 
-/// What the findings of a kind are about.
+/// The subjects of the findings of one kind.
 async fn about(node: &Node, kind: &str) -> Vec<String> {
     found(node, kind).await.into_iter().map(|finding| finding.about).collect()
 }
@@ -66,7 +66,7 @@ async fn about(node: &Node, kind: &str) -> Vec<String> {
 async fn a_rolling_restart_under_load_and_application_errors_are_no_findings() {
     let mesh = mesh(Config::lan()).await;
     let (work, stock) = (mesh.client::<work::WorkClient>(3), mesh.client::<StockClient>(3));
-    // Long calls make each drain outlast two looks.
+    // Long calls make each drain outlast two polls.
     let load = Background::start(12, millis(100), move || {
         let (work, stock) = (work.clone(), stock.clone());
         async move {

@@ -1,5 +1,5 @@
-//! A draining node tells its services, waits for streams, and breaks off endless ones when its time
-//! is over.
+//! A draining node notifies its services, waits for streams, and aborts the remaining ones at the drain
+//! timeout.
 
 use futures_util::StreamExt;
 use qmesh::{
@@ -91,7 +91,7 @@ impl Tap for Water {
     }
 }
 
-/// A node that serves and may take two seconds for its drain, and one that does not serve.
+/// A serving node with a drain timeout of two seconds, and a calling node.
 async fn host_and_guest(mesh: &TestMesh) -> [Node; 2] {
     let mut config = Config::local();
     config.drain_timeout = secs(2);
@@ -241,8 +241,8 @@ async fn a_nodes_own_calls_are_waited_for_while_their_streams_move() {
     assert_eq!(filled.await.unwrap(), Ok(15));
     assert!((1400..2400).contains(&took), "{took} ms");
 
-    // These streams do not move, since the guest holds them itself while it shuts down. The
-    // shutdown does not wait for them.
+    // These streams make no progress, since the guest holds them while it shuts down. The shutdown does not
+    // wait for them.
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Tap", 1).await;
     let (_say, said) = stream(1);

@@ -101,7 +101,7 @@ async fn clients_for_keys_share_one_channel() {
     TestMesh::end(nodes).await;
 }
 
-/// An instance gives up waiting for a key after 10 s, and then its node asks again.
+/// An instance stops waiting for a key after 10 s, and its node then retries.
 #[tokio::test(start_paused = true)]
 async fn a_call_for_a_key_is_tried_again_on_its_own_node() {
     let mesh = TestMesh::new();
@@ -138,7 +138,7 @@ async fn streams_go_in_both_directions() {
         let doubled = board.call("double", &json!({})).upload(numbers()).items().await.unwrap();
         assert_eq!(doubled.collect().await.unwrap()[199], 398);
 
-        // More than fits into any buffer, and one after the other in one task.
+        // Send more than any buffer holds, alternating sends and receives in one task.
         let (sender, upload) = stream(1);
         let mut doubled = board.call("double", &json!({})).upload(upload).items().await.unwrap();
         for number in 0..10 {

@@ -1,4 +1,4 @@
-//! A service with an entity for each key: how entities begin and end, and what becomes of their state.
+//! A service with an entity for each key: activation, passivation, and persistence of state.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,7 +10,7 @@ use qmesh_tests::{
 };
 use tokio::time::{Instant, sleep};
 
-/// A node alone that serves accounts.
+/// A single node that serves accounts.
 async fn bank(server: Server<AccountContract, Ledger>) -> (Node, AccountClient) {
     let node = TestMesh::new().node("node-0").serve(server).start().await.unwrap();
     let client = node.client();
@@ -75,7 +75,7 @@ async fn an_idle_entity_is_saved_and_put_away_and_the_next_call_finds_its_state(
     assert_eq!((store.alive(), store.overlaps()), (0, vec![]));
 }
 
-/// The call finds the entity in the middle of its last job.
+/// The call arrives while the entity runs its `stopping` hook.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_comes_while_an_entity_ends_waits_for_its_next_life() {
     let store = Store::default();
@@ -88,7 +88,7 @@ async fn a_call_that_comes_while_an_entity_ends_waits_for_its_next_life() {
         ada.pay(receipt).await.unwrap();
         waited += u32::from(start.elapsed() > millis(100));
         assert_eq!(ada.count().await.unwrap(), usize::try_from(receipt).unwrap() + 1, "nothing is lost");
-        // Each pause ends at another moment of the life.
+        // Each sleep ends at a different point of the activation.
         sleep(secs(4) + millis(100 * receipt)).await;
     }
     assert!(waited > 5, "{waited} calls came while it ended");
@@ -162,7 +162,8 @@ async fn a_panic_costs_the_state_of_one_entity() {
     });
     assert_eq!(told.await.len(), 1, "the service itself did not restart");
 
-    // Under a policy of the program, one that fails again and again is given up for a while, and it alone.
+    // With a custom restart policy, an entity that keeps failing is disabled for a while. Other entities are
+    // unaffected.
     let mut refused = None;
     for _ in 0..20 {
         refused =

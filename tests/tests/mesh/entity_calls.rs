@@ -1,4 +1,5 @@
-//! Entities that call each other: in handlers, and in their last jobs while keys move or the last node stops.
+//! Entities that call each other: in handlers, and in their `stopping` hooks while keys move or the last node
+//! stops.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 #[qmesh::service(name = "tests.Purse")]
 trait Purse {
-    /// Puts a coin aside, which the last job hands to this entity.
+    /// Sets a coin aside, which the `stopping` hook sends to this entity.
     async fn owe(&mut self, service: String, key: String);
     async fn take(&mut self);
     #[oneway]
@@ -54,7 +55,7 @@ impl Coins {
     async fn load(&mut self, cx: &Context) {
         sleep(millis(2)).await;
         self.taken = self.store.lock().get(cx.key()).copied().unwrap_or_default();
-        // Each life of these two calls the other one.
+        // Each activation of these two entities calls the other entity.
         let other = [("ping", "pong"), ("pong", "ping")].into_iter().find(|(key, _)| *key == cx.key());
         self.debt = other.map(|(_, other)| (PURSE.to_owned(), other.to_owned()));
     }
@@ -75,15 +76,15 @@ impl Coins {
 
 const PURSE: &str = "tests.Purse";
 const BANK: &str = "tests.Bank";
-/// In place of a service: the coin goes to a purse by a one-way send.
+/// A pseudo service name: the coin goes to a purse by a one-way send.
 const ONE_WAY: &str = "one-way";
-/// More on each of two nodes than may end at a time.
+/// Enough keys that each of two nodes has more entities than it may passivate at once.
 const KEYS: usize = 700;
 
-/// Whom an entity calls in its last job.
+/// Selects the entity that an entity calls in its `stopping` hook.
 type Creditor = fn(usize) -> (&'static str, usize);
 
-/// One entity, one of another service, a ring, and pairs.
+/// The call patterns: all to one entity, all to an entity of another service, a ring, and pairs.
 const SHAPES: [Creditor; 4] =
     [|_| (PURSE, KEYS), |_| (BANK, KEYS + 1), |key| (PURSE, (key + 1) % KEYS), |key| (PURSE, key ^ 1)];
 

@@ -1,5 +1,5 @@
-//! Entities under rolling restarts and killed nodes: none lives twice while the mesh is whole, no call
-//! that may be repeated fails, and nothing that was saved is lost.
+//! Entities under rolling restarts and killed nodes: without a partition no entity has two activations, no
+//! retryable call fails, and no saved state is lost.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,15 +18,14 @@ use tokio::time::sleep;
 
 const KEYS: u64 = 40;
 
-/// How a node ends.
+/// How a node is stopped.
 #[derive(Clone, Copy, Debug)]
 enum End {
     InOrder,
     Killed,
 }
 
-/// Callers pay into accounts while one node after the other ends and comes back. Returns what was
-/// answered, by key.
+/// Pays into accounts while the nodes stop and restart in turn. Returns the responses by key.
 async fn ruin(seed: u64, store: &Store, ends: &[End], saves_at_once: bool) -> Vec<BTreeSet<u64>> {
     let served = store.clone();
     let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {

@@ -108,7 +108,7 @@ async fn a_join_a_leave_a_kill_and_a_new_life_are_told_in_order() {
     assert_eq!(rest.missed(), 0);
 }
 
-/// All events up to the end of the node.
+/// Collects all events until the node stops.
 async fn collect(events: &mut Events) -> Vec<Happened> {
     timeout(secs(30), events.collect()).await.unwrap()
 }
@@ -287,7 +287,7 @@ async fn nodes_that_refuse_each_other_report_it_once() {
     }
 }
 
-/// Asks a node as a command line does, and returns the answer.
+/// Queries a node as the CLI does, and returns the response.
 async fn ask(mesh: &TestMesh, node: &str, question: Value) -> Value {
     let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (_session, mut control) = guest.introduce("tests").await.unwrap();

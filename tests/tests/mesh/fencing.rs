@@ -1,5 +1,5 @@
-//! The recipe of docs/guides/entities.md under pauses, partitions and a failing database: no acknowledged write is lost, and
-//! no answer is stale afterwards.
+//! The recipe of docs/guides/entities.md under pauses, partitions and a failing database: no acknowledged
+//! write is lost, and no response is stale afterwards.
 
 #[expect(unreachable_pub, reason = "it is the code of the page")]
 mod recipe;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use self::recipe::{CartClient, Row};
 
-/// A database that takes its time, and fails on demand.
+/// A slow database that fails on demand.
 #[derive(Clone, Default)]
 struct Database(Arc<Mutex<Tables>>);
 
@@ -110,7 +110,8 @@ async fn calls_that_waited_for_a_paused_node_see_what_was_written_meanwhile() {
     }
 }
 
-/// The shorter cuts heal when only the others have presumed the owner dead.
+/// The shorter partitions heal after the peers have declared the owner dead, but before the owner has
+/// declared them dead.
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_was_not_heard_reloads_before_it_answers() {
     for more in [0, 300, 15_000] {
@@ -187,7 +188,7 @@ async fn a_load_that_fails_or_hangs_locks_no_key() {
 async fn a_partial_partition_blocks_no_key() {
     for builder in [Mesh::builder(), Mesh::builder().chitchat()] {
         let (mesh, _) = shop(builder).await;
-        // At last, the instances reach each other through the caller alone.
+        // In the end, the instances can reach each other only through the caller.
         for (one, other) in [(0, 1), (0, 2), (1, 2)] {
             mesh.cut(one, other);
             sleep(secs(10)).await;
@@ -234,7 +235,7 @@ fn drawn_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
         for (key, item) in added.concat() {
             assert_eq!(database.items(&key).iter().filter(|stored| **stored == item).count(), 1, "{item}");
         }
-        // Writes whose callers gave up may still be under way.
+        // Writes whose callers timed out may still be in flight.
         sleep(secs(2)).await;
         for key in (0..40).map(|key| key.to_string()) {
             assert_eq!(cart(&mesh, 3, &key).items().await.unwrap(), database.items(&key), "cart {key}");

@@ -39,7 +39,7 @@ use self::scene::{Pace, REAL, Scene, config};
 
 const WHOAMI: (&str, &str) = ("whoami", "whoami() -> String");
 
-/// Malformed beginnings of a session, instead of a hello.
+/// Malformed data sent at the start of a session, instead of a hello.
 fn bad_beginnings() -> Vec<(&'static str, Bytes)> {
     vec![
         ("a frame of no known kind", frame(0xff, b"what?")),
@@ -77,7 +77,7 @@ async fn sessions_that_begin_badly_are_closed(scene: Scene) {
     scene.end().await;
 }
 
-/// Malformed beginnings of a channel.
+/// Malformed channel openings.
 fn bad_openings() -> Vec<(&'static str, Bytes)> {
     vec![
         ("a frame of no known kind", frame(0xff, b"what?")),
@@ -110,7 +110,7 @@ async fn channels_that_begin_badly_are_closed(scene: Scene) {
         assert!(stopped.is_ok(), "{what}: the channel is still open");
     }))
     .await;
-    // An opening that breaks off in the middle, with an orderly end of the stream.
+    // A truncated opening, followed by a clean end of the stream.
     let mut cut = stranger::open(&*session, header(kind::OPEN, 64, b"half")).await.unwrap();
     cut.writer.finish().unwrap();
     assert_eq!(read_frame(&mut cut).await.unwrap(), None);
@@ -161,8 +161,8 @@ async fn opened_at(session: &dyn Session, service: &str, methods: &[(&str, &str)
     channel
 }
 
-/// The call number `number` of the method number `method`, without arguments and with a timeout of
-/// ten seconds.
+/// Encodes call `number` of the method at index `method`, without arguments and with a timeout of ten
+/// seconds.
 fn call(number: u8, method: u8) -> Bytes {
     frame(kind::CALL, &[number, method << 1, 0x90, 0x4e, 0x90])
 }
@@ -265,7 +265,7 @@ async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) 
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let start = Instant::now();
     let flood = async {
-        // More sessions and more channels than the node waits for at the same time.
+        // Exceed the node's limits on pending sessions and pending channels.
         let sessions = join_all((0..100).map(|_| scene.stranger.knock())).await;
         let channels =
             join_all((0..200).map(|_| stranger::open(&*session, Bytes::from_static(&[kind::OPEN])))).await;
@@ -279,7 +279,7 @@ async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) 
     }
     let limit = secs(3) + scene.pace.slack;
     assert!(start.elapsed() < limit, "the healthy one waited: {:?}", start.elapsed());
-    // A new peer gets in while the flood goes on.
+    // A new peer can connect during the flood.
     let knock = async {
         loop {
             if let Ok(introduced) = scene.stranger.introduce("tests").await {
@@ -340,8 +340,7 @@ async fn a_command_line_that_breaks_the_protocol_loses_its_channel() {
     }
     assert_eq!(host.counts().broken_channels, count as u64, "each was counted");
 
-    // Open more silent channels than are served at the same time. Once their time is over, other
-    // channels are served.
+    // Open more idle channels than are served at once. After they time out, other channels are served.
     let silent =
         join_all((0..80).map(|_| stranger::open(&*session, Bytes::from_static(&[kind::OPEN])))).await;
     let request = opening("tests.Work", "json", &[("whoami", "")]);

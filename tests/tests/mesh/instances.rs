@@ -1,4 +1,4 @@
-//! Clients that choose the instance, and those that ask all of them.
+//! Clients that select one instance, and clients that call all instances.
 
 use qmesh::{FromNode, Node, Outcome, Reason, Receiver, ServiceClient};
 use qmesh_tests::{

@@ -14,7 +14,7 @@ use qmesh_tests::{TestMesh, millis, secs, watch};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// A node that gossips seldom and cheaply: the tests with it last for hours of virtual time.
+/// A node with infrequent, cheap gossip, for tests that last hours of virtual time.
 fn calm(mesh: &TestMesh, name: &str) -> NodeBuilder {
     let mut config = Config::local();
     config.gossip.protocol = GossipProtocol::Pulse;
@@ -24,7 +24,7 @@ fn calm(mesh: &TestMesh, name: &str) -> NodeBuilder {
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The directory of a host that holds the authority of mesh `home`.
+/// The data directory of a host that holds the CA of mesh `home`.
 fn office() -> (TempDir, Issuer) {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("authority");
@@ -32,7 +32,7 @@ fn office() -> (TempDir, Issuer) {
     (dir, Issuer::open(&home).unwrap())
 }
 
-/// A node over QUIC with the identity that its host keeps.
+/// A node over QUIC with the identity stored on its host.
 fn node(name: &str, dir: &Path) -> NodeBuilder {
     Node::builder(name).identity(Identity::open(dir).unwrap()).config(TestMesh::quic_config())
 }
@@ -125,7 +125,7 @@ async fn a_host_joins_although_one_authority_refuses_it_for_good() {
     let attic = Node::builder("attic").identity(attic).config(TestMesh::quic_config()).seed(seed);
     let attic = attic.start().await.unwrap();
     let token = issuer.invite("hall", Role::Node, attic.addresses()).unwrap().token();
-    // Both know the token. The node with the lower id says that another host has used it.
+    // Both nodes have the token. The node with the lower id reports that another host has used it.
     let [made, known] = homes.map(|home| home.join("invitations"));
     fs::create_dir(&known).unwrap();
     let file = fs::read_dir(&made).unwrap().map(|file| file.unwrap().file_name());
@@ -139,12 +139,13 @@ async fn a_host_joins_although_one_authority_refuses_it_for_good() {
     TestMesh::end(nodes).await;
 }
 
-/// Issues a certificate of which two thirds have passed, and returns the identity in its files.
+/// Issues a certificate that is two thirds through its lifetime, and returns the identity stored in its
+/// files.
 fn old_certificate(authority: &Authority, name: &str, dir: &Path) -> Identity {
     certificate_of_age(authority, name, 60, dir)
 }
 
-/// Issues a certificate for 90 days, of which this many have passed.
+/// Issues a 90-day certificate that is `days` old.
 fn certificate_of_age(authority: &Authority, name: &str, days: u32, dir: &Path) -> Identity {
     let now = SystemTime::now();
     let mut options = IssueOptions::new(name, Role::Node);
@@ -159,7 +160,7 @@ async fn a_certificate_is_renewed_by_the_mesh_and_the_next_start_finds_the_new_o
     let identity = old_certificate(issuer.authority(), "attic", attic.path());
     let old = identity.credentials("attic").unwrap();
     let attic = calm(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
-    // For hours nobody can issue a certificate. Then there is a node that can.
+    // For hours no node can issue a certificate. Then an issuing node starts.
     tokio::time::sleep(Duration::from_hours(5)).await;
     assert_eq!(identity.credentials("attic").unwrap().expires_at(), old.expires_at());
     let cellar =
@@ -225,7 +226,7 @@ async fn in_a_large_mesh_a_node_finds_the_one_that_renews_its_certificate() {
     let [cellar, attic] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let below = issuer.authority().delegate("cellar", &cellar.path().join("authority")).unwrap();
     let (members, mut nodes) = (Identity::issued_by(issuer.authority()), Vec::new());
-    // More than a full mesh has: whoever joins has a session with few of them.
+    // Too many nodes for a full mesh, so a joining node has sessions with only a few.
     for number in 0..18 {
         let node = calm(&mesh, &format!("node-{number}")).identity(members.clone());
         nodes.push(node.start().await.unwrap());
@@ -247,7 +248,7 @@ async fn an_authority_below_the_meshs_lives_on_while_the_first_one_is_there() {
     let home = attic.path().join("authority");
     let below = issuer.authority().delegate("attic", &home).unwrap();
     let end = below.intermediate_expires_at().unwrap();
-    // Its certificate has one month left, as if it had been made eleven months ago.
+    // Its certificate has one month left, as if it had been issued eleven months ago.
     let present = fs::read_to_string(home.join("intermediate.pem")).unwrap();
     let aged = issuer.authority().extend(&present, "attic", SystemTime::now() - 335 * DAY).unwrap();
     fs::write(home.join("intermediate.pem"), aged).unwrap();
@@ -304,7 +305,7 @@ async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
 async fn files_that_somebody_else_manages_are_left_alone() {
     let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
     old_certificate(issuer.authority(), "attic", attic.path());
-    // As cert-manager names them.
+    // The file names that cert-manager uses.
     let paths = [("attic.pem", "tls.crt"), ("attic.key.pem", "tls.key"), ("authority.pem", "ca.crt")];
     let [certificate, key, trusted] = paths.map(|(from, to)| {
         fs::rename(attic.path().join(from), attic.path().join(to)).unwrap();

@@ -1,4 +1,4 @@
-//! Calls for a key: which instance they go to, and how a key moves from one to the next.
+//! Calls by key: routing to an instance, and handover of keys between instances.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -77,7 +77,7 @@ struct Seats(Arc<Mutex<Taken>>);
 struct Taken {
     /// The nodes whose handlers run, by key.
     nodes: BTreeMap<String, Vec<String>>,
-    /// The keys for which two nodes had some.
+    /// The keys that had handlers running on two nodes at once.
     twice: Vec<String>,
 }
 
@@ -162,8 +162,8 @@ fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
     });
 }
 
-/// A service that restarts, or was given up, is not in the directory, while `&self` calls of its last
-/// run go on.
+/// A service that is restarting or has failed permanently leaves the directory, while `&self` calls of its
+/// previous run continue.
 async fn fail_under_a_call(restart: RestartPolicy) {
     expect_panics();
     let (mesh, seats) = (TestMesh::new(), Seats::default());
@@ -202,7 +202,7 @@ async fn a_key_stays_with_the_calls_of_an_instance_that_was_given_up() {
     fail_under_a_call(RestartPolicy { intensity: 0, ..RestartPolicy::default() }).await;
 }
 
-/// The new node calls before it has heard of the other one.
+/// The new node calls before it has discovered the other node.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_just_started_takes_no_key_of_others() {
     let (mesh, seats) = (TestMesh::new(), Seats::default());
@@ -251,14 +251,14 @@ impl Journal for Notes {
     }
 }
 
-/// Twenty keys have a call at `node-0` that takes 3 s, and some of them belong to `new`, whose queue
-/// has `queue` places.
+/// Twenty keys have a 3 s call running on `node-0`. Some of them belong to `new`, whose queue has `queue`
+/// slots.
 async fn moving_keys(mesh: &TestMesh, queue: usize) -> [Node; 3] {
     let old = mesh.node("node-0").serve(JournalServer::new(Notes::default)).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Journal", 1).await;
     let journal = guest.client::<JournalClient>();
-    // From then on, the instance takes keys at once.
+    // After this call, the instance accepts keys immediately.
     journal.by_key("first").notes(0_u64).await.unwrap();
     for key in 0..20 {
         drop(spawn(journal.by_key(&format!("key-{key}")).notes(3000_u64)));
@@ -306,7 +306,7 @@ async fn calls_that_nobody_waits_for_leave_the_queue_while_their_key_moves() {
     TestMesh::end(nodes).await;
 }
 
-/// The call for the key that moves waits, and others do not.
+/// Only the call for the moving key waits.
 #[tokio::test(start_paused = true)]
 async fn a_slow_call_holds_up_its_own_key_alone() {
     let mesh = TestMesh::new();
@@ -314,7 +314,7 @@ async fn a_slow_call_holds_up_its_own_key_alone() {
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Work", 1).await;
     let work = guest.client::<WorkClient>();
-    // From then on, the instance takes keys at once.
+    // After this call, the instance accepts keys immediately.
     work.by_key("first").whoami().await.unwrap();
     let slow: Vec<_> = (0..20).map(|key| spawn(work.by_key(&format!("key-{key}")).pause(4000_u64))).collect();
     sleep(millis(100)).await;

@@ -23,8 +23,8 @@ use tower::{
 
 use self::fixture::{Clerk, DeskClient, SHAPES, call_each_shape, facts, server};
 
-/// The nodes of [`fixture::nodes`], after a first call from each. So no test includes the time to
-/// open a channel.
+/// The nodes of [`fixture::nodes`], after a first call from each, so that no test measures the time to open a
+/// channel.
 async fn nodes(mesh: &TestMesh, clerk: &Clerk) -> [Node; 2] {
     let nodes = fixture::nodes(mesh, server(clerk)).await;
     for node in &nodes {
@@ -68,7 +68,7 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
     TestMesh::end(nodes).await;
 }
 
-/// Forwards only calls of `label`. Other calls fail with an error, or never end.
+/// Forwards only calls of `label`. Other calls fail with an error, or never complete.
 #[derive(Clone)]
 pub(crate) struct Stop {
     next: Arc<Mutex<Next>>,
@@ -209,7 +209,7 @@ async fn the_first_layer_is_the_outermost() {
     TestMesh::end(nodes).await;
 }
 
-/// Serves one call and fails all later ones, like a `tower::buffer` whose worker has ended.
+/// Serves one call and fails all later ones, like a `tower::buffer` whose worker has exited.
 struct Brittle {
     next: Next,
     is_broken: bool,

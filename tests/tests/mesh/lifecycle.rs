@@ -1,5 +1,5 @@
-//! Jobs of a service at its start, at intervals and at its end, calls that fail fast, and errors
-//! that name their trace.
+//! A service's startup, periodic and shutdown hooks, calls that fail fast, and errors that include their
+//! trace id.
 
 use std::sync::{
     Arc, Mutex,
@@ -226,7 +226,7 @@ enum OrderError {
 #[error("{0} are left")]
 struct StockError(u32);
 
-/// Passes on the error of the stock, whole or taken apart.
+/// Propagates the stock service's error, whole or destructured.
 fn order(lifts: bool) -> Result<(), OrderError> {
     let refused = Err(CallError::Service(StockError(3)));
     if lifts { refused.map_err(CallError::lift) } else { Ok(refused?) }

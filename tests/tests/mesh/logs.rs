@@ -1,4 +1,4 @@
-//! Each line that a service logs names its call, in every format of `tracing`.
+//! Each line that a service logs identifies its call, in every format of `tracing`.
 
 use std::{
     io::{self, Write},
@@ -83,7 +83,7 @@ impl Talker {
     }
 }
 
-/// What was logged.
+/// The captured log output.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -120,7 +120,7 @@ impl Log {
         subscribe(lines.finish())
     }
 
-    /// Logs warnings from now on, as the command line writes them.
+    /// Logs warnings from now on, in the CLI's format.
     fn warnings(&self) -> DefaultGuard {
         let log = self.clone();
         let lines = fmt().compact().with_ansi(false).with_env_filter(EnvFilter::new("warn"));

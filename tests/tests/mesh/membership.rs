@@ -16,7 +16,7 @@ async fn fifty(mesh: &TestMesh) -> Vec<Node> {
         nodes.push(mesh.node(&format!("node-{number}")).serve(work::server()).start().await.unwrap());
     }
     watch::agree(&nodes, secs(10)).await;
-    // A new node does not take silence for death yet.
+    // A new node does not declare unresponsive peers dead yet.
     sleep(secs(4)).await;
     nodes
 }
@@ -67,8 +67,8 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
     }
 }
 
-/// If the session that is introduced last stayed, the dialler could keep the other one. Then each
-/// side would retire the session that its peer uses.
+/// If the most recently introduced session won, the dialler could choose differently. Each side would then
+/// retire the session that its peer uses.
 #[tokio::test(start_paused = true)]
 async fn of_two_sessions_that_one_side_dialled_the_later_dial_stays_whichever_is_introduced_last() {
     let mesh = TestMesh::new();

@@ -1,4 +1,4 @@
-//! What a node measures and counts, and whether `docs/reference/metrics.md` says so.
+//! A node's metrics, and their agreement with `docs/reference/metrics.md`.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
@@ -53,10 +53,11 @@ impl Measured for Service {
 /// The meter of one node.
 struct Meter(SdkMeterProvider, InMemoryMetricExporter);
 
-/// For each set of attributes, a number.
+/// A value for each set of attributes.
 type Points = BTreeMap<Vec<(String, String)>, f64>;
 
-/// A metric as it was exported: its kind, its unit, and for each set of attributes its number (of a histogram, its count).
+/// An exported metric: its kind, its unit, and its value for each set of attributes (the count, for a
+/// histogram).
 #[derive(Debug, Default)]
 struct Exported {
     kind: &'static str,
@@ -160,7 +161,7 @@ async fn two(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     (serving, calling, nodes)
 }
 
-/// A bit of everything.
+/// Generates calls of every kind.
 async fn work(node: &Node) {
     let client = node.client::<MeasuredClient>();
     for _ in 0..3 {
@@ -199,7 +200,7 @@ async fn calls_are_measured_on_both_sides_and_the_books_are_even() {
         codes.map(|code| took.of("rpc.response.status_code", code))
     };
     assert_eq!(statuses(caller_took), [6.0, 1.0, 1.0, 1.0, 1.0, 1.0]);
-    // The handlers of those that nobody waited for any more were dropped.
+    // The handlers of abandoned calls were dropped.
     assert_eq!(statuses(service_took), [6.0, 1.0, 1.0, 1.0, 0.0, 2.0]);
     let ended = &caller["qmesh.calls.ended"];
     let ends = ["answered", "service_error", "not_executed", "unknown", "given_up", "not_sent"];
@@ -207,7 +208,7 @@ async fn calls_are_measured_on_both_sides_and_the_books_are_even() {
     assert_eq!(ended.sum(), caller["qmesh.calls.started"].sum());
     assert_eq!(caller_took.sum(), ended.sum());
 
-    // Another one is under way.
+    // One more call is in flight.
     let client = nodes[1].client::<MeasuredClient>();
     let under_way = qmesh_tests::spawn(async move { client.wait(5000).await });
     sleep(millis(500)).await;

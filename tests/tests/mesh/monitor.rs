@@ -1,4 +1,4 @@
-//! Monitors: each end of a service or an instance is told once, with its reason.
+//! Monitors: each termination of a service or an instance is reported once, with its reason.
 
 use qmesh::{Certainty, EndReason, Ended, Node, RestartPolicy, ServiceClient};
 use qmesh_tests::{
@@ -80,7 +80,7 @@ async fn an_end_that_comes_while_nobody_asks_is_told_later() {
     let mut monitor = mortal.monitor();
     monitor.ready().await;
     for _ in 0..3 {
-        // The monitor is not polled meanwhile, so it has no question under way.
+        // The monitor is not being polled, so it has no request in flight.
         mortal.die().await.unwrap_err();
         mortal.live().await.unwrap();
     }
@@ -102,7 +102,7 @@ async fn the_end_of_a_node_is_told_with_its_reason() {
 
     let mut monitor = mortal.at("two").monitor();
     monitor.ready().await;
-    // It ends as if its process had been killed, and starts anew before it is missed.
+    // The node stops as if it had been killed, and restarts before the failure detector notices.
     drop(two);
     let two = TestMesh::start_once_free(|| mesh.node("two").serve(server())).await;
     check(&monitor.await, Some("two"), &EndReason::Replaced, Certainty::Proven);
@@ -205,7 +205,7 @@ async fn the_end_of_an_entity_is_told_with_its_reason() {
         let mut monitor = account.monitor();
         monitor.ready().await;
         account.fall().await.unwrap_err();
-        // The next life begins before the monitor asks again.
+        // The next activation starts before the monitor polls again.
         account.count().await.unwrap();
         let ended = monitor.await;
         assert_eq!(ended.why, EndReason::Failed("a handler panicked".to_owned()));

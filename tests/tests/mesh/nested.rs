@@ -28,7 +28,7 @@ pub(crate) trait Pong {
     async fn pong(&self, cx: &Context, below: u32) -> Vec<Duration>;
 }
 
-/// What the last handler of a chain does.
+/// The behaviour of the last handler in a chain.
 #[derive(Clone, Copy, Default)]
 enum Last {
     #[default]
@@ -44,7 +44,7 @@ struct Players {
     executions: Arc<AtomicU64>,
     was_dropped: Arc<AtomicBool>,
     failure: Arc<parking_lot::Mutex<Option<Failure>>>,
-    /// Whether a layer stands in front of the services.
+    /// Whether the services are wrapped in a layer.
     layered: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Several nodes in one process, and how they end.
+//! Several nodes in one process, and their shutdown.
 
 use qmesh::{Address, Identity, Node, Outcome, StartError, prelude::Config};
 use qmesh_tests::{
@@ -34,7 +34,7 @@ async fn a_node_that_is_dropped_is_like_a_killed_one() {
         let client = client.clone();
         async move { client.add(1, 60_000).await }
     });
-    // A new node does not take silence for death yet.
+    // A new node does not declare unresponsive peers dead yet.
     tokio::time::sleep(secs(4)).await;
 
     let start = Instant::now();

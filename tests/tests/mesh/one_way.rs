@@ -1,5 +1,4 @@
-//! One-way sends: they have no answer, but they arrive in order, and no faster than the service
-//! takes them.
+//! One-way sends have no response, but they arrive in order and are subject to backpressure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -161,7 +160,7 @@ async fn a_method_that_has_no_answer_is_not_called() {
     TestMesh::end(nodes).await;
 }
 
-/// The sends begin before the service is ready. Its queue has one slot.
+/// The sends start before the service is ready. Its queue has one slot.
 #[tokio::test(start_paused = true)]
 async fn a_sender_waits_for_a_slow_service_that_was_not_there_at_first() {
     let (mesh, book) = (TestMesh::new(), Book { pause: millis(300), ..Book::default() });
@@ -191,7 +190,7 @@ async fn a_sender_waits_for_a_slow_service_that_was_not_there_at_first() {
     TestMesh::end([host]).await;
 }
 
-/// Makes ten one-way sends, and ends the sending or the serving node in order. Returns the counts
+/// Makes ten one-way sends, and gracefully shuts down the sending or the serving node. Returns the counts
 /// `accepted`, `handled` and `lost`.
 async fn counts_after_a_drain(pause: Duration, drains: impl AsyncFnOnce(&Node, &Node)) -> [u64; 3] {
     let (mesh, book) = (TestMesh::new(), Book { pause, ..Book::default() });

@@ -1,5 +1,4 @@
-//! More calls than a service can handle. It keeps its throughput, and refuses the other calls early
-//! instead of letting them wait.
+//! An overloaded service keeps its throughput, and sheds excess calls early instead of queueing them.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-/// How long a call takes. So the service handles a hundred calls a second.
+/// The duration of a call. The service therefore handles a hundred calls a second.
 const COST: Duration = millis(10);
 const CAPACITY: usize = 100;
 const LOAD_LASTS: Duration = secs(20);

@@ -1,5 +1,5 @@
-//! A session takes the cheapest path that works, and moves when a better one appears. Each node listens
-//! on two paths in memory, of which the second one stands for TCP.
+//! A session uses the cheapest working path, and upgrades when a better one appears. Each node listens on two
+//! in-memory paths; the second stands for TCP.
 
 use std::future::ready;
 use std::time::Duration;
@@ -12,8 +12,7 @@ use qmesh_test_support::wait::poll;
 use qmesh_tests::{TestMesh, millis, secs, spawn, work};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Two callers and a node with the service. A cut of the link between two nodes cuts their first path
-/// alone.
+/// Two callers and a node with the service. Cutting the link between two nodes blocks only their first path.
 fn mesh(seed: u64) -> MeshBuilder {
     Mesh::builder().nodes(3).seed(seed).furnish(|site, node| {
         let node = node.listen(Address::memory(format!("{}+tcp", site.name())));
@@ -26,7 +25,7 @@ fn path(node: &Node, peer: &str) -> Option<String> {
     node.nodes().into_iter().find(|other| other.name == peer)?.path
 }
 
-/// Waits until the session with a peer takes this path. Returns how long that took.
+/// Waits until the session with a peer uses this path. Returns how long that took.
 async fn until(node: &Node, peer: &str, wanted: &str) -> Duration {
     let start = Instant::now();
     let what = format!("the path to {peer} is {wanted}");
@@ -43,7 +42,7 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
 
         mesh.cut(0, 2);
         let took = until(&caller, "node-2", "tcp").await;
-        // The silence ends the session after a second.
+        // The session times out after a second.
         assert!(took < secs(1) + secs(1), "the next path was in use after {took:?}");
         until(&server, "node-0", "tcp").await;
         sleep(secs(10)).await;
@@ -74,7 +73,7 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
 fn both_nodes_keep_the_same_session_on_whatever_paths_they_dial() {
     each_seed(seeds(0..12, None), async |seed| {
         let mesh = mesh(seed).build().await;
-        // Each node has noticed the silence at a time of its own, and both dial again.
+        // The nodes detect the failure at different times, and both redial.
         for _ in 0..3 {
             mesh.cut(0, 1);
             sleep(millis(900 + seed * 40)).await;
@@ -93,7 +92,8 @@ async fn dials_that_fail_become_rarer_and_keep_no_fixed_beat() {
     let mesh = TestMesh::new();
     let stranger = Identity::issued_by(&Authority::ephemeral("other").unwrap());
     let wall = mesh.network.bind("wall", stranger.credentials("wall").unwrap()).unwrap();
-    // Only `caller` reaches the address that `hidden` announces, and gossip tells it that `hidden` lives.
+    // Only `caller` reaches the address that `hidden` announces, and it learns from gossip that `hidden` is
+    // alive.
     mesh.network.cut("node-0", "wall");
     mesh.network.cut("caller", "hidden");
     let nodes = [

@@ -1,4 +1,5 @@
-//! A paused node of a test mesh: nothing of it runs, its peers presume it dead, and it returns.
+//! A paused node of a test mesh: none of its tasks run, its peers declare it dead, and it rejoins when
+//! resumed.
 
 use std::sync::{
     Arc,

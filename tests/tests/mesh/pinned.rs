@@ -1,4 +1,4 @@
-//! Pinned clients: all calls go to one endpoint, and begin in the order in which they were made.
+//! Pinned clients: all calls go to one endpoint, and start in the order in which they were made.
 
 use std::sync::Arc;
 
@@ -266,7 +266,7 @@ async fn what_was_not_executed_is_not_repeated() {
     sleep(millis(500)).await;
     let client = nodes[2].client::<DiaryClient>();
     let mut refused = 0;
-    // Each client draws one of the two endpoints.
+    // Each client picks one of the two endpoints at random.
     for _ in 0..40 {
         match client.pinned().enter(1, vec![]).await {
             Ok(name) => assert_eq!(name, "other"),

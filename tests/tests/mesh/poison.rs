@@ -1,4 +1,4 @@
-//! One bad request costs one request, under the default restart policy.
+//! Under the default restart policy, a poison request fails no other request.
 
 use std::{
     pin::pin,

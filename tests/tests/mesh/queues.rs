@@ -1,5 +1,5 @@
-//! The queue of a service: its slots become free in time, and calls that wait when the node stops
-//! never begin.
+//! The queue of a service: slots are freed promptly, and calls that are still queued when the node stops
+//! never start.
 
 use std::time::Duration;
 
@@ -57,13 +57,13 @@ async fn what_has_not_begun_when_the_drain_is_over_never_begins() {
             },
         }
     }
-    // The first call had its two seconds; the second one was broken off.
+    // The first call ran for its two seconds; the second was aborted.
     assert_eq!((ran, outcomes), (1, [1, 8]), "ran, [unknown, not executed]");
     TestMesh::end([guest]).await;
 }
 
-/// The service drops a handler soon after the deadline of its call. Callers hear of the deadline
-/// all the same. In virtual time, since a service on a busy machine seems slow, and refuses calls.
+/// The service drops a handler soon after its call's deadline, but callers must still get a deadline error.
+/// This runs in virtual time, since a service on a busy machine seems slow and sheds calls.
 #[tokio::test(start_paused = true)]
 async fn who_waits_in_vain_hears_of_the_deadline() {
     let mesh = TestMesh::new();
@@ -137,7 +137,7 @@ pub(crate) trait Blocker {
 struct Counter(u32);
 
 impl Blocker for Counter {
-    /// Blocks the thread, so that the actor keeps the calls that it has taken.
+    /// Blocks the thread, so that the actor holds on to the calls that it has dequeued.
     async fn block(&mut self, ms: u64) {
         std::thread::sleep(millis(ms));
     }

@@ -1,4 +1,4 @@
-//! Policies that change their minds while a node runs reach the channels that are open.
+//! Policy changes at run time also apply to open channels.
 
 use std::sync::{
     Arc,
@@ -81,7 +81,7 @@ async fn a_right_can_be_taken_back_and_given_again_on_an_open_channel() {
         assert!(short_calls(node).await.iter().all(Result::is_ok));
     }
     nodes[0].authorize_by(rules(&["tests.Desk/follow"]));
-    // The sender of a one-way send learns its rights by a frame, which takes its time.
+    // The sender of one-way sends is notified of its permissions by a frame, which takes time to arrive.
     sleep(millis(5)).await;
     for node in &nodes {
         for called in short_calls(node).await {
@@ -100,7 +100,7 @@ async fn a_right_can_be_taken_back_and_given_again_on_an_open_channel() {
 async fn streams_that_are_now_forbidden_end_and_all_others_go_on() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
-    // The host calls its own service as well: these streams are on no channel.
+    // The host also calls its own service. These streams use no channel.
     for caller in &nodes {
         cut_and_go_on(&nodes[0], caller).await;
         nodes[0].authorize_by(rules(&["*"]));

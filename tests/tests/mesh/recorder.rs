@@ -1,4 +1,4 @@
-//! Traces that nodes keep themselves, without another tool.
+//! Traces that nodes retain themselves, without an external collector.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ fn keeps(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
     builder.config(config)
 }
 
-/// The nodes `back`, `front` and `caller`. Each keeps its number of `per_second` traces a second.
+/// The nodes `back`, `front` and `caller`. `per_second` sets how many traces each retains per second.
 async fn three(mesh: &TestMesh, per_second: [u32; 3]) -> [Node; 3] {
     let [back, front, caller] = per_second;
     let back = keeps(mesh.node("node-0"), back).serve(BackServer::new(|| Service));
@@ -78,7 +78,7 @@ fn with_outcome(outcome: &str) -> TraceFilter {
     filter
 }
 
-/// The spans that all nodes keep of a trace.
+/// The spans of a trace, collected from all nodes.
 fn spans(nodes: &[Node], trace: &str) -> Vec<SpanInfo> {
     nodes.iter().flat_map(|node| node.trace(trace)).collect()
 }
@@ -108,8 +108,8 @@ async fn a_failed_call_across_three_nodes_is_kept_by_each_of_them() {
     assert!(nodes[2].client::<FrontClient>().breaks().await.is_err());
     sleep(millis(10)).await;
     let failed = nodes[1].traces(&with_outcome("panicked"));
-    // The call from the front to the back failed. The front answered its caller with an error of
-    // its own, which is no failure.
+    // The call from the front to the back failed. The front returned an application error, which does not
+    // count as a failure.
     assert!(failed.is_empty(), "{failed:#?}");
     let failed = nodes[0].traces(&with_outcome("failed"));
     assert_eq!(failed.len(), 1, "{failed:#?}");
@@ -176,7 +176,7 @@ async fn so_many_traces_are_kept_each_second_and_each_of_them_whole() {
         sleep(millis(1)).await;
     }
     let kept = nodes[2].traces(&TraceFilter::default());
-    // The traces of one second at once, and those of the three seconds and a bit that the calls
+    // An initial burst of one second's traces, plus the traces of the three seconds or so that the calls
     // took.
     assert!((38..=42).contains(&kept.len()), "{}", kept.len());
     assert_eq!(nodes[1].traces(&TraceFilter::default()).len(), kept.len());

@@ -1,5 +1,5 @@
-//! In a mesh of more than 16 nodes, a node keeps sessions with few neighbours. The others end when
-//! nobody needs them, and nobody notices.
+//! In a mesh of more than 16 nodes, a node keeps sessions with a few neighbours. Other sessions close when
+//! idle, without affecting callers.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,10 @@ use qmesh::{Address, Config, GossipProtocol, Node, SeedSource, ServiceClient as 
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch, work};
 use tokio::time::{Instant, sleep};
 
-/// More than a full mesh has.
+/// Too many nodes for a full mesh.
 const NODES: usize = 20;
 
-/// Starts the nodes, which all serve `tests.Work` but for the first one, and waits until they know each
-/// other.
+/// Starts the nodes, and waits until they have discovered each other. All but the first serve `tests.Work`.
 async fn mesh(config: Config) -> Vec<Node> {
     let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
     for number in 0..NODES {
@@ -57,7 +56,7 @@ async fn a_mesh_that_nobody_calls_keeps_few_sessions_and_everybody_stays_known()
 async fn no_call_fails_while_sessions_go_to_rest() {
     let nodes = mesh(with_pulses()).await;
     let client: work::WorkClient = nodes[0].client();
-    // Longer than a session may be unused, and on a session that nothing else uses.
+    // This call outlasts the idle timeout, on an otherwise unused session.
     let long = client.at(nodes[11].name()).pause(45_000).timeout(secs(60));
     let long = spawn(long.into_future());
     let began = Instant::now();
@@ -65,7 +64,7 @@ async fn no_call_fails_while_sessions_go_to_rest() {
         for node in &nodes[1..] {
             assert_eq!(client.at(node.name()).whoami().await.unwrap(), node.name());
         }
-        // All sessions that are not kept end between two rounds.
+        // All idle sessions close between two rounds.
         sleep(secs(38)).await;
     }
     assert_eq!(long.await.unwrap().unwrap(), nodes[11].name());
@@ -102,7 +101,7 @@ async fn a_session_stays_if_the_peer_cannot_be_dialled() {
 #[tokio::test(start_paused = true)]
 async fn a_node_with_many_seeds_dials_few_of_them() {
     let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
-    // They do not know each other, so only a dial can tell the newcomer of one.
+    // The seeds do not know each other, so the new node can discover one only by dialling it.
     for number in 0..NODES {
         let name = format!("seed-{number}");
         nodes.push(mesh.node(&name).config(with_pulses()).start().await.unwrap());

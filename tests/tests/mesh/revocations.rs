@@ -1,4 +1,4 @@
-//! A revoked certificate is worth nothing in the whole mesh, and a later one is.
+//! The whole mesh rejects a revoked certificate, and accepts one that is issued later.
 
 use std::time::Duration;
 
@@ -28,9 +28,9 @@ impl Ticker for Clock {
     }
 }
 
-/// How long a mesh may take to shut a revoked node out.
+/// How long a mesh may take to exclude a revoked node.
 const OUT_MAX: Duration = secs(5);
-/// A node that was shut out would be back after this time, if it could come back.
+/// Long enough for an excluded node to rejoin, if it could.
 const BACK_MAX: Duration = secs(10);
 
 fn server() -> qmesh::Server<TickerContract, Clock> {
@@ -47,7 +47,7 @@ async fn until_known(nodes: &[&Node], wanted: &[&str], limit: Duration) {
     watch::within(limit, &what, || nodes.iter().all(|node| names(node) == wanted)).await;
 }
 
-/// Reads a stream until it ends, which it does not do by itself.
+/// Reads an endless stream until it is aborted.
 async fn until_cut(mut ticks: Receiver<u64>) {
     let reading = async { while ticks.recv().await.is_ok_and(|tick| tick.is_some()) {} };
     timeout(OUT_MAX, reading).await.expect("the stream ends");
@@ -154,7 +154,7 @@ async fn a_member_that_tells_of_lists_and_gives_none_delays_nobody() {
     let authority = mesh.identity.credentials("node-0").unwrap().authority_ids().remove(0);
     for _ in 0..3 {
         control.writer.write_all(stranger::told_list(authority, u64::MAX)).await.unwrap();
-        // The host asks for that list, and gets no answer.
+        // The host requests that list, and gets no response.
         sleep(millis(300)).await;
         let revoked = reports(&host);
         guest.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
@@ -163,7 +163,7 @@ async fn a_member_that_tells_of_lists_and_gives_none_delays_nobody() {
     TestMesh::end([host, guest]).await;
 }
 
-/// An authority, and a copy of its directory on another host.
+/// A CA, and a copy of its directory on another host.
 fn two_copies(dir: &std::path::Path) -> [Authority; 2] {
     let homes = ["office/authority", "safe/authority"].map(|home| dir.join(home));
     Authority::init(&homes[0], "tests").unwrap();
@@ -184,7 +184,7 @@ async fn what_two_copies_of_the_authority_have_revoked_is_refused_by_the_whole_m
     let second = node("node-1").start().await.unwrap();
     let thieves = [node("attic").start().await.unwrap(), node("cellar").start().await.unwrap()];
     until_known(&[&first, &second], &["attic", "cellar", "node-0", "node-1"], secs(10)).await;
-    // Neither copy knows of the other's list, and the newer one comes first.
+    // Neither copy has the other's list, and the newer list arrives first.
     let older = office.revoke("attic", Role::Node).unwrap();
     std::thread::sleep(millis(2));
     first.revoke(&safe.revoke("cellar", Role::Node).unwrap()).unwrap();
@@ -192,7 +192,7 @@ async fn what_two_copies_of_the_authority_have_revoked_is_refused_by_the_whole_m
     second.revoke(&older).unwrap();
     until_known(&[&first, &second], &["node-0", "node-1"], OUT_MAX).await;
 
-    // A node that holds the authority's key makes one list of the two.
+    // A node that holds the CA's key merges the two lists.
     let keeper = mesh.node("keeper").identity(Identity::open(dir.path().join("office")).unwrap());
     let keeper = keeper.start().await.unwrap();
     let union = || office.revocations().unwrap().is_some_and(|list| list.revoked().len() == 2);

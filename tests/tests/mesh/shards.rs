@@ -1,5 +1,4 @@
-//! Nodes with shards: which thread runs what, what a restart changes, and what remains after
-//! shutdown.
+//! Nodes with shards: thread placement, restarts, and cleanup after shutdown.
 
 use std::time::Duration;
 
@@ -164,7 +163,7 @@ async fn a_sharded_node_that_has_ended_frees_its_address_even_if_a_shard_ended_i
         let host = host.clone();
         async move { host.shutdown().await }
     });
-    // The task ends with the shard that it runs on.
+    // The task stops with the shard that it runs on.
     drop(timeout(Duration::from_secs(10), ending).await.unwrap());
     host.shutdown().await;
     client.shared().timeout(millis(200)).await.unwrap_err();

@@ -1,5 +1,5 @@
-//! Unusual layers: they hold a call, pass it to another task, delay its answer, or panic. The
-//! reported outcome must still be true.
+//! Unusual layers: they hold a call, pass it to another task, delay its response, or panic. The reported
+//! outcome must still be correct.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

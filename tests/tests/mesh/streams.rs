@@ -375,7 +375,7 @@ async fn large_items_pass_and_too_large_ones_cut_the_stream() {
     let client = nodes[1].client::<StreamsClient>();
     let blobs = client.blobs(8, 1 << 20).await.unwrap().collect().await.unwrap();
     assert!(blobs.len() == 8 && blobs.iter().all(|blob| blob.len() == 1 << 20));
-    // Large items are encoded in another place than small ones, but the order must stay.
+    // Large and small items are encoded in different places, but must stay in order.
     let sizes = [1, 1 << 20, 300_000, 1 << 18, 5, 300_000, 300_001, 0, 7];
     let sized = client.sized(sizes.to_vec()).await.unwrap().collect().await.unwrap();
     assert_eq!(sized.iter().map(Vec::len).collect::<Vec<_>>(), sizes);
@@ -445,7 +445,7 @@ async fn replaced_sessions_that_go_on_are_counted_and_the_oldest_beyond_eight_is
     let counts = nodes[0].counts();
     assert_eq!((counts.retired_sessions, counts.cut_sessions), (9, 1));
 
-    // Ended sessions make room for others.
+    // Closed sessions free their slots.
     drop(sessions.drain(..4));
     sleep(secs(2)).await;
     drop(stranger.introduce("tests").await.unwrap());
@@ -489,15 +489,15 @@ async fn a_peer_that_dies_cuts_streams_in_both_directions() {
     TestMesh::end([guest]).await;
 }
 
-/// Large frames that wait for room fill the window of the session. They must leave enough of it for
-/// the frames that have room.
+/// Large frames that wait for memory fill the session's window. They must leave enough of it for the frames
+/// that already have memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_large_uploads_at_once_come_through_over_quic() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest_over_quic(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();
     client.ping().await.unwrap();
-    // The host has room for 16 of the uploads, and 32 may wait.
+    // The host has capacity for 16 of the uploads, and 32 may wait.
     let uploads = (0..40).map(|_| client.weigh(Receiver::of((0..2).map(|_| "x".repeat(4_000_000)))));
     for weight in timeout(secs(60), join_all(uploads)).await.expect("they hold each other up") {
         assert_eq!(weight.unwrap(), 8_000_000);
@@ -509,7 +509,7 @@ async fn many_large_uploads_at_once_come_through_over_quic() {
 async fn large_uploads_that_find_no_room_wait_for_it() {
     let mesh = TestMesh::new();
     let mut config = Config::local();
-    // The smallest limit: room for one of the largest frames.
+    // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
     let server = StreamsServer::new(Numbers::default);
     let host = mesh.node("node-0").config(config).serve(server).start().await.unwrap();
@@ -542,8 +542,7 @@ async fn large_items_that_nobody_receives_hold_up_no_calls_over_quic() {
     TestMesh::end(nodes).await;
 }
 
-/// This stands for all values that serde cannot encode, like a map in JSON whose keys are no
-/// strings.
+/// This stands for all values that serde cannot encode, like a JSON map with non-string keys.
 #[tokio::test(start_paused = true)]
 async fn an_item_that_cannot_be_encoded_cuts_a_stream_that_has_begun() {
     let mesh = TestMesh::new();

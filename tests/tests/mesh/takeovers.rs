@@ -1,4 +1,4 @@
-//! Entities that use no fencing, when an instance takes keys over from one that it presumes dead.
+//! Entities without fencing, when an instance takes over the keys of an instance that was declared dead.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -155,7 +155,7 @@ async fn lives_that_begin_at_the_same_time_on_three_nodes_have_three_epochs() {
     mesh.inject(Fault::Isolate(0)).await;
     mesh.cut(1, 2);
     sleep(secs(5)).await;
-    // What earlier versions would store now.
+    // The epoch that earlier versions would store at this time.
     let stored = (1_700_000_000_000 + u64::try_from(mesh.elapsed().as_millis()).unwrap()) * 1000;
     let lives = join_all((0..3).map(|node| counter(&mesh, node, "ada").life())).await;
     let mut epochs: Vec<_> = lives.into_iter().map(|life| life.unwrap().1).collect();

@@ -288,7 +288,7 @@ async fn what_is_not_recorded_at_its_beginning_is_recorded_nowhere() {
     assert_eq!(client.nested().with_context(unsampled).await.unwrap(), "  false");
     sleep(secs(1)).await;
     assert_eq!(spans.tree(), Vec::<String>::new());
-    // `far` samples all traces that begin there.
+    // `far` samples all traces that start there.
     nodes[1].client::<TracedClient>().ask().await.unwrap();
     assert_eq!(tree(&spans, 5).await.len(), 5);
     TestMesh::end(nodes).await;
@@ -346,7 +346,7 @@ async fn a_node_without_telemetry_hands_a_trace_on() {
     assert_eq!(server.len(), 2);
     assert!(server.iter().all(|span| span.parent_span_id == attempt.span_context.span_id()));
     assert!(all.iter().all(|(_, span)| span.span_context.trace_id() == 7.into()));
-    // A call without a trace begins one at the first node with telemetry.
+    // For a call without a trace, the first node with telemetry starts one.
     spans.reset();
     nodes[1].client::<BelowClient>().seen().await.unwrap();
     let expected = ["below: server tests.Below/seen @far =ok", "  below: queue", "  below: handler"];
@@ -383,7 +383,8 @@ async fn refused_calls_are_on_record() {
     assert_eq!(client.tell().await.unwrap_err().reason(), Reason::Refused);
     let sent = tree(&spans, 2).await;
     assert_eq!(sent[1], format!("  far: consumer tests.Traced/tell @caller {refused}"));
-    // The second call finds no place. A retry could still wait for one at the deadline, and fail for that reason.
+    // The second call finds no free slot. A retry could still be waiting for one at the deadline, and fail
+    // for that reason.
     let (first, second) = tokio::join!(client.wait(3000).timeout(secs(5)), async {
         sleep(millis(20)).await;
         client.wait(1).retries(0).await

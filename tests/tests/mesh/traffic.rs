@@ -96,7 +96,7 @@ async fn three(mesh: &TestMesh) -> [Node; 3] {
     nodes
 }
 
-/// For each method, how many calls ended, how they failed, and how many are under way.
+/// For each method: the number of finished calls, their failures, and the number in flight.
 fn told(flows: &[Flow]) -> BTreeMap<String, (u64, BTreeMap<String, u64>, u64)> {
     let told = flows.iter().map(|flow| {
         let Flow { from, node, service, method, calls, failed, in_flight, .. } = flow.clone();
@@ -149,7 +149,7 @@ async fn calls_of_every_shape_are_counted_on_both_sides() {
         ])
     };
     assert_eq!(told(&caller.traffic().flows), expected("node-0", "deadline_exceeded"));
-    // The service learned that the caller had given up.
+    // The service saw that the caller had abandoned the call.
     assert_eq!(told(&back.traffic().served), expected("caller", "cancelled"));
     shut_down(&nodes).await;
 }

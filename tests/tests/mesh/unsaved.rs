@@ -1,4 +1,4 @@
-//! Entities whose last job fails or hangs: they keep their state, and hold up nobody else.
+//! Entities whose `stopping` hook fails or hangs keep their state, and do not block other entities.
 
 use qmesh::{MeshEvent, ServiceClient};
 use qmesh_tests::{

@@ -1,5 +1,5 @@
-//! A service whose methods all take `&mut self` may own what threads cannot share, such as a
-//! connection to a database. A contract that says `Sync` demands a state that threads can share.
+//! A service whose methods all take `&mut self` may have state that is not `Sync`, such as a database
+//! connection. A contract with a `Sync` bound requires `Sync` state.
 
 use std::cell::{Cell, RefCell};
 
@@ -64,7 +64,7 @@ async fn a_state_that_is_not_sync_serves_calls_and_jobs_one_by_one() {
     assert_eq!(alone.add("one").await.unwrap(), 1);
 }
 
-/// A program may ask for more than the contract does.
+/// A program may have stricter bounds than the contract.
 fn server_of<S: Unshared + Send + Sync + 'static>(make: fn() -> S) -> Server<UnsharedContract, S> {
     UnsharedServer::new(make)
 }
@@ -102,7 +102,7 @@ impl Threaded for Shared {
     }
 }
 
-/// Needs `S: Sync`, which the contract alone promises.
+/// Needs `S: Sync`, which only the contract's bound implies.
 fn look_from_another_thread<S: Threaded>(state: &S, look: fn(&S) -> usize) -> usize {
     std::thread::scope(|scope| scope.spawn(|| look(state)).join().unwrap())
 }

@@ -1,5 +1,5 @@
-//! Services whose calls to services behind them fail: their callers learn the true reason, in time
-//! and in words that fit.
+//! When a service's upstream call fails, its caller gets the real reason, before the deadline and with an
+//! accurate message.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A service that warms up takes no calls, and clients do not pick it.
+//! A service that is warming up accepts no calls, and clients do not pick it.
 
 use std::{
     sync::{

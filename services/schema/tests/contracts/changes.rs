@@ -1,4 +1,4 @@
-//! What `check` says about two versions of a contract.
+//! The results of `check` for two versions of a contract.
 
 use qmesh::description::Description;
 use qmesh_schema::{Break, Client, Form, Lock, Part, check};

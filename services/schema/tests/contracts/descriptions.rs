@@ -1,4 +1,4 @@
-//! The types that descriptions give, and descriptions that no derive writes.
+//! The types that are resolved from descriptions, including descriptions that no derive generates.
 
 use proptest::{collection::vec, prelude::*, sample::select};
 use qmesh::description::{Description, MethodDescription, ParameterDescription, TypeDescription};
@@ -127,7 +127,7 @@ fn any_schema_with_any_names_gives_valid_protobuf() {
     });
 }
 
-/// Names that are alike, that are no identifiers, or that Protobuf uses itself.
+/// Names that are similar, are not identifiers, or are reserved by Protobuf.
 fn names() -> impl Strategy<Value = &'static str> + Clone {
     select(vec!["a", "A", "a2", "a_2", "a_b", "aB", "", "1", "ö", "kind", "value", "a_entry", "reserved"])
 }

@@ -1,4 +1,4 @@
-//! Contracts that began as `.proto` files.
+//! Contracts that are defined in `.proto` files.
 
 use prost::Message;
 use qmesh::{

@@ -1,4 +1,4 @@
-//! `Form::Json`: what it looks like, and what is refused.
+//! `Form::Json`: its encoding, and the input that it rejects.
 
 use qmesh_schema::{Form, Part};
 use serde_json::{Value, json};
@@ -118,7 +118,7 @@ fn an_answer_is_one_line() {
 fn depth_and_work_are_bounded() {
     let deep = format!(r#"{{"tree":{}{}}}"#, r#"{"children":["#.repeat(200), "]}".repeat(200));
     assert!(arguments("count", &deep).unwrap_err().ends_with("nested more than 100 levels deep"));
-    // Each level doubles the trials.
+    // Each level doubles the number of variants to try.
     let maze = format!(r#"{{"maze":{}7{}}}"#, r#"{"next":"#.repeat(45), "}".repeat(45));
     assert!(arguments("solve", &maze).unwrap_err().contains("too much work"));
 }

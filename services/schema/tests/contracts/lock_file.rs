@@ -1,4 +1,4 @@
-//! `contracts.lock`, and the numbers that it keeps.
+//! `contracts.lock`, and the field numbers that it stores.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{descriptions::taking, from_proto, protobuf::assert_text_agrees, zoo};
 
-/// Every later version has to open this file. Do not write it again.
+/// Every later version must be able to open this file. Do not regenerate it.
 const VERSION_1: &str = include_str!("../version-1.lock");
 
 /// A method `get` with parameters of these names.
@@ -38,7 +38,7 @@ fn a_file_of_version_1_opens_and_is_written_as_it_was() {
     let lock = Lock::parse(VERSION_1).unwrap();
     assert_eq!(lock.to_string(), VERSION_1);
     for description in lock.descriptions() {
-        // The hash of names may never change: gateways without a file depend on it.
+        // The name hash must never change: gateways without a lock file depend on it.
         let [with, without] =
             [&lock, &Lock::default()].map(|lock| Contract::new(description.clone(), lock).unwrap());
         assert_eq!(proto(&with), proto(&without));

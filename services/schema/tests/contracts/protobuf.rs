@@ -26,7 +26,7 @@ pub(crate) fn compile(files: &[ProtoFile]) -> DescriptorPool {
     DescriptorPool::decode(&compiler.descriptor_pool().encode_to_vec()[..]).unwrap()
 }
 
-/// Asserts that the text of a contract says what its descriptors say.
+/// Asserts that the `.proto` source of a contract matches its descriptors.
 pub(crate) fn assert_text_agrees(contract: &Contract) {
     let (compiled, own) =
         (outline(&compile(&proto_files(contract))), outline(contract.protobuf().parent_pool()));
@@ -34,7 +34,7 @@ pub(crate) fn assert_text_agrees(contract: &Contract) {
     assert!(differences.is_empty() && compiled.len() == own.len(), "{differences:#?}");
 }
 
-/// A line for each message, field, value of an enum and method.
+/// Returns one line for each message, field, enum value and method.
 fn outline(pool: &DescriptorPool) -> Vec<String> {
     let mut lines = Vec::new();
     for message in pool.all_messages() {

@@ -1,4 +1,4 @@
-//! A reference is an opaque text in every output, and its type names its contract.
+//! A reference is an opaque string in every output, and its type names its contract.
 
 use qmesh::{Describe, Remote, description::Description};
 use qmesh_schema::{Contract, Lock, check, graphql, openapi, proto, types::Type, typescript};

@@ -1,4 +1,4 @@
-//! Random values go out in each form and come back as they were.
+//! Random values round-trip through each form.
 
 use std::fmt::Debug;
 
@@ -55,8 +55,8 @@ fn values_that_are_no_messages_survive_each_form() {
     });
 }
 
-/// Through `ProtoJson`, prost-reflect reads and writes each message by the descriptors. So the
-/// conversions have to agree with these.
+/// For `ProtoJson`, prost-reflect reads and writes each message using the descriptors, so this also checks
+/// that the conversions match the descriptors.
 fn survives<T: Debug + PartialEq + Serialize + DeserializeOwned>(
     contract: &Contract,
     method: &str,

@@ -19,7 +19,7 @@ use tokio::{
 use super::{assert_fails, open, try_open, try_write, write, written};
 use crate::scene::{Scene, secs};
 
-/// Stands between a store and its server, one connection at a time.
+/// A proxy between a store and its server. It handles one connection at a time.
 struct Relay {
     listener: UnixListener,
     url: String,
@@ -40,7 +40,7 @@ impl Relay {
         Self { listener, url: format!("{} port=1", server.url()), target }
     }
 
-    /// Relays the next connection with `whole` transactions, and cuts the one after them.
+    /// Relays `whole` transactions of the next connection, and closes it during the following transaction.
     async fn pass(&self, whole: usize, cut: Cut) {
         let (mut client, _) = self.listener.accept().await.unwrap();
         let mut server = UnixStream::connect(&self.target).await.unwrap();
@@ -97,7 +97,8 @@ async fn a_commit_that_postgres_did_not_answer_has_a_known_outcome() {
     use Cut::{AfterCommit, BeforeCommit};
     let server = Server::start();
     let relay = Relay::to(&server);
-    // The cuts of the attempts, whether another store then takes the mailbox, and whether the row is written.
+    // Each case: where each attempt is interrupted, whether another store then takes the mailbox, and whether
+    // the row is written.
     let cases: [(&[Cut], bool, bool); 5] = [
         (&[BeforeCommit], false, true),
         (&[BeforeCommit], true, false),
@@ -146,7 +147,7 @@ async fn hosts_of_postgres_that_are_silent_or_read_only_are_passed_over_and_lost
     eventually(secs(60), "the standby has both messages", async || written(&standby) == "1 2").await;
     standby.promote();
     write(&mut store, 3).await;
-    // The old primary keeps its connections, and takes no more writes.
+    // The old primary keeps its connections, but rejects writes.
     primary.sql("ALTER SYSTEM SET default_transaction_read_only = on");
     primary.sql("SELECT pg_reload_conf()");
     eventually(secs(60), "the primary is read-only", async || {
@@ -210,7 +211,7 @@ async fn no_send_fails_and_no_receipt_is_lost_when_postgres_restarts_and_its_sta
     let (receipts, ()) = tokio::join!(join_all(senders), changes);
     assert!(post.tree().iter().all(|actor| actor.last_failure.is_none()), "{:?}", post.tree());
 
-    // Another node reads what the database has.
+    // Another node reads the contents of the database.
     post.shutdown().await;
     let service = MailboxService::new(Postgres::at(&standby.url()).unwrap());
     let _north = scene.builder("north").serve(service.server()).start().await.unwrap();

@@ -1,6 +1,6 @@
 //! TLS to PostgreSQL, and libpq's variables and files.
 //!
-//! The server is at 127.0.0.1. By any other name than `localhost`, the store takes it for another host.
+//! The server listens on 127.0.0.1. The store treats any name for it other than `localhost` as a remote host.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -12,7 +12,7 @@ use super::{assert_fails, open, try_open, write};
 const TLS_ONLY: &str = "hostssl all all 127.0.0.1/32 scram-sha-256";
 const MODES: [&str; 6] = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
 
-/// `@` in the parameters stands for the folder of the server.
+/// `@` in the parameters stands for the server's directory.
 fn url(server: &Server, host: &str, parameters: &str) -> String {
     let parameters = parameters.replace('@', &format!("{}/", server.folder().display()));
     format!("postgres://ada:hunter2@{host}:{}/postgres?hostaddr=127.0.0.1&{parameters}", server.port())

@@ -1,10 +1,10 @@
-//! PgBouncer in transaction mode, from Debian's package. It listens on a Unix socket alone.
+//! PgBouncer in transaction mode, from Debian's package. It listens only on a Unix socket.
 
 use std::{fs, os::unix::net::UnixStream, process::Child, thread::sleep, time::Duration};
 
 use super::Server;
 
-/// It is only in the name of the socket.
+/// The port, which is used only in the name of the socket.
 const PORT: u16 = 6432;
 
 /// A pooler that runs until this is dropped.
@@ -38,13 +38,13 @@ impl<'a> Pooler<'a> {
         pooler
     }
 
-    /// What a client connects to.
+    /// The connection URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("host={} port={PORT} user=qmesh dbname=postgres", self.server.folder().display())
     }
 
-    /// The answer to a query of another client of the pool.
+    /// Runs a query as another client of the pool, and returns its output.
     #[must_use]
     pub fn query(&self, query: &str) -> String {
         self.server.query_at(&self.url(), query)
@@ -53,7 +53,7 @@ impl<'a> Pooler<'a> {
 
 impl Drop for Pooler<'_> {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.process.kill().and_then(|()| self.process.wait()));
     }
 }

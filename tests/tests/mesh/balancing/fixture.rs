@@ -36,7 +36,7 @@ pub(super) enum Method {
     Write,
     Alone,
     Stream,
-    /// `write` by a new client without a contract, as the command line calls.
+    /// Calls `write` through a new client without a contract, as the CLI does.
     ByName,
 }
 
@@ -102,7 +102,7 @@ impl Farm {
         }
     }
 
-    /// How many handlers have begun.
+    /// The number of handlers that have started.
     pub(super) fn runs(&self) -> usize {
         self.shared.runs.load(Relaxed)
     }

@@ -1,4 +1,4 @@
-//! A member that others call, and that answers with any bytes.
+//! A member that responds to calls with arbitrary bytes.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use super::{
     unread::{DepotClient, depot},
 };
 
-/// The answer to an opening: three methods, a one-way window of 8, at most 16 calls and 1000 bytes.
+/// The response to an opening: three methods, a one-way window of 8, at most 16 calls and 1000 bytes.
 const OPENED: [u8; 13] = [10, 0, 10, 0, 10, 0, 16, 8, 24, 16, 32, 0xe8, 7];
 
-/// The largest answer that the caller takes.
+/// The largest response that the caller accepts.
 const ANSWER: usize = 1 << 20;
 
-/// Malformed answers to the only call under way, which has the number 0.
+/// Malformed responses to call 0, the only call in flight.
 fn bad_answers() -> Vec<(&'static str, Bytes)> {
     let reply = frame(kind::REPLY, &[0, 0, 0, 0xa1, b'x']);
     vec![
@@ -51,13 +51,12 @@ fn bad_answers() -> Vec<(&'static str, Bytes)> {
 /// A stranger that replaces a node which was just killed, with its name, its key and its address.
 struct Impostor {
     listener: Arc<dyn Listener>,
-    /// Channels that the impostor does not read. If they were dropped, the caller would end the
-    /// session.
+    /// Channels that the impostor does not read. If they were dropped, the caller would close the session.
     unread: Mutex<Vec<Channel>>,
 }
 
 impl Impostor {
-    /// Accepts the next session, and introduces itself as a newer life of the node.
+    /// Accepts the next session, and introduces itself as a newer incarnation of the node.
     async fn session(&self) -> (Arc<dyn Session>, Channel) {
         let session = self.listener.accept().await.unwrap().handshake().await.unwrap();
         let mut control = session.accept().await.unwrap();
@@ -85,7 +84,7 @@ impl Impostor {
 async fn caller_and_impostor(mesh: &TestMesh) -> (Node, Impostor) {
     let mut config = Config::local();
     config.limits.message_bytes_max = ANSWER;
-    // The smallest limit: room for one of the largest frames.
+    // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
     let caller = mesh.node("node-0").config(config).serve(taps(&Basin::default())).start().await.unwrap();
     let victim = mesh.node("victim").serve(work::server()).serve(depot()).start().await.unwrap();
@@ -191,8 +190,7 @@ async fn a_call_whose_channel_is_given_up_for_want_of_room_is_overloaded() {
     caller.shutdown().await;
 }
 
-/// A peer that gives up its sessions is alive. But if it always gives them up, the pauses between
-/// dials must grow.
+/// A peer that closes its sessions is alive. But if it always closes them, the dial backoff must grow.
 #[tokio::test(start_paused = true)]
 async fn who_gives_up_every_session_is_not_suspected_and_dialled_with_growing_pauses() {
     let mesh = TestMesh::new();
@@ -206,7 +204,7 @@ async fn who_gives_up_every_session_is_not_suspected_and_dialled_with_growing_pa
         }
     };
     timeout(secs(1), giving_up).await.expect_err("it is dialled for ever");
-    // The pauses are 50, 100, 200 and 400 ms, each shortened at random by up to a half.
+    // The delays are 50, 100, 200 and 400 ms, each reduced by up to half by jitter.
     assert!((3..=6).contains(&given_up), "{given_up} sessions in a second");
     let events = caller.events();
     caller.shutdown().await;
@@ -219,7 +217,7 @@ async fn who_gives_up_every_session_is_not_suspected_and_dialled_with_growing_pa
 #[tokio::test(start_paused = true)]
 async fn answers_that_never_end_hold_a_share_and_no_more() {
     const CALLS: usize = 36;
-    /// One answer has room, and 32 wait for it.
+    /// One response fits, and 32 wait for capacity.
     const HELD: usize = 33;
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;

@@ -17,7 +17,7 @@ const METHODS: [(&str, &str); 3] =
 async fn a_flood_of_cancels_changes_nothing(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut channel = opened(&*session, &METHODS).await;
-    // Cancels a running call, a call that was never made, and a number that no call can have.
+    // Cancels a running call, a call that was never made, and an invalid call number.
     channel.writer.write_all(slow_call(1)).await.unwrap();
     let cancels = [
         frame(kind::CANCEL, &[1]),
@@ -38,13 +38,13 @@ async fn who_never_reads_is_read_no_further(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut channel = opened(&*session, &METHODS).await;
     let mut written = 0;
-    // The numbers are reused before their answers are read. The service cannot notice that.
+    // Call numbers are reused before their responses are read. The service cannot detect that.
     let calls: Bytes = (0..64).flat_map(|number| call(number, 0)).collect();
     loop {
         match timeout(millis(500), channel.writer.write_all(calls.clone())).await {
             Err(_) => break,
-            // A number was reused before the service had sent its answer. This ends the channel,
-            // which also limits the memory.
+            // A number was reused before the service had responded. This closes the channel, which also
+            // limits memory use.
             Ok(Err(_)) => return scene.end().await,
             Ok(Ok(())) => written += calls.len(),
         }
@@ -128,7 +128,7 @@ on_both_transports!(
 );
 
 mod over_quic_alone {
-    /// Only over QUIC: a network in memory has its own limit, which its own tests cover.
+    /// QUIC only: the in-memory network has its own limit, which its own tests cover.
     #[tokio::test]
     async fn channels_without_end_wait_at_the_limit() {
         super::channels_without_end_wait_at_the_limit(super::Scene::over_quic().await).await;

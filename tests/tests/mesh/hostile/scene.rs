@@ -91,7 +91,7 @@ impl Scene {
         Self { host, guest, basin, healthy, stranger, pace }
     }
 
-    /// Checks that the healthy guest still gets its answers, and ends the nodes.
+    /// Checks that the healthy guest still gets responses, and shuts the nodes down.
     pub(crate) async fn end(self) {
         self.healthy.answers(50).await;
         self.healthy.stop().await.assert_no_failure();
@@ -103,7 +103,7 @@ pub(crate) fn config(pace: Pace) -> Config {
     let mut config = TestMesh::quic_config();
     config.limits.opening_timeout = pace.opening;
     config.limits.one_way_window = WINDOW;
-    // The smallest limit: room for two of the largest answers.
+    // The smallest limit: capacity for two maximum-size responses.
     config.limits.unread_answers_bytes_max = 0;
     config.quic.channels_max = CHANNELS_MAX;
     config

@@ -31,9 +31,8 @@ const BLOB: usize = 16 << 10;
 
 #[derive(Clone, Default)]
 pub(crate) struct Basin {
-    /// Blobs that `flow` has made. Each test counts its own: tests run beside each other, some of
-    /// them in virtual time, where a minute is over before the download of another test has
-    /// stopped.
+    /// The number of blobs that `flow` has produced. Each test has its own counter, because tests run
+    /// concurrently: a minute of virtual time can pass before another test's download has stopped.
     made: Arc<AtomicU64>,
 }
 
@@ -66,7 +65,7 @@ impl Taps for Basin {
     }
 }
 
-/// Opens a channel and begins a call of this method.
+/// Opens a channel and starts a call of this method.
 async fn begun(session: &dyn Session, method: (&str, &str)) -> Channel {
     let mut channel = opened_at(session, "tests.Taps", &[method]).await;
     channel.writer.write_all(frame(kind::STREAM, &[0, 0, 0x90])).await.unwrap();

@@ -1,5 +1,4 @@
-//! Attacks by answers that the peer does not read, and by one-way sends: too many, or large ones
-//! that wait.
+//! Attacks by unread responses, and by one-way sends: too many, or large ones that stay queued.
 
 use std::time::Duration;
 
@@ -81,7 +80,7 @@ const WEIGH: (&str, &str) = ("weigh", "weigh(crates: Receiver<u64>, bytes: u64) 
 const LEAVE: (&str, &str) = ("leave", "leave(millis: u64) one-way");
 const STOW: (&str, &str) = ("stow", "stow(ballast: String, millis: u64) one-way");
 const MIB: usize = 1 << 20;
-/// The limit for unread answers in the scene: room for two of the largest ones.
+/// The scene's limit for unread responses: capacity for two maximum-size ones.
 const SHARE: usize = 8 * MIB;
 /// How much the windows of a channel can hold in addition, over either transport.
 const WINDOWS: usize = 4 * MIB;
@@ -93,7 +92,7 @@ fn hauls(count: u8, millis: u8) -> Bytes {
         .collect()
 }
 
-/// Reads the replies to `count` calls. Returns the bytes of all answers, and the texts of all
+/// Reads the replies to `count` calls. Returns the total size of the responses, and the messages of the
 /// failures.
 async fn replies(channel: &mut Channel, count: u8) -> (usize, Vec<String>) {
     let (mut bytes, mut failures, mut answered) = (0, Vec::new(), vec![false; count.into()]);
@@ -111,8 +110,7 @@ async fn replies(channel: &mut Channel, count: u8) -> (usize, Vec<String>) {
 
 async fn answers_that_are_not_read_fill_a_share_and_no_more(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    // These calls run one after the other. Once the share is full, the remaining calls do not
-    // begin.
+    // These calls run sequentially. Once the peer's limit is reached, the remaining calls do not start.
     let mut channel = opened_at(&*session, "tests.Depot", &[HAUL]).await;
     channel.writer.write_all(hauls(60, 0)).await.unwrap();
     scene.healthy.answers(50).await;
@@ -123,7 +121,7 @@ async fn answers_that_are_not_read_fill_a_share_and_no_more(scene: Scene) {
     for failure in &failures {
         assert!(failure.contains("the call did not begin: the caller has"), "{failure}");
     }
-    // These calls run at the same time. Answers beyond the share are dropped.
+    // These calls run concurrently. Responses beyond the limit are dropped.
     channel.writer.write_all(hauls(60, 100)).await.unwrap();
     sleep(secs(1)).await;
     scene.healthy.answers(100).await;
@@ -142,7 +140,7 @@ async fn channels_share_what_answers_may_fill(scene: Scene) {
     full.writer.write_all(hauls(60, 0)).await.unwrap();
     sleep(secs(1)).await;
     scene.healthy.answers(100).await;
-    // A call with a stream does not begin. A call without a stream waits until there is room.
+    // A call with a stream does not start. A call without a stream waits for capacity.
     let mut streaming = opened_at(&*session, "tests.Depot", &[WEIGH]).await;
     let begin = frame(kind::STREAM, &[0, 0, 0x91, 0xce, 0, 0x10, 0, 0]);
     streaming.writer.write_all([begin, frame(kind::END, b"")].concat().into()).await.unwrap();

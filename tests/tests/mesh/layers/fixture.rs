@@ -1,4 +1,4 @@
-//! A service with calls of each shape, and its nodes: what all tests of layers share.
+//! The fixture of all layer tests: a service with calls of each shape, and its nodes.
 
 use std::sync::{
     Arc,
@@ -26,7 +26,7 @@ pub(crate) trait Desk {
 #[derive(Clone, Default)]
 pub(crate) struct Clerk {
     pub(crate) notes: Arc<Mutex<Vec<u64>>>,
-    /// Handlers of `wait` that ran to their end.
+    /// The number of `wait` handlers that ran to completion.
     pub(crate) waited: Arc<AtomicU64>,
 }
 
