@@ -17,7 +17,7 @@ const RUSTC: &[&str] = &qmesh_rustc_command::rustc_command!();
 const PACKAGE: &str = "runtime";
 
 #[test]
-fn what_cannot_be_a_contract_is_refused_in_words_that_help() {
+fn invalid_contracts_get_helpful_errors() {
     let files = fs::read_dir("tests/compile_fail").unwrap().map(|entry| entry.unwrap().path());
     let mut cases: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rs")).collect();
     cases.sort();

@@ -107,7 +107,7 @@ async fn a_collected_version_resets_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_told_about_itself() {
+async fn a_node_rejects_reports_about_itself() {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     let lie = Delta::about(ids[2], GENERATION, 0).newest(u64::MAX).ack();
     mesh.map(ids[2]).received(ids[1], lie.into());
@@ -121,7 +121,7 @@ async fn an_impossible_heartbeat_kills_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_that_is_forged_within_reason_is_overtaken_by_its_owner() {
+async fn a_plausible_forged_heartbeat_is_overtaken_by_its_owner() {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     let lie = forge::syn("test", ids[2], GENERATION, [1_000_000_000, 0, 1]);
     for viewer in [ids[0], ids[3]] {
@@ -133,7 +133,7 @@ async fn a_heartbeat_that_is_forged_within_reason_is_overtaken_by_its_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_do_not_exist_take_no_place() {
+async fn nonexistent_nodes_take_no_slots() {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     let before = mesh.map(ids[0]).stats();
     for number in 0..200 {
@@ -147,7 +147,7 @@ async fn nodes_that_do_not_exist_take_no_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn runs_of_oneself_without_number_take_few_places() {
+async fn unlimited_incarnations_of_one_node_take_few_slots() {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     for generation in 2..500 {
         mesh.map(ids[0]).received(ids[1], forge::syn("test", ids[1], generation, [5, 0, 1]).into());
@@ -171,12 +171,12 @@ async fn another_mesh_is_not_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bomb_does_not_go_off() {
+async fn a_decompression_bomb_is_rejected() {
     check(Rejection::Bomb, |_| forge::bomb()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_too_long_or_makes_no_sense_is_refused() {
+async fn oversized_and_malformed_messages_are_rejected() {
     check(Rejection::Oversize, |_| vec![0; 65_511]).await;
     check(Rejection::Malformed, |_| b"GET / HTTP/1.1\r\n".to_vec()).await;
     check(Rejection::Malformed, |victim| {

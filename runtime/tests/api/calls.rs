@@ -137,7 +137,7 @@ async fn shared_calls_overlap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_costs_its_own_call_and_the_state() {
+async fn a_panic_fails_its_own_call_and_resets_the_state() {
     let policy = RestartPolicy { intensity: 1, ..RestartPolicy::default() };
     let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
         0 => node.serve(ChatServer::new(Rooms::default).restart(policy)),
@@ -216,6 +216,6 @@ async fn a_deadline_ends_a_call_and_cancels_it() {
     let failure = chat.slow(60_000).timeout(Duration::from_millis(200)).await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::DeadlineExceeded));
     assert!(start.elapsed() < Duration::from_millis(300));
-    // The shared call was dropped on the far node: an exclusive one does not wait for it.
+    // The remote node dropped the shared call, so an exclusive call does not wait for it.
     assert_eq!(chat.say("free").timeout(secs(1)).await.unwrap(), 1);
 }

@@ -95,7 +95,7 @@ async fn mesh_of(hosts: usize, server: fn() -> Server<CounterContract, Count>) -
     mesh.build().await
 }
 
-/// How many items come until none has come for longer than a question waits.
+/// Counts items until the stream has been idle for longer than one long poll.
 async fn items(changes: &mut Receiver<()>) -> usize {
     for count in 0..100 {
         match timeout(secs(100), changes.recv()).await {
@@ -224,7 +224,7 @@ async fn a_watch_ends_with_its_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_watches_give_their_places_back() {
+async fn dropped_watches_free_their_slots() {
     let mesh = mesh_of(1, plain).await;
     let node = mesh.node(0);
     // More than a peer may keep open at a time.
@@ -237,7 +237,7 @@ async fn dropped_watches_give_their_places_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_behind_a_cut_is_told_when_the_cut_has_healed() {
+async fn a_change_during_a_partition_is_reported_after_it_heals() {
     let mesh = mesh_of(1, plain).await;
     let mut changes = mesh.node(0).changes(NAME).await.unwrap();
     for outage in [1, 5, 60] {

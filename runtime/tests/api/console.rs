@@ -1,4 +1,4 @@
-//! Requests that the console answers, and requests that it refuses.
+//! Requests that the console serves, and requests that it rejects.
 
 use std::{
     io::{Read as _, Write as _},
@@ -41,11 +41,11 @@ fn here() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-/// An answer: its status, its head in lower case, and its body.
-struct Told(u16, String, String);
+/// A response: its status, its head in lower case, and its body.
+struct HttpResponse(u16, String, String);
 
-/// Sends a request, and blocks the thread until the answer arrives.
-fn exchange(console: &OpenConsole, request: &str) -> Told {
+/// Sends a request, and blocks the thread until the response arrives.
+fn exchange(console: &OpenConsole, request: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(console.address()).expect("it listens");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
     stream.write_all(request.as_bytes()).expect("it takes requests");
@@ -53,15 +53,15 @@ fn exchange(console: &OpenConsole, request: &str) -> Told {
     stream.read_to_string(&mut answer).expect("it answers");
     let (head, body) = answer.split_once("\r\n\r\n").expect("an answer has a head");
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    Told(status.expect("an answer has a status"), head.to_lowercase(), body.to_owned())
+    HttpResponse(status.expect("an answer has a status"), head.to_lowercase(), body.to_owned())
 }
 
-fn get(console: &OpenConsole, path: &str) -> Told {
+fn get(console: &OpenConsole, path: &str) -> HttpResponse {
     let host = console.address();
     exchange(console, &format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"))
 }
 
-fn ask(console: &OpenConsole, question: &str, more: &str) -> Told {
+fn ask(console: &OpenConsole, question: &str, more: &str) -> HttpResponse {
     let (host, length) = (console.address(), question.len());
     exchange(
         console,
@@ -72,33 +72,33 @@ fn ask(console: &OpenConsole, question: &str, more: &str) -> Told {
     )
 }
 
-/// The only thread of the node waits for the answer, so nothing else of the node runs meanwhile.
+/// The node's only thread blocks on the response, so none of the node's tasks can run.
 #[tokio::test]
 async fn it_answers_while_its_node_is_busy() {
     let node = node(None).await;
     let console = Console::at(here()).serve(&node).unwrap();
     assert_eq!(console.url(), format!("http://{}/", console.address()));
-    let Told(status, head, body) = get(&console, "/");
+    let HttpResponse(status, head, body) = get(&console, "/");
     assert_eq!(status, 200);
     assert!(body.contains("<title>qmesh</title>"), "{body}");
     for said in ["default-src 'none'", "frame-ancestors 'none'", "cache-control: no-store", "nosniff"] {
         assert!(head.contains(said), "{said} is missing: {head}");
     }
-    let Told(status, head, body) = ask(&console, NODES, "");
+    let HttpResponse(status, head, body) = ask(&console, NODES, "");
     assert_eq!(status, 200, "{body}");
     assert!(head.contains("default-src 'none'") && body.contains(r#""name":"lobby""#), "{head}\n{body}");
     node.shutdown().await;
 }
 
 #[tokio::test]
-async fn what_is_no_question_of_a_page_is_refused() {
+async fn requests_that_the_page_would_not_make_are_rejected() {
     let node = node(None).await;
     let console = Console::at(here()).serve(&node).unwrap();
     assert_eq!(ask(&console, NODES, "origin: http://evil.example\r\n").0, 403);
     assert_eq!(ask(&console, "{}", "").0, 400);
     assert_eq!(ask(&console, r#"{"format_disk":{}}"#, "").0, 400);
     assert_eq!(get(&console, "/no-such-page").0, 404);
-    let Told(status, head, _) = get(&console, "/api/ask");
+    let HttpResponse(status, head, _) = get(&console, "/api/ask");
     assert!(status == 405 && head.contains("allow: post"), "{head}");
     let foreign = exchange(&console, "GET / HTTP/1.1\r\nhost: evil.example\r\nconnection: close\r\n\r\n");
     assert_eq!(foreign.0, 403, "another name may be made to mean this host");
@@ -116,7 +116,7 @@ async fn what_is_no_question_of_a_page_is_refused() {
 }
 
 #[tokio::test]
-async fn a_look_at_the_head_alone_is_answered_and_other_methods_are_told_which_there_are() {
+async fn head_is_served_and_other_methods_get_an_allow_header() {
     let node = node(None).await;
     let console = Console::at(here()).serve(&node).unwrap();
     let host = console.address();
@@ -125,18 +125,18 @@ async fn a_look_at_the_head_alone_is_answered_and_other_methods_are_told_which_t
     };
     let length =
         |head: &str| head.lines().find(|line| line.starts_with("content-length: ")).map(str::to_owned);
-    let (Told(status, head, body), Told(_, whole, _)) = (by("HEAD"), by("GET"));
+    let (HttpResponse(status, head, body), HttpResponse(_, whole, _)) = (by("HEAD"), by("GET"));
     assert_eq!((status, &*body), (200, ""));
     assert!(length(&head).is_some() && length(&head) == length(&whole), "{head}\n{whole}");
     for method in ["PUT", "DELETE", "OPTIONS"] {
-        let Told(status, head, _) = by(method);
+        let HttpResponse(status, head, _) = by(method);
         assert!(status == 405 && head.contains("allow: get, head"), "{method}: {head}");
     }
     node.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_token_is_wanted_where_others_can_reach_it_and_never_told() {
+async fn a_reachable_console_requires_a_token_and_never_reveals_it() {
     let node = node(None).await;
     let everywhere: SocketAddr = ([0, 0, 0, 0], 0).into();
     assert!(matches!(Console::at(everywhere).serve(&node), Err(ConsoleError::NoToken(_))));
@@ -147,7 +147,7 @@ async fn a_token_is_wanted_where_others_can_reach_it_and_never_told() {
     let console = Console::at(everywhere).token(TOKEN).serve(&node).unwrap();
     assert!(!console.url().contains(TOKEN), "whoever prints the URL may print it into a log");
     assert_eq!(get(&console, "/").0, 200, "pages are no secret");
-    let Told(status, head, _) = ask(&console, NODES, "");
+    let HttpResponse(status, head, _) = ask(&console, NODES, "");
     assert!(status == 401 && head.contains("www-authenticate: bearer"), "{head}");
     assert_eq!(ask(&console, NODES, "authorization: Bearer another-token-of-some\r\n").0, 401);
     for scheme in ["Bearer", "bearer"] {

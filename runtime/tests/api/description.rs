@@ -1,4 +1,4 @@
-//! Descriptions of contracts: what the attribute and the derive write, and how nodes hand them out.
+//! Descriptions of contracts: the output of the attribute and the derive, and how nodes serve it.
 
 use std::{collections::BTreeMap, time::Duration};
 

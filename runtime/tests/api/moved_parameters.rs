@@ -1,10 +1,10 @@
-//! Callers and services whose parameters stand in another order, or differ by an `Option`.
+//! Callers and services whose parameters are in a different order, or differ by an `Option`.
 
 use std::collections::BTreeMap;
 
 use qmesh::{Outcome, Reason, prelude::*, testing::Mesh};
 
-/// Nested, and with values that only the exact form of MessagePack has.
+/// A nested type with values that only the exact form of MessagePack can encode.
 type Tags = BTreeMap<String, Vec<(u128, Vec<u8>)>>;
 
 #[qmesh::service(name = "a.Bank")]

@@ -1,4 +1,4 @@
-//! How a node ends.
+//! Node shutdown.
 
 use std::{net::UdpSocket, time::Duration};
 
@@ -9,9 +9,9 @@ use tokio::{
 };
 
 #[tokio::test]
-async fn a_peer_that_never_answers_does_not_hold_up_the_end() {
-    // A socket that takes every packet and never answers. The port of a killed process looks like
-    // this if another program reuses it.
+async fn an_unresponsive_peer_does_not_delay_shutdown() {
+    // A socket that accepts every packet and never responds, like the port of a killed process that another
+    // program has reused.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = Address::Quic { host: "127.0.0.1".to_owned(), port: silent.local_addr().unwrap().port() };
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());

@@ -24,7 +24,7 @@ async fn numbers(member: &mut Subscription) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_for_a_member_or_is_on_its_way_goes_to_another_on_any_node() {
+async fn queued_and_in_flight_messages_go_to_another_member_on_any_node() {
     let scene = Scene::new();
     let nodes = [scene.topics("ada").await, scene.topics("bob").await, scene.topics("eve").await];
     sleep(secs(3)).await;

@@ -16,7 +16,7 @@ async fn post(scene: &Scene) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_misses_nothing_although_it_is_full_and_tells_of_the_time_in_which_its_node_was_down() {
+async fn a_full_mailbox_misses_nothing_and_reports_its_downtime() {
     let scene = Scene::new();
     let (first, (_ada, topics), bob) =
         (post(&scene).await, scene.topics("ada").await, scene.user("bob").await);

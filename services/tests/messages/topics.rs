@@ -118,7 +118,7 @@ async fn one_member_of_each_queue_group_takes_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_later_gets_the_last_value_once_and_then_what_follows() {
+async fn a_late_subscriber_gets_the_last_value_once_and_then_new_messages() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     for (topics, topic, value) in

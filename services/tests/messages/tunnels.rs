@@ -1,4 +1,4 @@
-//! Tunnels between real sockets: clients and servers here know nothing of qmesh.
+//! Tunnels between real sockets. The clients and servers do not use qmesh.
 
 mod by_name;
 mod directions;

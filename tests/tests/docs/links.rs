@@ -1,4 +1,4 @@
-//! What the documents point to exists: files and headings behind links, and source files that they name.
+//! Checks that link targets in the documents exist: files, headings, and source files mentioned by name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,20 +42,20 @@ fn prose(text: &str) -> String {
     text.lines().filter(outside).collect::<Vec<_>>().join("\n")
 }
 
-/// The targets of a text's links: `](target)`.
+/// The targets of the links in `text`: `](target)`.
 fn links(text: &str) -> Vec<String> {
     let text = prose(text).split('`').step_by(2).collect::<Vec<_>>().join("`");
     let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
     targets.map(|(target, _)| target.to_owned()).collect()
 }
 
-/// The source files that a text names in code: `wire/frame.rs`.
+/// The source files that `text` mentions in inline code: `wire/frame.rs`.
 fn sources(text: &str) -> Vec<String> {
     let is_source = |span: &&str| span.ends_with(".rs") && !span.contains([' ', '*', '<']);
     prose(text).split('`').skip(1).step_by(2).filter(is_source).map(str::to_owned).collect()
 }
 
-/// The anchors of a text's headings, as GitHub makes them.
+/// The anchors of the headings in `text`, as GitHub generates them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut times = BTreeMap::new();
     let mut is_code = false;
@@ -75,7 +75,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
     anchors
 }
 
-/// What is wrong with a link of a document.
+/// Returns the reason why a link is broken, if it is.
 fn fault(document: &Path, link: &str) -> Option<&'static str> {
     let (file, anchor) = link.split_once('#').map_or((link, None), |(file, anchor)| (file, Some(anchor)));
     let target = match file {
@@ -95,7 +95,7 @@ fn every_link_leads_to_a_file_and_heading_that_exist() {
     let (mut broken, mut count) = (Vec::new(), 0);
     for document in files("md") {
         let text = fs::read_to_string(&document).expect("a document is text");
-        // Links into the network, and to items of the code, are not ours to follow.
+        // Skip external links and intra-doc links.
         let is_ours = |link: &String| !link.contains("://") && !link.contains("::");
         for link in links(&text).into_iter().filter(is_ours) {
             count += 1;
@@ -111,7 +111,7 @@ fn every_link_leads_to_a_file_and_heading_that_exist() {
 
 #[test]
 fn every_source_file_that_a_page_names_exists() {
-    // Examples of names.
+    // These names are only examples.
     let invented = ["foo.rs", "foo/tests.rs", "mod.rs", "tests/mesh.rs"];
     let known = files("rs");
     let (mut missing, mut count) = (Vec::new(), 0);

@@ -1,4 +1,4 @@
-//! The protocol's two pages and its golden vectors say the same.
+//! The two protocol pages agree with the golden vectors.
 
 use std::{collections::BTreeMap, fs};
 
@@ -7,7 +7,7 @@ use qmesh_test_support::golden;
 /// The pages that explain the golden vectors.
 const PAGES: [&str; 2] = ["protocol/nodes.md", "protocol/gossip.md"];
 
-/// The examples of the pages: blocks of hexadecimal digits, in which `#` begins an explanation.
+/// The examples in the pages: blocks of hexadecimal digits, in which `#` starts a comment.
 fn examples() -> BTreeMap<String, Vec<u8>> {
     let read = |page| {
         let path = format!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/{}"), page);

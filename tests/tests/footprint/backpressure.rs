@@ -104,7 +104,7 @@ async fn a_consumer_two_hops_away_that_does_not_read_stops_the_producer() -> Res
     sleep(millis(500)).await;
     ensure!(spring.drawn.load(Relaxed) - drawn_before == drawn, "the producer goes on");
 
-    // The producer goes on once the consumer reads again.
+    // The producer resumes once the consumer reads again.
     for _ in 0..drawn + 100 {
         ensure!(heard.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
     }

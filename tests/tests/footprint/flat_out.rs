@@ -1,6 +1,6 @@
-//! A pinned client makes 100,000 one-way sends at full speed over QUIC, to a service that is
-//! slower. They are handled in order, and only a bounded number of them waits. The test has a
-//! process of its own with both nodes, since it measures their memory.
+//! A pinned client makes 100,000 one-way sends at full speed over QUIC, to a slower service. They are handled
+//! in order, and only a bounded number is queued. The test runs both nodes in a process of its own, since it
+//! measures their memory.
 
 use std::{
     hint::black_box,
@@ -21,10 +21,10 @@ use tokio::time::{Instant, timeout};
 use crate::{is_isolated, run_isolated};
 
 const SENDS: u64 = 100_000;
-/// The payload of a send. All sends together have 100 MB.
+/// The payload size of a send. All sends total 100 MB.
 const BALLAST: usize = 1000;
-/// The most that both nodes may grow by: a queue of 1024 sends, the data under way in the sessions,
-/// and buffers that are kept for reuse.
+/// Maximum memory growth of both nodes: a queue of 1024 sends, the data in flight in the sessions, and pooled
+/// buffers.
 const GROWTH_MAX: u64 = 24 << 20;
 
 #[qmesh::service(name = "tests.Belt")]

@@ -1,4 +1,4 @@
-//! What hostile peers make a real node hold, over QUIC, as its process's resident memory.
+//! The resident memory that hostile peers can make a real node use, over QUIC.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ use crate::MACHINE;
 const BINARY: &str = env!("CARGO_BIN_EXE_qmesh-tests-node");
 const MIB: u64 = 1 << 20;
 
-/// A node in a process of its own, and where it is.
+/// A node in its own process, and its address.
 struct Target {
     process: Process,
     address: Address,
@@ -37,7 +37,7 @@ impl Target {
         let identity = Identity::dev(data_dir.path())?;
         let address = address(data_dir.path())?;
         let target = Self { process, address, identity, _data_dir: data_dir, _machine: machine };
-        // Whatever the first sessions of all cost is no peer's.
+        // Warm up, so that one-time allocations are not attributed to a peer.
         let stranger = Stranger::over_quic(&target.identity, target.address.clone())?;
         for _ in 0..20 {
             drop(stranger.introduce("dev").await?);
@@ -45,7 +45,7 @@ impl Target {
         Ok(target)
     }
 
-    /// The most that it holds while `attack` goes on, beyond what it held before.
+    /// Returns the node's peak memory growth while `attack` runs.
     async fn grows_by(&self, attack: impl Future<Output = Result<()>>) -> Result<u64> {
         let before = self.process.resident_bytes()?;
         let mut most = before;
@@ -68,7 +68,7 @@ fn address(data_dir: &Path) -> Result<Address> {
     Ok(text.lines().next().context("it tells no address")?.parse()?)
 }
 
-/// Peers without a certificate of the mesh: some whose handshake never ends, some that are refused.
+/// Peers without a certificate of the mesh: some never finish the handshake, and some are rejected.
 #[tokio::test]
 async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()> {
     const PEERS: u64 = 48;
@@ -83,7 +83,7 @@ async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()>
                 ensure!(stranger.knock().await.is_err(), "another authority's certificate was believed");
                 return Ok(());
             }
-            // What the node says never comes back.
+            // The relay drops the node's responses.
             let relay = UdpSocket::bind("127.0.0.1:0").await?;
             let stranger = Stranger::over_quic(&foreign, Address::quic(relay.local_addr()?))?;
             let forward = async {
@@ -107,10 +107,11 @@ async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()>
     target.process.end().await
 }
 
-/// A member that opens as many channels as it may, begins calls of the largest size on each, ends none, and reads nothing.
+/// A member opens as many channels as allowed, starts a maximum-size call on each, finishes none, and reads
+/// nothing.
 #[tokio::test]
-async fn a_member_costs_no_more_than_its_share() -> Result<()> {
-    // Of `QuicConfig::local`, and what docs/reference/limits.md grants each channel.
+async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
+    // The limits of `QuicConfig::local`, and the allowance per channel from docs/reference/limits.md.
     const CHANNELS: u64 = 4096;
     const SESSION_WINDOW: u64 = 16 * MIB;
     const SEND_WINDOW: u64 = 8 * MIB;
@@ -155,14 +156,14 @@ async fn a_member_costs_no_more_than_its_share() -> Result<()> {
     target.process.end().await
 }
 
-/// A member that asks for a gigabyte on several channels, and reads none of it.
+/// A member requests a gigabyte over several channels, and reads none of it.
 #[tokio::test]
 async fn answers_that_nobody_reads_cost_no_more_than_their_share() -> Result<()> {
     const CHANNELS: usize = 4;
     const CALLS: u8 = 64;
-    // `Limits::unread_answers_bytes_max`, and what is on its way: the send window of `QuicConfig::local`.
+    // `Limits::unread_answers_bytes_max`, plus the data in flight: the send window of `QuicConfig::local`.
     const SHARE: u64 = (64 + 8) * MIB;
-    // An answer that is made, as a value and as bytes, and what the allocator keeps of such ones.
+    // One response under construction, as a value and encoded, plus memory that the allocator retains.
     const SLACK: u64 = 32 * MIB;
     let target = Target::start().await?;
     let stranger = Stranger::over_quic(&target.identity, target.address.clone())?;
@@ -170,7 +171,8 @@ async fn answers_that_nobody_reads_cost_no_more_than_their_share() -> Result<()>
     let attack = async {
         let method = ("text", "text(bytes: usize, millis: u64) -> String");
         let request = frame(kind::OPEN, &opening("tests.Work", "msgpack", &[method]));
-        // 4,000,000 bytes after 100 ms: they all run before one of them answers. Ten seconds remain.
+        // Each call returns 4,000,000 bytes after 100 ms, so all start before any responds. The timeout is
+        // ten seconds.
         let call =
             |number| frame(kind::CALL, &[number, 0, 0x90, 0x4e, 0x92, 0xce, 0x00, 0x3d, 0x09, 0x00, 100]);
         let calls: Vec<u8> = (0..CALLS).flat_map(call).collect();
@@ -183,7 +185,7 @@ async fn answers_that_nobody_reads_cost_no_more_than_their_share() -> Result<()>
             held.push(channel);
         }
         sleep(secs(3)).await;
-        // Others are served meanwhile.
+        // Other peers are still served.
         let bystander = Stranger::over_quic(&target.identity, target.address.clone())?;
         let (session, _control) = bystander.introduce("dev").await?;
         let whoami = opening("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
@@ -202,19 +204,19 @@ async fn answers_that_nobody_reads_cost_no_more_than_their_share() -> Result<()>
     target.process.end().await
 }
 
-/// A member that makes a large call on each of many channels, one after the other, and keeps the channels.
+/// A member makes one large call on each of many channels in turn, and keeps the channels open.
 #[tokio::test]
 async fn large_calls_leave_nothing_behind() -> Result<()> {
     const CHANNELS: u64 = 40;
     const CALL: usize = 4_000_000;
-    // One call, as it comes and as it is read, and what the allocator keeps of it.
+    // One call, as received and as decoded, plus memory that the allocator retains.
     const GROWTH_MAX: u64 = 32 * MIB;
     let target = Target::start().await?;
     let stranger = Stranger::over_quic(&target.identity, target.address.clone())?;
     let (session, _control) = stranger.introduce("dev").await?;
     let attack = async {
         let whoami = opening("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
-        // Arguments that nobody reads.
+        // Arguments that the service cannot decode.
         let large = frame(kind::CALL, &[&[0, 0, 0x90, 0x4e][..], &vec![0xc1; CALL]].concat());
         let mut held = Vec::new();
         for _ in 0..CHANNELS {

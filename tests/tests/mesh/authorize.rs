@@ -254,7 +254,7 @@ async fn a_command_line_calls_in_its_own_name_where_it_asks_the_serving_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_lends_its_name_to_no_command_line_that_asks_it() {
+async fn a_cli_client_does_not_get_the_permissions_of_its_node() {
     let elsewhere = "node/guest for Some(\"client/stranger\")";
     for (callers, may) in [
         (&["node/guest", "client/stranger"][..], true),

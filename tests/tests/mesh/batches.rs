@@ -156,7 +156,7 @@ const fn step_of(number: u64) -> Step {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_that_waits_or_panics_costs_the_other_sends_neither_their_run_nor_their_order() {
+async fn other_sends_run_in_order_when_one_waits_or_panics() {
     let (mesh, noted) = (TestMesh::new(), Noted::default());
     let (nodes, client) = host_and_guest(&mesh, &noted).await;
     for number in 0..12 {

@@ -1,5 +1,4 @@
-//! Tests of the codecs between nodes: contracts from `.proto` files, codecs that a program adds, and types that
-//! grow.
+//! Tests of the codecs between nodes: contracts from `.proto` files, custom codecs, and schema evolution.
 
 mod cbor;
 mod custom;

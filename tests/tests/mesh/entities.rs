@@ -57,7 +57,7 @@ async fn a_call_without_a_key_says_what_to_do() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_entity_is_saved_and_put_away_and_the_next_call_finds_its_state() {
+async fn an_idle_entity_is_saved_and_passivated_and_the_next_call_finds_its_state() {
     let store = Store::default();
     let (node, account) = bank(accounts::server(&store).idle_timeout(secs(60))).await;
     let ada = account.by_key("ada");
@@ -77,7 +77,7 @@ async fn an_idle_entity_is_saved_and_put_away_and_the_next_call_finds_its_state(
 
 /// The call arrives while the entity runs its `stopping` hook.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_comes_while_an_entity_ends_waits_for_its_next_life() {
+async fn a_call_during_passivation_waits_for_the_next_activation() {
     let store = Store::default();
     store.slow_down(secs(3));
     let (node, account) = bank(accounts::server(&store).idle_timeout(secs(4))).await;
@@ -132,7 +132,7 @@ async fn what_an_entity_answers_while_its_node_stops_is_saved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_too_many_live_the_longest_unused_go_first() {
+async fn the_least_recently_used_entities_are_evicted_first() {
     let store = Store::default();
     let (node, account) = bank(accounts::server(&store).entities_max(100)).await;
     for key in 0..150 {
@@ -264,7 +264,7 @@ async fn entities_move_with_their_state_when_nodes_leave_and_join() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_mesh_may_have_two_lives_and_the_store_refuses_the_older_one() {
+async fn a_partition_may_cause_two_activations_and_the_store_rejects_the_older_one() {
     let store = Store::default();
     let served = store.clone();
     let mesh = Mesh::builder().nodes(2).furnish(move |_, node| node.serve(accounts::server(&served)));

@@ -125,7 +125,7 @@ async fn stop_all(mesh: Mesh, limit: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_jobs_that_call_entities_succeed_in_a_drain_and_on_the_last_node() {
+async fn stopping_hooks_can_call_entities_in_a_drain_and_on_the_last_node() {
     for (shape, creditor) in SHAPES.into_iter().enumerate() {
         let (mesh, coins) = purses(2).await;
         run_into_debt(&mesh, creditor).await;
@@ -135,7 +135,7 @@ async fn last_jobs_that_call_entities_succeed_in_a_drain_and_on_the_last_node() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_way_sends_of_last_jobs_reach_entities_that_run_their_own() {
+async fn one_way_sends_of_stopping_hooks_reach_entities_that_are_stopping() {
     let (mesh, coins) = purses(1).await;
     run_into_debt(&mesh, |key| (ONE_WAY, key ^ 1)).await;
     stop_all(mesh, secs(4)).await;

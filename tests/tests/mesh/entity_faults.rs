@@ -26,7 +26,7 @@ enum End {
 }
 
 /// Pays into accounts while the nodes stop and restart in turn. Returns the responses by key.
-async fn ruin(seed: u64, store: &Store, ends: &[End], saves_at_once: bool) -> Vec<BTreeSet<u64>> {
+async fn run_with_faults(seed: u64, store: &Store, ends: &[End], saves_at_once: bool) -> Vec<BTreeSet<u64>> {
     let served = store.clone();
     let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
         0 => node,
@@ -96,7 +96,7 @@ fn check(store: &Store, answered: &[BTreeSet<u64>]) {
 fn rolling_restarts_lose_no_state_and_fail_no_call() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
-        let answered = Box::pin(ruin(seed, &store, &[End::InOrder; 6], false)).await;
+        let answered = Box::pin(run_with_faults(seed, &store, &[End::InOrder; 6], false)).await;
         check(&store, &answered);
     });
 }
@@ -106,7 +106,7 @@ fn killed_nodes_lose_nothing_that_was_saved_and_fail_no_call() {
     each_seed(seeds(100..102, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
         let ends = [End::Killed, End::InOrder, End::Killed, End::Killed];
-        let answered = Box::pin(ruin(seed, &store, &ends, true)).await;
+        let answered = Box::pin(run_with_faults(seed, &store, &ends, true)).await;
         check(&store, &answered);
     });
 }

@@ -53,7 +53,7 @@ const MEMBERS: &[&str] = &[
 ];
 
 #[tokio::test(start_paused = true)]
-async fn a_join_a_leave_a_kill_and_a_new_life_are_told_in_order() {
+async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
     let mesh = TestMesh::new();
     let first = mesh.node("node-0").start().await.unwrap();
     let mut events = first.events();
@@ -114,7 +114,7 @@ async fn collect(events: &mut Events) -> Vec<Happened> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_panics_is_told_of_until_it_is_given_up() {
+async fn panics_are_reported_until_the_service_fails_permanently() {
     expect_panics();
     let mesh = TestMesh::new();
     let restart = RestartPolicy { intensity: 2, ..RestartPolicy::default() };
@@ -157,7 +157,7 @@ async fn a_service_that_warms_up_is_ready_when_it_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_calls_are_told_now_and_then_with_how_many_were_not() {
+async fn refusal_events_are_rate_limited_and_count_the_suppressed_ones() {
     let mesh = TestMesh::new();
     let server = EventfulServer::new(|| Service).authorize(|_, _, method| match method {
         "secret" => Decision::Deny,
@@ -190,7 +190,7 @@ async fn refused_calls_are_told_now_and_then_with_how_many_were_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_has_no_place_says_so() {
+async fn a_service_without_free_slots_is_reported() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(EventfulServer::new(|| Service).queue(1)).start().await.unwrap();
     let client = node.client::<EventfulClient>();
@@ -225,7 +225,7 @@ async fn a_channel_that_is_given_up_before_its_first_frame_is_not_broken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn strangers_and_liars_are_told_of() {
+async fn non_members_and_false_gossip_are_reported() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").start().await.unwrap();
     let mut events = node.events();
@@ -253,7 +253,7 @@ async fn strangers_and_liars_are_told_of() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_that_is_silent_is_told_of_once() {
+async fn an_unresponsive_seed_is_reported_once() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-1").start().await.unwrap();
     sleep(secs(60)).await;
@@ -346,7 +346,7 @@ async fn two_nodes_that_are_cut_from_each_other_say_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_line_reads_on_where_it_was_and_waits_for_what_comes() {
+async fn a_cli_client_resumes_reading_and_waits_for_new_events() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let read = async |question: Value| {

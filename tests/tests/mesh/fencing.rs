@@ -218,7 +218,7 @@ async fn fill(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, String)>
 }
 
 #[test]
-fn drawn_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
+fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
     each_seed(seeds(0..6, std::env::var("QMESH_SEED").ok()), async |seed| {
         let (mesh, database) = shop(Mesh::builder().seed(seed)).await;
         let (mut plan, mut rng) = (FaultPlan::draw(seed, 4, 10, secs(20)), StdRng::seed_from_u64(seed));

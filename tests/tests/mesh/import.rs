@@ -1,5 +1,5 @@
-//! A gRPC service as an endpoint, for a client that was generated from the same `.proto` file. The gRPC server is
-//! a gateway on loopback; tests/gateway/import_grpc.py has a server that others wrote.
+//! A gRPC service as an endpoint, for a client that was generated from the same `.proto` file. The gRPC
+//! server is a gateway on loopback; tests/gateway/import_grpc.py uses a third-party server.
 
 use qmesh::{CallError, Code, Context, Identity, Node, Outcome, Reason, Receiver, Status, stream};
 use qmesh_gateway::{
@@ -24,7 +24,7 @@ mod generated {
     qmesh::include_protos!("shapes");
 }
 
-/// Tells how the uploads of `total` end: with each item, and at the end.
+/// Reports the progress of uploads to `total`: each item, and how the stream ended.
 struct Shelves(mpsc::Sender<&'static str>);
 
 impl Depot for Shelves {
@@ -64,7 +64,7 @@ fn parcel(id: u64) -> Parcel {
     Parcel { id, ..Parcel::default() }
 }
 
-/// Takes the changes that have been made so far.
+/// Drains the pending change notifications.
 async fn settle(changes: &mut Receiver<()>) {
     while let Ok(change) = timeout(millis(300), changes.recv()).await {
         assert_eq!(change, Ok(Some(())));
@@ -107,7 +107,7 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
         let end = listed.recv().await.unwrap_err();
         assert_eq!((end.code(), end.detail()), (Some(Code::DataLoss), "a shelf broke"));
 
-        // The answer comes before the first message is sent.
+        // The response arrives before the first message is sent.
         let (sender, parcels) = stream(1);
         let mut changes = node.changes("legacy.Depot").await.unwrap();
         let mut moved = depot.r#move(parcels).await.unwrap();

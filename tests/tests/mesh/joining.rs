@@ -243,7 +243,7 @@ async fn in_a_large_mesh_a_node_finds_the_one_that_renews_its_certificate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_authority_below_the_meshs_lives_on_while_the_first_one_is_there() {
+async fn an_intermediate_ca_is_renewed_while_the_first_ca_is_reachable() {
     let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
     let home = attic.path().join("authority");
     let below = issuer.authority().delegate("attic", &home).unwrap();

@@ -234,7 +234,7 @@ impl Service<Request> for Brittle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_layer_that_is_broken_for_good_is_made_anew() {
+async fn a_permanently_broken_layer_is_rebuilt() {
     let (mesh, clerk) = (TestMesh::new(), Clerk::default());
     let nodes = nodes(&mesh, &clerk).await;
     for node in &nodes {

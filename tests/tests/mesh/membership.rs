@@ -102,7 +102,7 @@ async fn of_two_sessions_that_one_side_dialled_the_later_dial_stays_whichever_is
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_gossip_otherwise_stay_strangers() {
+async fn nodes_with_different_gossip_protocols_do_not_join() {
     let mesh = TestMesh::new();
     let first = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let mut config = Config::local();

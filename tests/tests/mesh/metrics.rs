@@ -179,7 +179,7 @@ async fn work(node: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_are_measured_on_both_sides_and_the_books_are_even() {
+async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     let mesh = TestMesh::new();
     let (serving, calling, nodes) = two(&mesh).await;
     work(&nodes[1]).await;

@@ -72,7 +72,7 @@ async fn a_panic_ends_the_instance_though_it_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_end_that_comes_while_nobody_asks_is_told_later() {
+async fn a_termination_between_polls_is_reported_later() {
     expect_panics();
     let mesh = TestMesh::new();
     let nodes = guest_and_two(&mesh).await;
@@ -158,7 +158,7 @@ async fn a_service_that_fails_too_often_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_there_is_told_at_once() {
+async fn a_missing_target_is_reported_immediately() {
     let mesh = TestMesh::new();
     let nodes = guest_and_two(&mesh).await;
     let mortal = nodes[0].client::<MortalClient>();

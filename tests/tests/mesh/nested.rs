@@ -108,7 +108,7 @@ impl Pong for Players {
 }
 
 /// Two nodes that call each other, and a guest that makes the first call.
-async fn court(mesh: &TestMesh, players: &Players) -> Vec<Node> {
+async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
     expect_panics();
     let mut config = Config::local();
     // High enough to have no effect, since the tests are about the limit of a call tree.
@@ -146,7 +146,7 @@ async fn court(mesh: &TestMesh, players: &Players) -> Vec<Node> {
 async fn the_time_that_remains_travels_down() {
     let mesh = TestMesh::new();
     let players = Players::default();
-    let nodes = court(&mesh, &players).await;
+    let nodes = start_nodes(&mesh, &players).await;
     let remaining = nodes[2].client::<PingClient>().ping(4).timeout(millis(700)).await.unwrap();
     assert_eq!(remaining.len(), 5);
     assert!(remaining.iter().all(|left| *left <= millis(700)), "{remaining:?}");
@@ -158,7 +158,7 @@ async fn the_time_that_remains_travels_down() {
 async fn giving_a_call_up_ends_the_calls_that_were_made_for_it() {
     let mesh = TestMesh::new();
     let players = Players { last: Last::Hangs, ..Players::default() };
-    let nodes = court(&mesh, &players).await;
+    let nodes = start_nodes(&mesh, &players).await;
     let client = nodes[2].client::<PingClient>();
     let call = spawn(async move { client.ping(3).await });
     watch::within(secs(5), "the last runs", || players.executions_of_last.load(Relaxed) == 1).await;
@@ -172,7 +172,7 @@ async fn repeats_of_a_chain_are_not_multiplied() {
     for layered in [false, true] {
         let mesh = TestMesh::new();
         let players = Players { last: Last::Panics, layered, ..Players::default() };
-        let nodes = court(&mesh, &players).await;
+        let nodes = start_nodes(&mesh, &players).await;
         let failure = nodes[2].client::<PingClient>().ping(4).retries(3).timeout(secs(60)).await.unwrap_err();
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Panicked), "{failure}");
         let deepest = players.failure.lock().take().unwrap();
@@ -193,7 +193,7 @@ async fn repeats_of_a_chain_are_not_multiplied() {
 async fn services_that_call_each_other_in_a_circle_are_stopped() {
     let mesh = TestMesh::new();
     let players = Players::default();
-    let nodes = court(&mesh, &players).await;
+    let nodes = start_nodes(&mesh, &players).await;
     nodes[2].client::<PingClient>().ping(u32::MAX).retries(0).await.unwrap_err();
     let failure = players.failure.lock().clone().unwrap();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooManyHops), "{failure}");

@@ -215,7 +215,7 @@ async fn counts_after_a_drain(pause: Duration, drains: impl AsyncFnOnce(&Node, &
 
 /// Only the shutdown waits for the sends: no call follows them.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_drains_waits_for_what_it_sent_as_it_does_for_what_it_was_sent() {
+async fn a_drain_waits_for_outgoing_and_incoming_sends() {
     let start = Instant::now();
     let sent = counts_after_a_drain(millis(100), async |_, guest| guest.shutdown().await);
     assert_eq!(sent.await, [10, 10, 0], "the sender drains");

@@ -105,7 +105,7 @@ async fn curve(queue: usize, here: bool) -> Vec<(u32, Curve)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn four_times_too_much_costs_no_throughput() {
+async fn fourfold_overload_does_not_reduce_throughput() {
     for here in [true, false] {
         // The short queue limits the wait to 200 ms; a few refused calls are retried within the
         // budget. The long queue holds ten seconds of work, five times the timeout of the callers.

@@ -170,7 +170,7 @@ impl Touching for Finger {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_answer_left_that_could_not_be_encoded_is_in_no_other() {
+async fn a_partly_encoded_response_does_not_leak_into_the_next() {
     expect_panics();
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(TouchingServer::new(|| Finger))).await;

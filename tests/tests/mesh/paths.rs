@@ -88,7 +88,7 @@ fn both_nodes_keep_the_same_session_on_whatever_paths_they_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dials_that_fail_become_rarer_and_keep_no_fixed_beat() {
+async fn failed_dials_back_off_with_jitter() {
     let mesh = TestMesh::new();
     let stranger = Identity::issued_by(&Authority::ephemeral("other").unwrap());
     let wall = mesh.network.bind("wall", stranger.credentials("wall").unwrap()).unwrap();

@@ -127,7 +127,7 @@ async fn in_order(pinned: &DiaryClient) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn everything_begins_in_the_order_of_asking_elsewhere() {
+async fn calls_start_in_order_on_another_node() {
     let mesh = TestMesh::new();
     let guest = mesh.node("guest").start().await.unwrap();
     let client = guest.client::<DiaryClient>();
@@ -136,7 +136,7 @@ async fn everything_begins_in_the_order_of_asking_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn everything_begins_in_the_order_of_asking_here_with_few_places() {
+async fn calls_start_in_order_on_the_same_node_with_few_slots() {
     let mesh = TestMesh::new();
     let serving = host(&mesh, "node-0", 2).await;
     let client = serving.client();
@@ -144,7 +144,7 @@ async fn everything_begins_in_the_order_of_asking_here_with_few_places() {
 }
 
 #[tokio::test]
-async fn everything_begins_in_the_order_of_asking_over_quic() {
+async fn calls_start_in_order_over_quic() {
     let mesh = TestMesh::new();
     let server = DiaryServer::new(Pages::default);
     let serving = mesh.quic_node("serving", None).serve(server).start().await.unwrap();
@@ -154,7 +154,7 @@ async fn everything_begins_in_the_order_of_asking_over_quic() {
 }
 
 #[tokio::test]
-async fn everything_begins_in_the_order_of_asking_beside_a_bulk_stream_of_its_session() {
+async fn calls_start_in_order_beside_a_bulk_stream() {
     let mesh = TestMesh::new();
     let serving =
         mesh.quic_node("serving", None).serve(DiaryServer::new(Pages::default)).start().await.unwrap();

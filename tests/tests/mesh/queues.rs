@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 #[tokio::test(start_paused = true)]
-async fn a_place_is_free_as_soon_as_its_call_has_ended() {
+async fn a_slot_is_free_as_soon_as_its_call_has_ended() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(work::server().queue(2))).await;
     for node in &nodes {
@@ -65,7 +65,7 @@ async fn what_has_not_begun_when_the_drain_is_over_never_begins() {
 /// The service drops a handler soon after its call's deadline, but callers must still get a deadline error.
 /// This runs in virtual time, since a service on a busy machine seems slow and sheds calls.
 #[tokio::test(start_paused = true)]
-async fn who_waits_in_vain_hears_of_the_deadline() {
+async fn callers_that_time_out_get_a_deadline_error() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(work::server())).await;
     for node in &nodes {

@@ -439,7 +439,7 @@ fn a_wrong_description_is_refused_and_an_equal_one_takes_no_more_memory() {
         let wrong = changed(&|all| all.methods[0].signature = signature.to_owned());
         assert_eq!(wrong, Err(RawServerError::Signature("about".to_owned())), "{signature}");
     }
-    // Three of these fit the bound, and leave room for the other tests.
+    // Three of these fit within the limit, and leave capacity for the other tests.
     let large = |letter: &str| {
         changed(&|all| all.methods[0].signature = format!("about() -> {}", letter.repeat(1 << 20)))
     };

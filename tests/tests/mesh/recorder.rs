@@ -166,7 +166,7 @@ async fn a_slow_call_stays_after_thousands_of_fast_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_many_traces_are_kept_each_second_and_each_of_them_whole() {
+async fn whole_traces_are_retained_at_the_configured_rate() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh, [10, 10, 10]).await;
     let client = nodes[2].client::<FrontClient>();
@@ -187,7 +187,7 @@ async fn so_many_traces_are_kept_each_second_and_each_of_them_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_kept_by_whoever_does_not_want_to_and_what_others_keep_passes_through() {
+async fn a_node_that_retains_no_traces_still_propagates_them() {
     expect_panics();
     let mesh = TestMesh::new();
     let nodes = three(&mesh, [50, 0, 50]).await;

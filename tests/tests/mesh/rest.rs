@@ -53,7 +53,7 @@ async fn a_mesh_that_nobody_calls_keeps_few_sessions_and_everybody_stays_known()
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_call_fails_while_sessions_go_to_rest() {
+async fn no_call_fails_while_idle_sessions_close() {
     let nodes = mesh(with_pulses()).await;
     let client: work::WorkClient = nodes[0].client();
     // This call outlasts the idle timeout, on an otherwise unused session.

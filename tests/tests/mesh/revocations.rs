@@ -146,7 +146,7 @@ async fn a_list_of_another_authority_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_tells_of_lists_and_gives_none_delays_nobody() {
+async fn a_member_that_announces_lists_and_withholds_them_causes_no_delay() {
     let mesh = TestMesh::new();
     let [host, guest] = mesh.host_and_guest(|host| host).await;
     let liar = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();

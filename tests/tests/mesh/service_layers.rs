@@ -62,7 +62,7 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_forwarded_is_not_executed_and_gives_its_place_back() {
+async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
     let broken = Failure::new(Outcome::Unknown, Reason::Unavailable, "a fault for a test");
     for (error, reason) in [(Some(broken), Reason::Unavailable), (None, Reason::DeadlineExceeded)] {
         let (mesh, clerk) = (TestMesh::new(), Clerk::default());

@@ -1,4 +1,4 @@
-//! Tests of `qmesh::testing`: faults by hand, the built-in checks, and the exact replay of a seed.
+//! Tests of `qmesh::testing`: manual fault injection, the built-in checks, and the exact replay of a seed.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -90,7 +90,7 @@ fn tail(entries: &[LogEntry], at: usize) -> String {
 }
 
 #[test]
-fn two_seeds_are_two_stories() {
+fn different_seeds_give_different_runs() {
     let [one, other] = [100, 101].map(|seed| swarm::run(seed, false).0);
     assert_ne!(one.fingerprint, other.fingerprint);
 }
@@ -111,7 +111,7 @@ fn a_seed_that_fails_ends_the_test_and_others_are_not_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_left_in_the_end_is_told() {
+async fn leaks_are_reported_at_shutdown() {
     let mesh = mesh(1).build().await;
     let client = mesh.client::<work::WorkClient>(0);
     let forgotten = spawn(std::future::pending::<()>());

@@ -62,7 +62,7 @@ fn slow(with_answers: u64) -> impl tower::Layer<Next, Service = Stray> + Send + 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_stream_gives_its_place_back() {
+async fn a_broken_stream_frees_its_slot() {
     let (mesh, clerk) = (TestMesh::new(), Clerk::default());
     let [host, guest] = nodes(&mesh, server(&clerk).layer(Identity::new()).queue(4)).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();

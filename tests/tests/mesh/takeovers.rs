@@ -113,7 +113,7 @@ async fn only_the_entities_that_lived_elsewhere_are_reloaded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_life_that_only_outlasted_a_pause_does_not_supersede_a_later_one() {
+async fn a_resumed_activation_does_not_supersede_a_later_one() {
     let mesh = counters().await;
     let key = keys_of_first(&mesh).await.swap_remove(0);
     mesh.stop(0).await;
@@ -150,7 +150,7 @@ async fn a_call_that_waited_in_the_socket_does_not_run_on_the_old_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lives_that_begin_at_the_same_time_on_three_nodes_have_three_epochs() {
+async fn simultaneous_activations_on_three_nodes_have_three_epochs() {
     let mesh = counters().await;
     mesh.inject(Fault::Isolate(0)).await;
     mesh.cut(1, 2);

@@ -271,7 +271,7 @@ async fn a_repeated_call_has_a_span_for_each_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_recorded_at_its_beginning_is_recorded_nowhere() {
+async fn an_unsampled_trace_is_recorded_nowhere() {
     let mesh = TestMesh::new();
     let (spans, nodes) = three(&mesh, Sampling::Never).await;
     let client = nodes[2].client::<TracedClient>();

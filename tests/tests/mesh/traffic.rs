@@ -237,7 +237,7 @@ async fn nothing_is_measured_unless_somebody_looks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_comes_nowhere_has_no_node() {
+async fn a_call_without_an_endpoint_has_no_node() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let [_, _, back] = &nodes;
@@ -252,7 +252,7 @@ async fn a_call_that_comes_nowhere_has_no_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_and_sessions_say_what_they_are_at() {
+async fn services_and_sessions_report_their_activity() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let [caller, front, _] = &nodes;

@@ -79,7 +79,7 @@ async fn a_caller_learns_why_the_call_behind_its_own_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_carried_failure_does_not_say_that_its_carrier_was_not_sent() {
+async fn a_propagated_failure_does_not_mark_the_outer_call_as_not_sent() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| Desk))).await;
     for node in &nodes {

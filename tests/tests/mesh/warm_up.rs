@@ -159,7 +159,7 @@ async fn a_service_that_never_gets_warm_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_falls_warms_up_anew() {
+async fn a_service_that_panics_warms_up_again() {
     expect_panics();
     let mesh = TestMesh::new();
     let host = mesh.node("node-0").serve(slow(secs(3))).start().await.unwrap();

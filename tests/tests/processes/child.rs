@@ -11,7 +11,7 @@ use tokio::{process::Command, time::timeout};
 
 use crate::BINARY;
 
-/// How long a child may take to end after its parent has left.
+/// How long a child may take to exit after its parent has left.
 const END_MAX: Duration = Duration::from_secs(10);
 
 /// The data directory of both processes.
@@ -42,7 +42,7 @@ async fn dial(endpoint: &StdioEndpoint) -> Result<Arc<dyn Session>, DialError> {
     endpoint.dialer().dial(&Address::Stdio, None).await
 }
 
-/// Sends a word on a new channel, and returns what comes until the channel ends.
+/// Sends a word on a new channel, and reads until the channel closes.
 async fn ask(session: &Arc<dyn Session>, word: &'static str) -> String {
     let mut channel = session.open().await.unwrap();
     channel.writer.write_all(Bytes::from_static(word.as_bytes())).await.unwrap();

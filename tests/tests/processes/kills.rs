@@ -1,5 +1,5 @@
-//! Kills a process (SIGKILL) in the middle of a call of each shape, over QUIC, TCP and a Unix socket.
-//! Within two seconds, the surviving side must know what became of the call, as far as that can be known.
+//! Kills a process (SIGKILL) in the middle of a call of each shape, over QUIC, TCP and a Unix socket. Within
+//! two seconds, the surviving side must report the most precise outcome that it can know.
 
 use anyhow::{Context, Result};
 use qmesh::{Certainty, EndReason, Outcome, Reason, prelude::*, stream};
@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::BINARY;
 
-/// How long the surviving side may take to know.
-const KNOWN: std::time::Duration = secs(2);
+/// How long the surviving side may take to report the outcome.
+const OUTCOME_MAX: std::time::Duration = secs(2);
 
 /// The result of a call whose server was killed.
 type Ended = (Outcome, Reason);
@@ -50,7 +50,10 @@ impl Server {
         self.process.kill().await;
         let outcome = timeout(secs(20), outcome).await.with_context(|| format!("{what}: no outcome"))?;
         let (took, lost) = (killed_at.elapsed(), stalls.lost());
-        assert!(took < KNOWN + lost, "{what}: known after {took:?}, of which the machine slept {lost:?}");
+        assert!(
+            took < OUTCOME_MAX + lost,
+            "{what}: known after {took:?}, of which the machine slept {lost:?}"
+        );
 
         // A new call is certainly not executed.
         let failure = self.shapes.ask().timeout(millis(300)).await.expect_err("nobody serves");
@@ -85,7 +88,7 @@ async fn asked(over: Over) -> Result<()> {
     Ok(())
 }
 
-/// Sends until the credit of the server is used up. The send that waits then was never sent.
+/// Sends until the server's credit is exhausted. The send that then blocks must fail as not sent.
 async fn told(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let shapes = server.shapes.clone();
@@ -160,11 +163,11 @@ async fn both_ways(over: Over) -> Result<()> {
     Ok(())
 }
 
-/// How long a monitor may take to know that a node fell silent: gossip waits longer than a call.
-const MISSED: std::time::Duration = secs(6);
+/// How long a monitor may take to detect an unresponsive node. Gossip waits longer than a call does.
+const DETECTION_MAX: std::time::Duration = secs(6);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_monitor_tells_that_its_process_is_presumed_dead() -> Result<()> {
+async fn a_monitor_reports_that_its_process_is_presumed_dead() -> Result<()> {
     for over in Over::ALL {
         kill_monitored(over).await.with_context(|| format!("over {over:?}"))?;
     }
@@ -183,7 +186,7 @@ async fn kill_monitored(over: Over) -> Result<()> {
         assert_eq!((&ended.why, ended.certainty), (&EndReason::Silent, Certainty::Presumed), "{ended}");
     }
     let took = killed_at.elapsed();
-    assert!(took < MISSED + stalls.lost(), "known after {took:?}");
+    assert!(took < DETECTION_MAX + stalls.lost(), "known after {took:?}");
     server.client.shutdown().await;
     Ok(())
 }
@@ -211,8 +214,8 @@ async fn kill_caller(
     let known = timeout(secs(20), witness.until(end)).await;
     known.with_context(|| format!("{shape}: {:?} is all that is known", tail(&witness)))?;
     let (took, lost) = (killed_at.elapsed(), stalls.lost());
-    assert!(took < KNOWN + lost, "{shape}: known after {took:?}, of which the machine slept {lost:?}");
-    // By now, the handlers have seen all that they will see.
+    assert!(took < OUTCOME_MAX + lost, "{shape}: known after {took:?}, of which the machine slept {lost:?}");
+    // By now, no further events can reach the handlers.
     tokio::time::sleep(millis(200)).await;
     // One-way sends may remain in its queue. The test does not wait for them.
     drop(server);

@@ -1,4 +1,4 @@
-//! Real processes start, serve and are killed, and no call of the others fails.
+//! Real processes start, serve and are killed, and no call between the surviving processes fails.
 
 use std::{path::Path, time::Duration};
 
@@ -9,15 +9,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::BINARY;
 
-/// How long a client may still pick an endpoint after the end of their last session.
+/// How long a client may still pick an endpoint after its last session to it has closed.
 const PICKED_LATEST: Duration = millis(100);
 
 /// How often to try a round, if the machine pauses in the middle of it.
 const ROUNDS_AGAIN: usize = 3;
 
-/// How long a new node waits before it takes silence for death: twice the silence that counts as
-/// death.
-const GROWN_UP: Duration = millis(3200);
+/// How long a new node waits before it declares unresponsive peers dead: twice the failure detector's
+/// timeout.
+const STARTUP_GRACE: Duration = millis(3200);
 
 /// A client with callers in the background, and an endpoint that is never killed.
 struct Lane {
@@ -32,8 +32,8 @@ struct Lane {
 struct Gone {
     /// How long the node stayed in the directory.
     after: Duration,
-    /// The number of retries until the node could not be picked any more. A dead node does not
-    /// answer, so each pick of it is a failed attempt and causes a retry.
+    /// The number of retries until the node could no longer be picked. A dead node does not respond, so each
+    /// pick is a failed attempt and causes a retry.
     retries: u64,
 }
 
@@ -50,13 +50,13 @@ impl Lane {
             async move { work.pause(1).await }
         });
         load.served_by("stays").await;
-        // A new node does not take silence for death yet.
-        sleep(GROWN_UP).await;
+        // A new node does not declare unresponsive peers dead yet.
+        sleep(STARTUP_GRACE).await;
         Ok(Self { over, client, load, data_dir, stays })
     }
 
-    /// Starts an endpoint, calls it, kills it, and goes on calling. Returns how long the dead
-    /// endpoint stayed in the directory.
+    /// Starts an endpoint, calls it, kills it, and keeps calling. Returns how long the dead endpoint stayed
+    /// in the directory.
     async fn round(&mut self, name: &str) -> Result<Duration> {
         for _ in 0..ROUNDS_AGAIN {
             let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
@@ -97,7 +97,7 @@ impl Lane {
     async fn gone(&self, name: &str, stalls: &Stalls) -> Gone {
         let killed_at = Instant::now();
         let mut known_at = killed_at;
-        // The time of the first look that found no session, and the machine's pauses until then.
+        // The time of the first poll that found no session, and the machine's pauses until then.
         let (mut ended, mut retries) = (None, None);
         loop {
             let is_known = self.client.nodes().iter().any(|node| node.name == name);
@@ -108,7 +108,8 @@ impl Lane {
                 (ended, retries) = (None, None);
             } else {
                 let (ended_at, lost_before) = *ended.get_or_insert_with(|| (Instant::now(), stalls.lost()));
-                // Two looks in a row must find the time over, because `stalls` may learn of a pause after this loop.
+                // The time must be up in two consecutive polls, because `stalls` may detect a pause later
+                // than this loop does.
                 match retries {
                     _ if ended_at.elapsed() < PICKED_LATEST + (stalls.lost() - lost_before) => retries = None,
                     None => retries = Some(self.client.counts().retries),
@@ -167,7 +168,7 @@ async fn kill_again_and_again(over: Over, rounds: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_whose_input_ends_shuts_down_in_order() -> Result<()> {
+async fn a_process_whose_input_closes_shuts_down_gracefully() -> Result<()> {
     let data_dir = tempfile::tempdir()?;
     let process = Process::start(BINARY, data_dir.path(), "brief").await?;
     let identity = Identity::dev(data_dir.path())?;

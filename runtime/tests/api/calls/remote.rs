@@ -75,12 +75,12 @@ impl Counter for Count {
     }
 }
 
-/// Three nodes, each with a counter: a call that strays finds one.
+/// Three nodes, each with a counter, so that a misrouted call would reach one.
 async fn counters() -> Mesh {
     Mesh::builder().furnish(|_, node| node.serve(CounterServer::new(Count::default))).build().await
 }
 
-/// Calls in every shape, and expects each call to be stale without waiting. Returns why.
+/// Makes a call of every shape, and asserts that each fails immediately as stale. Returns the explanation.
 async fn assert_stale(counter: &CounterClient) -> String {
     let begun = Instant::now();
     let failures = [

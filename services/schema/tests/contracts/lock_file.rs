@@ -67,13 +67,13 @@ fn numbers_depend_on_no_order_and_on_no_lock() {
 }
 
 #[test]
-fn names_whose_hashes_protobuf_forbids_do_not_meet() {
+fn names_whose_hashes_protobuf_forbids_do_not_collide() {
     let alone = numbers(with_parameters(["node"]), &Lock::default())["node"];
     assert_eq!(numbers(with_parameters(["caller", "node"]), &Lock::default())["node"], alone);
 }
 
 #[test]
-fn a_lock_keeps_numbers_when_hashes_meet() {
+fn a_lock_keeps_numbers_when_hashes_collide() {
     let names = |count| (0..count).rev().map(|index| format!("p{index}"));
     let (few, many) = (with_parameters(names(1500)), with_parameters(names(3000)));
     let lock = locked(std::slice::from_ref(&few));

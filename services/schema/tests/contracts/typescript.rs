@@ -1,4 +1,5 @@
-//! The TypeScript of contracts. `tests/gateway/js/package.test.mjs` has tsc compile `use.ts` against it.
+//! The TypeScript generated from contracts. `tests/gateway/js/package.test.mjs` compiles `use.ts` against it
+//! with tsc.
 
 #![expect(missing_docs, reason = "the contracts have comments only where the output has to show them")]
 
@@ -82,7 +83,7 @@ pub struct Record {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Secret;
 
-/// In Protobuf, a caller may leave out the fields that every answer has.
+/// In Protobuf, a caller may omit fields that are present in every response.
 fn from_proto() -> Description {
     let text = "syntax = 'proto3';
         message Letter { int64 weight = 1; repeated Stamp stamps = 2; }

@@ -23,7 +23,7 @@ async fn a_client_of_socks_reaches_the_tunnel_that_it_names() {
     let mut welcome = [0; 2];
     soon(client.read_exact(&mut welcome)).await.unwrap();
     assert_eq!(welcome, [5, 0]);
-    // A client in a hurry does not wait for the answer.
+    // A client may send data without waiting for the reply.
     client.write_all(&[&request("db.mesh")[..], b"hello"].concat()).await.unwrap();
     let mut answer = [0; 10];
     soon(client.read_exact(&mut answer)).await.unwrap();

@@ -1,4 +1,4 @@
-//! A tunnel is what TCP is: each direction ends by itself, and a reset is a reset.
+//! A tunnel has TCP semantics: each direction closes independently, and resets propagate.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::scene::{PATIENCE, Scene, accept, ask, socket, soon};
+use super::scene::{Scene, WAIT_MAX, accept, ask, socket, soon};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_bytes_arrive_in_both_directions_at_once() {
@@ -37,7 +37,7 @@ async fn all_bytes_arrive_in_both_directions_at_once() {
     };
     let ((), back) = soon(async { tokio::join!(echo, client) }).await;
     assert!(back == all, "{} of {} bytes came back", back.len(), all.len());
-    until(PATIENCE, || port.connections().ends.contains_key(&End::Finished)).await;
+    until(WAIT_MAX, || port.connections().ends.contains_key(&End::Finished)).await;
     let counted = port.connections();
     let length = u64::try_from(all.len()).unwrap();
     assert_eq!((counted.sent_bytes, counted.received_bytes, counted.open.len()), (length, length, 0));
@@ -87,7 +87,7 @@ async fn a_reset_by_the_client_resets_the_server() {
     client.set_zero_linger().unwrap();
     drop(client);
     assert_eq!(soon(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
-    until(PATIENCE, || port.connections().ends.contains_key(&End::ClientReset)).await;
+    until(WAIT_MAX, || port.connections().ends.contains_key(&End::ClientReset)).await;
 }
 
 #[tokio::test]
@@ -101,9 +101,9 @@ async fn a_client_that_has_sent_all_may_still_reset_the_server() {
     soon(stream.read_to_end(&mut Vec::new())).await.unwrap();
     client.set_zero_linger().unwrap();
     drop(client);
-    // The server learns of it without having written anything.
+    // The server sees the reset without having written anything.
     soon(stream.ready(Interest::ERROR)).await.unwrap();
-    until(PATIENCE, || port.connections().ends.contains_key(&End::ClientReset)).await;
+    until(WAIT_MAX, || port.connections().ends.contains_key(&End::ClientReset)).await;
 }
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn a_reset_by_the_server_resets_the_client_after_what_was_sent_before() {
     stream.set_zero_linger().unwrap();
     drop(stream);
     assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
-    until(PATIENCE, || port.connections().ends.contains_key(&End::ServerReset)).await;
+    until(WAIT_MAX, || port.connections().ends.contains_key(&End::ServerReset)).await;
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn the_last_answer_of_a_server_reaches_a_client_that_still_sends() {
         written.unwrap();
     }
     stream.write_all(b"too large").await.unwrap();
-    // With unread bytes, this is a reset.
+    // Closing with unread bytes sends a reset.
     drop(stream);
     let mut answer = Vec::new();
     let ended = soon(client.read_to_end(&mut answer)).await;

@@ -1,4 +1,4 @@
-//! Several servers behind one name: which one a client gets, and what happens when one is gone.
+//! Several servers behind one name: load balancing and failover.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -10,9 +10,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::scene::{PATIENCE, Scene, accept, exposers_of_db, listener, socket, soon};
+use super::scene::{Scene, WAIT_MAX, accept, exposers_of_db, listener, socket, soon};
 
-/// So long that no check happens.
+/// An interval long enough that no health check runs.
 const NEVER: Duration = Duration::from_secs(3600);
 
 /// Opens a connection, and waits until the server behind it has the first byte.
@@ -73,7 +73,7 @@ async fn a_tunnel_is_in_the_directory_while_its_server_accepts() {
     let exposure = Exposure::of(address.clone()).check_every(Duration::from_millis(50));
     let _host = scene.exposer("host", exposure).await;
     let app = scene.node("app").start().await.unwrap();
-    until(PATIENCE, || app.nodes().len() == 2).await;
+    until(WAIT_MAX, || app.nodes().len() == 2).await;
     assert!(app.directory().snapshot().endpoints("db").is_empty());
     let server = TcpListener::bind(socket(&address)).await.unwrap();
     exposers_of_db(&app, 1).await;

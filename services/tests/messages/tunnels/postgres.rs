@@ -12,7 +12,7 @@ use super::scene::{Scene, accept, any_port, exposers_of_db, listener, socket, so
 
 const START: &[u8] = b"\0\0\0\x0a\0\x03\0\0x\0";
 const ASKS_FOR_TLS: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
-/// That the user is known, the key, and that the server is ready.
+/// The messages AuthenticationOk, BackendKeyData and ReadyForQuery.
 const STARTED: &[u8] = b"R\0\0\0\x08\0\0\0\0K\0\0\0\x0c\0\0\0\x07keyNZ\0\0\0\x05I";
 
 struct Servers {
@@ -35,7 +35,7 @@ async fn servers(scene: &Scene) -> Servers {
 }
 
 impl Servers {
-    /// Connects, says this, and returns the client, the number of the server, and its connection.
+    /// Connects and sends `first`. Returns the client, the index of the server, and the server's connection.
     async fn connect(&self, first: &[u8]) -> (TcpStream, usize, TcpStream) {
         let mut client = TcpStream::connect(socket(self.port.address())).await.unwrap();
         client.write_all(first).await.unwrap();
@@ -102,7 +102,7 @@ async fn encrypted_sessions_stay_with_one_server() {
 }
 
 #[tokio::test]
-async fn a_server_without_encryption_is_told_the_rest_in_the_open() {
+async fn a_server_without_encryption_gets_the_rest_in_plaintext() {
     let scene = Scene::new();
     let servers = servers(&scene).await;
     let mut at = Vec::new();

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 /// Longer than anything here takes on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct Scene {
     network: MemoryNetwork,
@@ -34,12 +34,12 @@ pub(crate) fn any_port() -> Address {
     "tcp://127.0.0.1:0".parse().unwrap()
 }
 
-/// Waits for something that is sure to happen.
+/// Awaits a future that must complete.
 pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, what).await.expect("it happens in time")
+    timeout(WAIT_MAX, what).await.expect("it happens in time")
 }
 
-/// Sends this, ends the direction, and reads all that comes.
+/// Sends `question`, closes the write half, and reads to the end.
 pub(crate) async fn ask(mut stream: TcpStream, question: &[u8]) -> std::io::Result<Vec<u8>> {
     soon(async {
         stream.write_all(question).await?;
@@ -67,7 +67,8 @@ impl Scene {
         self.node(name).serve(exposure.server("db")).start().await.unwrap()
     }
 
-    /// The node `app` with a port that leads to `db`. Waits until it knows this many exposers.
+    /// Starts the node `app` with a port forwarded to `db`. Waits until it has discovered `exposers`
+    /// exposers.
     pub(crate) async fn port(&self, exposers: usize) -> (Node, Forwarder) {
         let app = self.node("app").start().await.unwrap();
         exposers_of_db(&app, exposers).await;
@@ -75,7 +76,7 @@ impl Scene {
         (app, port)
     }
 
-    /// A server as `db`, and a port to it. The server itself is the caller's.
+    /// Exposes a listener as `db`, and forwards a port to it. The caller accepts the connections.
     pub(crate) async fn tunnel(&self) -> (TcpListener, Node, Node, Forwarder) {
         let (server, address) = listener().await;
         let host = self.exposer("host", Exposure::of(address)).await;
@@ -85,17 +86,16 @@ impl Scene {
 }
 
 pub(crate) async fn exposers_of_db(node: &Node, count: usize) {
-    until(PATIENCE, || node.directory().snapshot().endpoints("db").len() == count).await;
+    until(WAIT_MAX, || node.directory().snapshot().endpoints("db").len() == count).await;
 }
 
-/// Accepts the next connection that says something or ends after its client did. Checks only open one and
-/// close it.
+/// Accepts the next client connection. Skips health checks, which only connect and close.
 pub(crate) async fn accept(server: &TcpListener) -> TcpStream {
     soon(async {
         loop {
             let (stream, _client) = server.accept().await.unwrap();
             let mut first = [0];
-            // A check ends at once. Clients here speak first.
+            // A health check closes immediately, whereas the clients of these tests send first.
             if stream.peek(&mut first).await.is_ok_and(|count| count > 0) {
                 return stream;
             }

@@ -1,4 +1,4 @@
-//! What a server learns of its clients, and other kinds of addresses.
+//! Passing the client's identity to the server, and other kinds of addresses.
 
 use std::io::ErrorKind;
 
@@ -23,7 +23,7 @@ async fn a_server_learns_who_calls_and_from_where() {
         loop {
             let (mut stream, _) = server.accept().await.unwrap();
             stream.read_exact(&mut header).await.unwrap();
-            // The others were checks, which say so.
+            // Skip health checks, which are marked in the header.
             if header[12] == 0x21 {
                 return stream;
             }
@@ -47,7 +47,7 @@ async fn both_ends_may_be_unix_sockets() {
     let _host = scene.exposer("host", Exposure::of(Address::unix(path("server")))).await;
     let app = scene.node("app").start().await.unwrap();
     exposers_of_db(&app, 1).await;
-    // What an ended process has left there is no obstacle.
+    // A stale socket file of an exited process does not prevent listening.
     drop(UnixListener::bind(path("port")).unwrap());
     let port = Forwarding::to("db").listen(&app, &Address::unix(path("port"))).await.unwrap();
     let again = Forwarding::to("db").listen(&app, &Address::unix(path("port"))).await;

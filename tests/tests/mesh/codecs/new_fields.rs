@@ -1,14 +1,14 @@
 //! A new field breaks no older peer, in any codec and in both directions.
 //!
-//! The services return what they get. So each value is read twice: by the service as an argument or an item, and
-//! by the caller as an answer, an error or an item.
+//! The services echo their input, so each value is decoded twice: by the service as an argument or an item,
+//! and by the caller as a response, an error or an item.
 
 use qmesh::{Status, prelude::*};
 use qmesh_tests::TestMesh;
 
 use super::{CODECS, SERDE_CODECS, cbor::CBOR};
 
-/// One version of the contract in Rust and of the one in Protobuf, and their services.
+/// Defines one version of the Rust contract and of the Protobuf contract, and their services.
 macro_rules! version {
     ($protos:literal) => {
         use super::{CBOR, Context, Node, Receiver, Status, TestMesh};
@@ -126,7 +126,8 @@ fn old_item() -> old::Item {
     old::Item { name: "bike".into(), parts: vec![old::Item { name: "bell".into(), parts: vec![] }] }
 }
 
-/// An order with all that is new, and what an old peer keeps of it. The number of an unknown state is kept.
+/// An order that uses every addition, and the part of it that an old peer preserves. An unknown state keeps
+/// its number.
 fn new_order() -> (new::Order, new::Order) {
     let line = |count| new::order::Line { item: "pear".into(), count };
     let kept = new::Order {
@@ -169,7 +170,7 @@ async fn an_old_caller_calls_a_new_service() {
     TestMesh::end(nodes).await;
 }
 
-/// An echo of the new service has only defaults in its new fields, and Protobuf leaves those out.
+/// An echo from the new service has only defaults in its new fields, and Protobuf omits defaults.
 #[test]
 fn an_old_caller_reads_answers_whose_new_fields_are_set() {
     for codec in SERDE_CODECS {

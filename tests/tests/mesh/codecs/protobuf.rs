@@ -108,7 +108,7 @@ async fn all_shapes_and_fields_work_in_each_codec() {
         assert_eq!(depot.store(parcel()).await, Ok(parcel()), "{codec:?}");
         assert_eq!(depot.list(Empty {}).await.unwrap().collect().await, Ok(vec![parcel()]), "{codec:?}");
 
-        // The default parcel has no bytes in Protobuf.
+        // The default parcel encodes to zero bytes in Protobuf.
         let parcels = || Receiver::of([parcel(), Parcel::default(), parcel()]);
         assert_eq!(depot.total(parcels()).await.unwrap().cents, -500, "{codec:?}");
         let moved = depot.r#move(parcels()).await.unwrap().map(|status| status.moved).collect().await;
@@ -164,7 +164,7 @@ async fn tools_call_in_json_and_leave_out_defaults() {
     let answer = depot.call("Store", &request).await.unwrap();
     assert_eq!((&answer["type"], &answer["destination"]), (&json!("box"), &json!({"locker_number": 3})));
 
-    // Only an unknown choice is skipped, not a wrong value of a known one.
+    // An unknown oneof variant is skipped, but an invalid value of a known variant is an error.
     let wrong = json!({"request": {"id": 7, "destination": {"locker_number": "three"}}});
     let error = depot.call("Store", &wrong).await.unwrap_err();
     assert_eq!(error.failure().map(qmesh::Failure::reason), Some(Reason::BadArguments), "{error}");

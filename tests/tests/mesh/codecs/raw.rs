@@ -1,4 +1,4 @@
-//! Clients that send bytes as they are. Only a service can make such a client.
+//! Clients that send raw bytes. Only a service can create such a client.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,7 +10,7 @@ trait Door {
     async fn open(&self, cx: &Context);
 }
 
-/// Makes clients on one node.
+/// Creates clients on one node.
 #[derive(Clone, Default)]
 pub(crate) struct RawClients(Arc<OnceLock<NodeRef>>);
 
@@ -26,7 +26,7 @@ impl Door for RawClients {
     }
 }
 
-/// A node as `furnish` completes it and another node, and clients on each of them.
+/// Starts a node configured by `furnish` and a second node, with clients on each.
 pub(crate) async fn host_and_guest(
     furnish: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> ([Node; 2], [RawClients; 2]) {

@@ -172,7 +172,7 @@ async fn answers_that_break_the_protocol_end_their_channel_and_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_whose_channel_is_given_up_for_want_of_room_is_overloaded() {
+async fn a_call_whose_channel_is_closed_for_lack_of_memory_is_overloaded() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;
     let client = caller.client::<WorkClient>();
@@ -192,7 +192,7 @@ async fn a_call_whose_channel_is_given_up_for_want_of_room_is_overloaded() {
 
 /// A peer that closes its sessions is alive. But if it always closes them, the dial backoff must grow.
 #[tokio::test(start_paused = true)]
-async fn who_gives_up_every_session_is_not_suspected_and_dialled_with_growing_pauses() {
+async fn a_peer_that_closes_every_session_is_redialled_with_backoff_and_not_suspected() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;
     let mut given_up = 0;

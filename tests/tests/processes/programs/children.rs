@@ -13,7 +13,7 @@ async fn a_child_serves_its_parent_over_its_standard_streams() {
     let parent = Node::builder("parent").identity(identity).start().await.unwrap();
     let command = host.command(WORKER, &["--name=helper", "--listen=stdio:", "--preset=lan"], &[]);
     assert_eq!(parent.start_child(command).await.unwrap(), "helper");
-    // By now the child has also found its parent in the data directory, and the pipes stay.
+    // By now the child has also found its parent in the data directory, but the session still uses the pipes.
     sleep(secs(2)).await;
     parent.client::<WorkClient>().pause(1).await.unwrap();
     let child = parent.nodes().into_iter().find(|node| node.name == "helper").unwrap();

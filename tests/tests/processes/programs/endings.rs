@@ -1,4 +1,4 @@
-//! How programs end: by signals, with their terminal, and without one.
+//! How programs exit: on signals, when their terminal closes, and without a terminal.
 
 use std::{process::Stdio, time::Duration};
 
@@ -57,7 +57,7 @@ async fn a_program_needs_no_terminal_and_no_reader() {
     let host = Host::new("");
     let mut command = host.command("detached", &["--name", "w"], &[]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    // Nobody reads what it writes.
+    // Close the reading end of its standard error.
     drop(child.stderr.take());
     let address = host.path().join(".qmesh/nodes/w/address");
     until(PATIENCE, || address.exists()).await;

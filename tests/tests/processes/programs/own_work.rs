@@ -1,4 +1,4 @@
-//! Work that a program does beside its node.
+//! A program's own tasks, running alongside its node.
 
 use std::time::Duration;
 

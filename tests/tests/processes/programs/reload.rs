@@ -1,4 +1,4 @@
-//! SIGHUP: what changes while a program runs, and what needs a restart.
+//! SIGHUP: settings that are reloaded, and settings that need a restart.
 
 use std::{
     os::unix::net::UnixDatagram,

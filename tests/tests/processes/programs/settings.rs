@@ -1,4 +1,4 @@
-//! Settings: flags, variables, the file, and what is wrong with them.
+//! Settings: flags, environment variables, the file, and their error messages.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -27,10 +27,10 @@ async fn a_flag_overrides_a_variable_which_overrides_the_file() {
     ] {
         assert_eq!(setting(&settings, key), (&value, from), "{key}");
     }
-    // A unit of systemd may keep whole flags in such a variable, and put them on the command line.
+    // A systemd unit may store whole flags in such a variable, and expand it on the command line.
     let flags = [("QMESH_LISTEN", "--listen=127.0.0.1:9 --advertise=127.0.0.1:9")];
     assert_eq!(setting(&host.settings(WORKER, &[], &flags).await, "listen").1, "qmesh.toml, line 3");
-    // The values are those that the node gets.
+    // The node runs with the same values.
     let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
     worker.signal("TERM");
     worker.logs("TERM").await;
@@ -99,7 +99,7 @@ async fn what_is_wrong_is_told_with_its_place() {
 }
 
 #[tokio::test]
-async fn a_directory_that_cannot_be_written_is_told_with_a_way_out() {
+async fn an_unwritable_directory_is_reported_with_a_remedy() {
     let host = Host::new("data_dir = \"qmesh.toml\"\n");
     let ran = host.run(WORKER, &[], &[]).await;
     assert_eq!(ran.code, 1, "{ran:?}");
@@ -143,7 +143,7 @@ async fn a_program_reads_its_own_table() {
 }
 
 #[tokio::test]
-async fn a_mistyped_variable_is_told() {
+async fn a_mistyped_variable_is_reported() {
     let host = Host::new(GATEWAY_TABLE);
     let ran = host.run(GATEWAY, &[], &[("QMESH_LISTN", "127.0.0.1:1")]).await;
     assert!(ran.stderr.contains("QMESH_LISTN is not a setting; did you mean QMESH_LISTEN?"), "{ran:?}");

@@ -1,4 +1,4 @@
-//! A callback is a service that only its reference reaches, for as long as its handle lives.
+//! A callback is a service that is reachable only through its reference, until its handle is dropped.
 
 use std::{sync::Arc, time::Duration};
 
@@ -135,7 +135,7 @@ async fn a_callback_restarts_after_a_panic_until_it_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_callback_ends_with_the_life_of_its_node() {
+async fn a_callback_ends_with_the_incarnation_of_its_node() {
     let mesh = Mesh::builder().build().await;
     let old = mesh.node(0);
     let callback = start(&old).await;

@@ -1,4 +1,4 @@
-//! A reference means one endpoint in one life of its node.
+//! A reference identifies one endpoint in one incarnation of its node.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn references_travel_as_items_of_streams() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reference_does_not_reach_the_next_life_of_its_node() {
+async fn a_reference_does_not_reach_the_next_incarnation_of_its_node() {
     let mesh = counters().await;
     let remote = counter_of(&mesh, 0);
     let counter = remote.client(&mesh.node(1));
@@ -63,7 +63,7 @@ async fn a_reference_does_not_reach_the_next_life_of_its_node() {
     mesh.agree(SOON).await;
     let next = counter_of(&mesh, 0);
     assert!(next.node() == remote.node() && next.incarnation() > remote.incarnation());
-    // A channel of an ordinary client to the new life is open, and must not be used.
+    // An ordinary client has an open channel to the new incarnation. The reference must not use it.
     assert_eq!(mesh.client::<CounterClient>(1).at("node-0").add(0).await.unwrap(), 0);
     for counter in [counter, remote.client(&mesh.node(2)), remote.client(&mesh.node(0))] {
         assert_eq!(assert_stale(&counter).await, "the reference is stale: its node has restarted");
@@ -117,7 +117,7 @@ async fn a_reference_works_again_when_a_node_that_was_cut_off_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_waits_until_gossip_tells_of_the_life_that_it_means() {
+async fn a_call_waits_until_gossip_reports_the_referenced_incarnation() {
     let mesh = counters().await;
     mesh.crash(0);
     mesh.agree(SOON).await;
@@ -138,7 +138,7 @@ async fn a_call_waits_until_gossip_tells_of_the_life_that_it_means() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stored_reference_is_stale_for_nodes_that_never_knew_its_life() {
+async fn a_stored_reference_is_stale_for_nodes_that_never_saw_its_incarnation() {
     let mesh = counters().await;
     let stored = counter_of(&mesh, 0);
     (0..3).for_each(|number| mesh.crash(number));
@@ -152,7 +152,7 @@ async fn a_stored_reference_is_stale_for_nodes_that_never_knew_its_life() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reference_outlives_a_panic_but_not_the_giving_up_of_its_service() {
+async fn a_reference_survives_a_panic_but_not_a_permanent_failure() {
     let server =
         || CounterServer::new(Count::default).restart(RestartPolicy { intensity: 1, ..Default::default() });
     let mesh = Mesh::builder().furnish(move |_, node| node.serve(server())).build().await;

@@ -1,4 +1,4 @@
-//! A reference as a value: its text, and its place in a description.
+//! References as values: their string form, and how descriptions represent them.
 
 use std::{collections::HashSet, time::Duration};
 
