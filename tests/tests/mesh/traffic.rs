@@ -19,7 +19,7 @@ pub(crate) trait Back {
     async fn tell(&mut self);
     async fn download(&self) -> Receiver<u64>;
     async fn sum(&self, numbers: Receiver<u64>) -> u64;
-    /// Calls `tests.Front`. No other call runs meanwhile.
+    /// Calls `tests.Front`. Blocks all other calls.
     async fn back(&mut self, cx: &Context) -> Result<u64, Failure>;
 }
 
@@ -28,7 +28,7 @@ pub(crate) trait Front {
     async fn ask(&self) -> u64;
     /// Calls `tests.Back`.
     async fn relay(&self, cx: &Context, number: u64) -> Result<u64, Failure>;
-    /// Calls `tests.Back`, which calls `tests.Front`. No other call runs meanwhile.
+    /// Calls `tests.Back`, which calls `tests.Front`. Blocks all other calls.
     async fn forth(&mut self, cx: &Context) -> Result<u64, Failure>;
     /// Calls `tests.Back` for `millis` milliseconds.
     async fn relay_wait(&mut self, cx: &Context, millis: u64) -> Result<(), Failure>;

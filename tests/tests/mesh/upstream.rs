@@ -11,9 +11,9 @@ use qmesh_tests::{TestMesh, millis, secs};
 
 #[qmesh::service(name = "tests.Orders")]
 pub(crate) trait Orders {
-    /// Calls a service that nobody offers.
+    /// Calls a service without instances.
     async fn place(&mut self, cx: &Context) -> Result<(), OrderError>;
-    /// Sends one way to a service that nobody offers.
+    /// Sends one way to a service without instances.
     async fn tell(&self, cx: &Context) -> Result<(), OrderError>;
     /// Calls its own service, which answers at once.
     async fn count(&self, cx: &Context, below: u32) -> Result<u32, OrderError>;
