@@ -30,7 +30,7 @@ pub(crate) enum Event {
 #[non_exhaustive]
 pub enum GossipStopped {
     /// The node left the mesh.
-    #[error("gossip ended because the node left the mesh")]
+    #[error("gossip stopped because the node left the mesh")]
     InOrder,
     /// The gossip loop panicked or was aborted. The directory stays as it is until a restart, which
     /// is safe.
@@ -38,7 +38,7 @@ pub enum GossipStopped {
     Broken,
     /// Another node reported a higher generation of this node, because the clock went back. A restart picks a
     /// generation above it, and needs no backoff.
-    #[error("the mesh knows a newer run of this node ({generation})")]
+    #[error("the mesh knows a newer incarnation of this node ({generation})")]
     Superseded {
         /// The reported generation.
         generation: u64,

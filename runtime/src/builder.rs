@@ -101,7 +101,7 @@ pub enum StartError {
     /// The node listens on a wildcard address and has no address to advertise: none was configured, and the
     /// host does not have exactly one usable network interface.
     #[error(
-        "{0} is a wildcard that nobody can dial: add .advertise(…) with an address that others can reach"
+        "{0} is a wildcard address, which peers cannot dial: add .advertise(…) with an address that others can reach"
     )]
     NothingToAdvertise(Address),
     /// The data directory is not usable.

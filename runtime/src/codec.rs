@@ -338,7 +338,7 @@ impl BadArguments {
     #[must_use]
     pub fn no_answer(method: usize) -> Self {
         Self(
-            format!("method {method} is one-way or has streams: it is sent, or has a channel of its own")
+            format!("method {method} is one-way or has streams, so it cannot be called as a unary method")
                 .into(),
         )
     }
@@ -352,7 +352,7 @@ impl BadArguments {
     /// The failure for a method with an answer that was called as a one-way method.
     #[must_use]
     pub fn not_one_way(method: usize) -> Self {
-        Self(format!("method {method} has an answer: it is called, not sent").into())
+        Self(format!("method {method} returns a response, so it cannot be sent one-way").into())
     }
 }
 

@@ -165,13 +165,13 @@ mesh_events! {
         what: String,
         /// The maximum wait, in seconds.
         up_to_s: u64,
-    } => "the node waits for {what}, up to {up_to_s} s";
+    } => "the node is waiting for {what}, up to {up_to_s} s";
 
     /// The node stopped because its tokio runtime was shut down.
     WARN "runtime_ended" RuntimeEnded {
         /// Advice on how to avoid this.
         why: String,
-    } => "the node has ended: {why}";
+    } => "the node has stopped: {why}";
 
     /// A node has joined the mesh.
     INFO "joined" Joined {
@@ -195,7 +195,7 @@ mesh_events! {
     INFO "draining" Draining {
         /// The node.
         peer: String,
-    } => "{peer} drains";
+    } => "{peer} is draining";
 
     /// A node left gracefully.
     INFO "left" Left {
@@ -279,7 +279,7 @@ mesh_events! {
         for_s: u64,
         /// The unresponsive peers, at most eight.
         missing: Vec<String>,
-    } => "the node is alone: neither its seeds nor the peers that it knew answer";
+    } => "the node is alone: no seed or previously known peer responds";
 
     /// The node was alone, and has a peer again.
     INFO "rejoined" Rejoined {} => "the node has found its mesh again";
@@ -343,13 +343,13 @@ mesh_events! {
     INFO "service_warming" ServiceWarming {
         /// The service.
         service: String,
-    } => "{service} warms up";
+    } => "{service} is warming up";
 
     /// A local service is ready to accept calls.
     INFO "service_ready" ServiceReady {
         /// The service.
         service: String,
-    } => "{service} takes calls";
+    } => "{service} is ready";
 
     /// A periodic job or the `stopping` hook of a local service failed. The service keeps its state.
     WARN "job_failed" JobFailed {
@@ -398,7 +398,7 @@ mesh_events! {
         service: String,
         /// The last failure.
         why: String,
-    } => "{service} failed too often and was given up: {why}";
+    } => "{service} failed too often and is no longer restarted: {why}";
 
     /// An internal actor of the node failed and was restarted.
     WARN "actor_restarted" ActorRestarted {
@@ -416,7 +416,7 @@ mesh_events! {
         actor: String,
         /// The last failure.
         why: String,
-    } => "{actor} failed too often and was given up: {why}";
+    } => "{actor} failed too often and is no longer restarted: {why}";
 
     /// An authorization policy refused a call to a local service.
     WARN "call_refused" CallRefused {
@@ -441,7 +441,7 @@ mesh_events! {
         capacity: u64,
         /// The queueing delay, in milliseconds.
         wait_ms: u64,
-    } => "{service} refuses calls: {depth} of {capacity} slots are taken, and a call waits for {}",
+    } => "{service} is shedding load: {depth} of {capacity} slots are taken, and a call waits for {}",
         HumanDuration(Duration::from_millis(*wait_ms));
 
     /// An instance was ejected because it fails this node's calls while other instances succeed. It now

@@ -128,7 +128,7 @@ impl Node {
         timeout: Duration,
     ) -> Result<serde_json::Value, DynamicError> {
         let arguments = Json::of(arguments).map_err(|error| {
-            let detail = format!("the arguments have no form in JSON: {error}");
+            let detail = format!("the arguments cannot be serialized as JSON: {error}");
             CallError::Failed(Failure::not_sent(Reason::BadArguments, detail).of(service, method))
         })?;
         client::read_answer(self.call_text(service, method, &arguments, timeout).await)

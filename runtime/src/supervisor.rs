@@ -226,7 +226,7 @@ impl State {
         let name = spec.name.clone();
         let path = self.path_of(&name);
         if self.children.contains_key(&name) {
-            return Err(format!("{path} runs already"));
+            return Err(format!("{path} is already running"));
         }
         let cell = self.process.run(async { (spec.spawn)(myself.get_cell()).await }).await.map_err(reason)?;
         self.tree.started(&path, spec.kind, spec.look.clone());
@@ -312,7 +312,7 @@ impl State {
         };
         match policy.decide(&mut child.history, Instant::now()) {
             Some(delay) => {
-                tracing::debug!(target: "qmesh::runtime", path, reason, ?delay, "failed, and waits for its restart");
+                tracing::debug!(target: "qmesh::runtime", path, reason, ?delay, "failed and is waiting to restart");
                 self.tree.waits(&path, reason);
                 let (name, generation) = (name.to_owned(), child.generation);
                 let myself = myself.clone();

@@ -48,7 +48,7 @@ pub enum EchoError {
     #[error("failed, as asked: {0}")]
     Asked(String),
     /// The stream of texts broke: how many texts came before, and why.
-    #[error("the stream was cut after {0} texts: {1}")]
+    #[error("the stream was aborted after {0} texts: {1}")]
     Cut(u64, Failure),
 }
 

@@ -160,13 +160,13 @@ pub enum TopicError {
     /// A blocking subscriber had no capacity in time, so no subscriber got the message. The string is the
     /// topic, and [`Topics::blocked_by`] identifies the subscriber. For a caller on another node, the
     /// subscriber follows the topic in parentheses.
-    #[error("not published: a subscriber of `{0}` makes publishers wait, and had no room in time")]
+    #[error("not published: a subscriber of `{0}` makes publishers wait, and its queue stayed full")]
     Blocked(String),
     /// The subscriber fell behind, and had asked to be closed in that case.
     #[error("the subscription has ended, since it did not keep up")]
     TooSlow,
     /// No node is running this [`Topics`]: the node is shutting down, or does not serve [`Topics::server`].
-    #[error("the topics of this node do not run: the node shuts down, or does not serve `Topics::server`")]
+    #[error("topics are not running on this node: it is shutting down, or does not serve `Topics::server`")]
     Stopped,
 }
 

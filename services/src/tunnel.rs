@@ -92,7 +92,7 @@ pub enum ConnectError {
     #[error("the server cannot be reached: {0}")]
     Unreachable(String),
     /// The tunnel has reached its connection limit.
-    #[error("the tunnel has {0} connections, and takes no more")]
+    #[error("the tunnel has {0} connections, which is its limit")]
     Full(usize),
 }
 

@@ -156,7 +156,7 @@ class Shop:
         self.script.wait(PATIENCE)
         check(not any(os.path.exists(f"/proc/{pid}") for pid in parts), "the start script ends before its programs")
         with open(self.log) as log:
-            check("ended at once" not in log.read(), "Ctrl-C does not let the programs end in order")
+            check("exiting immediately" not in log.read(), "Ctrl-C does not let the programs end in order")
 
 
 class Customers:

@@ -51,7 +51,7 @@ pub enum DialError {
     #[error("{0}: no answer")]
     Unreachable(Address),
     /// The connection was refused, or the Unix socket does not exist.
-    #[error("{0}: nobody listens there")]
+    #[error("{0}: nothing is listening there")]
     NobodyListens(Address),
     /// We rejected the peer's certificate.
     #[error("{address}: we refused the peer: {reason}")]

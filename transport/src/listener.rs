@@ -101,7 +101,7 @@ pub enum HandshakeError {
     },
     /// The peer closed the connection during the handshake without giving a reason. It may have connected
     /// over another path.
-    #[error("{remote} gave up the handshake")]
+    #[error("{remote} abandoned the handshake")]
     GaveUp {
         /// The address of the peer.
         remote: Address,

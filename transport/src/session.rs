@@ -123,11 +123,11 @@ pub enum SessionClosed {
     },
     /// Nothing was received for the idle timeout: the peer was killed, or the network path is
     /// broken.
-    #[error("the peer fell silent")]
+    #[error("the peer stopped responding")]
     Silent,
     /// The byte stream ended without a close frame: the peer was killed, or something on the path closed the
     /// connection.
-    #[error("the connection ended: the peer was killed, or the path was cut")]
+    #[error("the connection ended: the peer was killed, or the network path failed")]
     Cut,
     /// The peer has restarted and does not know this session.
     #[error("the peer restarted")]
@@ -174,7 +174,11 @@ mod tests {
     #[test]
     fn a_close_code_is_displayed_in_words() {
         for (code, reason, told) in [
-            (CloseCode::SHUTDOWN, "the node stops", "closed by the peer (shutdown): the node stops"),
+            (
+                CloseCode::SHUTDOWN,
+                "the node is stopping",
+                "closed by the peer (shutdown): the node is stopping",
+            ),
             (CloseCode::DROPPED, "", "closed by the peer (not used any more)"),
             (CloseCode(77), "of a newer version", "closed by the peer (code 77): of a newer version"),
         ] {

@@ -196,7 +196,7 @@ impl Process {
         let mut other = self.other.lock();
         if let Other::Command(command) = &mut *other {
             let program = command.as_std().get_program().to_string_lossy().into_owned();
-            let child = command.spawn().map_err(|error| format!("`{program}` does not start: {error}"))?;
+            let child = command.spawn().map_err(|error| format!("`{program}` failed to start: {error}"))?;
             let stream = ChildStream::new(child).expect("its input and output are piped");
             return Ok(Box::new(stream));
         }

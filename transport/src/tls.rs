@@ -224,7 +224,7 @@ fn chain<'a>(
 }
 
 fn only_tls13() -> Error {
-    Error::General("only TLS 1.3 is spoken here".to_owned())
+    Error::General("only TLS 1.3 is supported".to_owned())
 }
 
 impl ServerCertVerifier for MeshVerifier {

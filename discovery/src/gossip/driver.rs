@@ -340,7 +340,7 @@ impl Socket for LateSocket {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let driver = match &mut self.driver {
             Some(driver) => driver,
-            none => none.insert((&mut self.waiting).await.context("the run was given up while it started")?),
+            none => none.insert((&mut self.waiting).await.context("gossip was abandoned during startup")?),
         };
         let Received { from, message } = driver.next().await?;
         Ok((address_of(from), message))

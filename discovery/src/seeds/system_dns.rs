@@ -12,7 +12,7 @@ pub(super) async fn resolve(
     server: Option<SocketAddr>,
 ) -> Result<Vec<Address>, SeedError> {
     let found = match server {
-        Some(_) => Err(io::Error::other("asking a given DNS server needs the feature `dns` of qmesh")),
+        Some(_) => Err(io::Error::other("querying a specific DNS server needs the feature `dns` of qmesh")),
         None => tokio::net::lookup_host((host, port)).await,
     };
     match found {

@@ -115,7 +115,7 @@ fn bind_tcp(bound: &mut Sockets, bind: &impl Fn(&Address) -> Result<Socket, Bind
             Ok(socket) => bound.add(socket),
             Err(error) => tracing::info!(
                 target: "qmesh::runtime", %error,
-                "the node does not listen on TCP, so it is out of reach where UDP is blocked"
+                "the node does not listen on TCP, so it is unreachable where UDP is blocked"
             ),
         }
     }

@@ -70,7 +70,7 @@ impl IdleClock {
                 _ => deadline_after(now, self.limit),
             };
             if until <= now {
-                let detail = format!("no item came or went for {}", HumanDuration(self.limit));
+                let detail = format!("no item was sent or received for {}", HumanDuration(self.limit));
                 return Failure::unknown(Reason::Idle, detail);
             }
             sleep_until(until).await;

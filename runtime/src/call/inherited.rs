@@ -358,7 +358,7 @@ impl Terms {
         let inherited = handler_deadline.map(|deadline| end_of_calls(deadline, now));
         let deadline = inherited.map_or(deadline, |inherited| inherited.min(deadline));
         if deadline <= now {
-            let detail = "the deadline of the call that the handler serves has passed";
+            let detail = "the deadline of the handler's own call has passed";
             return Err(Failure::not_sent(Reason::DeadlineExceeded, detail));
         }
         let retries = retries.unwrap_or(u32::MAX);

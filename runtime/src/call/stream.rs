@@ -328,8 +328,9 @@ impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let is_over = self.end.over.as_ref().is_some_and(|over| over.is_cancelled());
         if !self.finished && !is_over {
-            let cut =
-                || Failure::unknown(Reason::Cancelled, "the sender of the stream was dropped before its end");
+            let cut = || {
+                Failure::unknown(Reason::Cancelled, "the sender was dropped before it finished the stream")
+            };
             self.end.cut.get_or_init(cut);
         }
     }
@@ -433,7 +434,7 @@ mod tests {
         assert_eq!(receiver.recv().await, Ok(Some(2)));
         for _ in 0..2 {
             let failure = receiver.recv().await.unwrap_err();
-            assert!(failure.detail().contains("dropped before its end"), "{failure}");
+            assert!(failure.detail().contains("dropped before it finished"), "{failure}");
         }
     }
 

@@ -65,7 +65,7 @@ impl CallAttempts {
         }
         if costs_retry && let Err(whose) = self.spend_retry(adds_load) {
             self.node.counters().refused_retry();
-            failure.add(&format!("not retried: {whose} has spent its retries"));
+            failure.add(&format!("not retried: {whose} has exhausted its retry budget"));
             return Err(failure);
         }
         if matches!(reason, Reason::Panicked | Reason::Refused) {

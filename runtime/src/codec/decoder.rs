@@ -395,7 +395,7 @@ struct Variant<'a, 'de>(&'a mut Decoder<'de>);
 
 #[cold]
 fn cut() -> DecodeFailed {
-    DecodeFailed::custom("the bytes end within the value")
+    DecodeFailed::custom("the value is truncated")
 }
 
 #[cold]

@@ -166,7 +166,7 @@ impl Failure {
 
     /// The call was sent, but no reply arrived before the deadline.
     pub(crate) fn unanswered_in_time() -> Self {
-        Self::unknown(Reason::DeadlineExceeded, "no answer within the call's time")
+        Self::unknown(Reason::DeadlineExceeded, "no answer before the deadline")
     }
 
     /// The service dropped the reply handle without replying.
@@ -414,10 +414,10 @@ mod tests {
 
     #[test]
     fn an_earlier_unknown_attempt_makes_the_whole_unknown() {
-        let earlier = Failure::unknown(Reason::ConnectionLost, "the peer fell silent");
+        let earlier = Failure::unknown(Reason::ConnectionLost, "the peer stopped responding");
         let last = Failure::not_sent(Reason::DeadlineExceeded, "no time left").after(Some(&earlier));
         assert_eq!(last.outcome(), Outcome::Unknown);
-        assert!(last.detail().contains("the peer fell silent"), "{last}");
+        assert!(last.detail().contains("the peer stopped responding"), "{last}");
     }
 
     #[test]

@@ -11,12 +11,12 @@ pub(crate) fn wrong_name(name: &str) -> Option<String> {
     let is_segment = |segment: &str| !segment.is_empty() && segment.chars().all(is_allowed);
     if !name.split('.').all(is_segment) {
         let grammar = "letters, digits and `_` in segments joined by `.`, as in `stock.eu`";
-        return Some(format!("`{}` is no name of a service: a name is made of {grammar}", shown(name)));
+        return Some(format!("`{}` is not a valid service name: a name is made of {grammar}", shown(name)));
     }
     let length = name.len();
     (length > NAME_CHARACTERS_MAX).then(|| {
         format!(
-            "`{}…` is no name of a service: it has {length} of {NAME_CHARACTERS_MAX} characters",
+            "`{}…` is not a valid service name: it has {length} of {NAME_CHARACTERS_MAX} characters",
             shown(name)
         )
     })

@@ -4,10 +4,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// A type that can be sent between nodes, because serde can serialize and deserialize it.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot travel between nodes: it lacks serde's `Serialize`, `Deserialize` or both",
-    label = "a value of this type travels",
+    message = "`{Self}` cannot be sent between nodes: it lacks serde's `Serialize`, `Deserialize` or both",
+    label = "a value of this type is sent between nodes",
     note = "derive both for a type of your own: `#[derive(serde::Serialize, serde::Deserialize)]`",
-    note = "a type of another crate may have them by a feature `serde` of that crate; an error without them travels as a `String`"
+    note = "a type of another crate may have them by a feature `serde` of that crate; an error without them can be sent as a `String`"
 )]
 pub trait Travels: Serialize + DeserializeOwned {}
 

@@ -125,7 +125,7 @@ pub(crate) async fn answer_renewal(node: &Arc<NodeInner>, peer: PeerIdentity) ->
         if issuer.renews(&peer, now) {
             return issuer.renew(&peer).map_err(Refusal::of);
         }
-        Err(Refusal::of("another authority has issued the present certificate, and renews it"))
+        Err(Refusal::of("the current certificate was issued by another authority, which must renew it"))
     })
     .await
 }

@@ -339,7 +339,7 @@ impl ControlClient {
         let arguments = match Json::of(&arguments) {
             Ok(arguments) => arguments,
             Err(error) => {
-                let detail = format!("the arguments have no form in JSON: {error}");
+                let detail = format!("the arguments cannot be serialized as JSON: {error}");
                 let failure = Failure::not_sent(Reason::BadArguments, detail).of(service, method);
                 return Ok(Err(CallError::Failed(failure)));
             }
@@ -499,6 +499,6 @@ impl ControlClient {
 
 impl Drop for ControlClient {
     fn drop(&mut self) {
-        self.session.close(CloseCode::SHUTDOWN, "the command line is done");
+        self.session.close(CloseCode::SHUTDOWN, "the control client has finished");
     }
 }

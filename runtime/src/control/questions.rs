@@ -86,7 +86,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         | Query::Methods { .. }
         | Query::Call { .. }
         | Query::Of { .. }
-        | Query::Everywhere { .. } => Answer::Unknown("a node answers for itself alone".to_owned()),
+        | Query::Everywhere { .. } => Answer::Unknown("a node answers only queries about itself".to_owned()),
     }
 }
 
@@ -132,7 +132,7 @@ pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answe
         let mut dead = node.dead_nodes().into_iter().map(|dead| dead.node);
         if let Some(dead) = dead.find(|dead| dead.name == name || dead.id == name) {
             let silence = HumanDuration(Duration::from_millis(dead.gone_ms.unwrap_or_default()));
-            let detail = format!("{} fell silent {silence} ago", dead.name);
+            let detail = format!("{} stopped responding {silence} ago", dead.name);
             return Answer::Failed(Failure::not_sent(Reason::Unreachable, detail));
         }
         let mut known: Vec<_> = snapshot.nodes().map(|record| record.name.as_str()).collect();
@@ -269,7 +269,7 @@ pub(crate) async fn asked(
     let (places, places_max) =
         if is_monitor { (&link.monitors, MONITORS_MAX) } else { (&link.questions, QUESTIONS_MAX) };
     let Ok(right) = Arc::clone(places).try_acquire_owned() else {
-        let detail = format!("{places_max} questions are being answered");
+        let detail = format!("{places_max} queries are already in progress");
         accept::refuse(node, &mut writer, &Failure::not_executed(Reason::Overloaded, detail)).await;
         return None;
     };

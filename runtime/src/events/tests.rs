@@ -20,15 +20,16 @@ fn of(page: &EventPage) -> Vec<String> {
 
 #[test]
 fn an_event_is_flat_in_json_and_a_sentence_for_people() {
-    let event = MeshEvent::SessionDown { peer: "attic".to_owned(), why: "the peer fell silent".to_owned() };
+    let event =
+        MeshEvent::SessionDown { peer: "attic".to_owned(), why: "the peer stopped responding".to_owned() };
     let happened = Happened { seq: 7, unix_ms: 5, node: "cellar".to_owned(), left_out: 0, event };
     let value = serde_json::to_value(&happened).unwrap();
     assert_eq!(
         value,
         json!({"seq": 7, "unix_ms": 5, "node": "cellar", "event": "session_down", "peer": "attic",
-            "why": "the peer fell silent"})
+            "why": "the peer stopped responding"})
     );
-    assert_eq!(happened.event.to_string(), "session with attic down: the peer fell silent");
+    assert_eq!(happened.event.to_string(), "session with attic down: the peer stopped responding");
     assert_eq!(serde_json::from_value::<Happened>(value).unwrap(), happened);
 }
 

@@ -21,16 +21,16 @@ pub struct Served {
 #[non_exhaustive]
 pub enum ServeError {
     /// The node already serves a service with this name.
-    #[error("the node serves another service of the name {0}")]
+    #[error("the node already serves a service named {0}")]
     NameTaken(String),
     /// The node is shutting down or has stopped.
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopping,
     /// The directory rejected the service, for example because the node's record would be too large.
     #[error("the directory rejected the service: {0}")]
     Unlisted(String),
     /// A server setting is invalid, or its actor did not start.
-    #[error("the service does not start: {0}")]
+    #[error("the service failed to start: {0}")]
     Start(String),
 }
 

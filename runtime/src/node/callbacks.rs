@@ -65,7 +65,7 @@ pub enum CallbackError {
     #[error("a callback has one state: create its server with `new`, not with `per_key`")]
     Entities,
     /// The node is shutting down or has stopped.
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopping,
     /// A server setting is invalid, or the server's factory failed.
     #[error("the callback failed to start: {0}")]
@@ -93,7 +93,7 @@ impl NodeInner {
         let guard = CallbackGuard { id, node: Arc::clone(self), callback: Arc::clone(&callback) };
         let (failed, node_name) = (Arc::clone(&callback), self.name().to_owned());
         let gave_up = move |_reason: &str| {
-            let detail = format!("the callback failed too often on {node_name}, and was given up");
+            let detail = format!("the callback failed too often on {node_name} and is no longer restarted");
             failed.end(Failure::not_executed(Reason::Stale, detail));
         };
         let spec = ChildSpec {

@@ -21,7 +21,7 @@ pub(crate) struct DataDir {
 #[non_exhaustive]
 pub enum DataDirError {
     /// Another process runs the same node.
-    #[error("node `{name}` runs already with the data directory {}; give this node another name", folder.display())]
+    #[error("node `{name}` is already running with the data directory {}; give this node another name", folder.display())]
     InUse {
         /// The name of the node.
         name: String,
@@ -137,7 +137,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let first = DataDir::open(root.path(), "lobby").unwrap();
         let second = DataDir::open(root.path(), "lobby").unwrap_err().to_string();
-        assert!(second.contains("runs already"), "{second}");
+        assert!(second.contains("is already running"), "{second}");
         drop(first);
         DataDir::open(root.path(), "lobby").unwrap();
     }

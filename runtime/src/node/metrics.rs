@@ -47,21 +47,21 @@ const OBSERVED: &[Observed] = &[
         "qmesh.calls.retries.refused",
         "{attempt}",
         Counter,
-        "Retries that a budget did not allow.",
+        "Retries denied by a retry budget.",
         |node| alone(node.counters().read().refused_retries),
     ),
     observed(
         "qmesh.calls.retries.left",
         "{attempt}",
         Gauge,
-        "Retries that are left to the service that has the fewest.",
+        "Retries left in the most depleted retry budget of any service.",
         |node| node.routes().retries_left().map_or_else(Vec::new, alone),
     ),
     observed(
         "qmesh.calls.ran_cancelled",
         "{call}",
         Counter,
-        "Calls that ran to their end after their caller had given up.",
+        "Calls that ran to completion after their caller abandoned them.",
         |node| alone(node.counters().read().ran_cancelled),
     ),
     observed(
@@ -78,7 +78,7 @@ const OBSERVED: &[Observed] = &[
         "qmesh.one_way.ended",
         "{message}",
         Counter,
-        "One-way sends to other nodes on channels that have ended, by outcome.",
+        "One-way sends to other nodes, by outcome, counted when their channel closes.",
         |node| {
             let one_way = node.counters().read().one_way;
             let ends = [
@@ -107,24 +107,24 @@ const OBSERVED: &[Observed] = &[
         "Sessions that a newer session replaced.",
         |node| alone(node.counters().read().retired_sessions),
     ),
-    observed("qmesh.sessions.cut", "{session}", Counter, "Replaced sessions that were cut.", |node| {
-        alone(node.counters().read().cut_sessions)
-    }),
     observed(
-        "qmesh.relay.sessions",
+        "qmesh.sessions.cut",
         "{session}",
-        Gauge,
-        "Sessions that this node carries for others.",
-        |node| alone(node.relay_usage.sessions.lock().len() as u64),
+        Counter,
+        "Replaced sessions that were forcibly closed.",
+        |node| alone(node.counters().read().cut_sessions),
     ),
-    observed("qmesh.relay.io", "By", Counter, "Bytes that this node has carried for others.", |node| {
+    observed("qmesh.relay.sessions", "{session}", Gauge, "Sessions that this node is relaying.", |node| {
+        alone(node.relay_usage.sessions.lock().len() as u64)
+    }),
+    observed("qmesh.relay.io", "By", Counter, "Bytes that this node has relayed.", |node| {
         alone(node.relay_usage.bytes.load(Relaxed))
     }),
     observed(
         "qmesh.relay.refused",
         "{session}",
         Counter,
-        "Sessions for which the relay had no room.",
+        "Sessions rejected because the relay was at capacity.",
         |node| alone(node.relay_usage.refused.load(Relaxed)),
     ),
     observed("qmesh.channels", "{channel}", Gauge, "Channels that this node opened.", |node| {
@@ -137,14 +137,14 @@ const OBSERVED: &[Observed] = &[
         "Channels that were closed because the peer broke the protocol or did not answer.",
         |node| alone(node.counters().read().broken_channels),
     ),
-    observed("qmesh.service.queue.depth", "{call}", Gauge, "Calls that wait or run at a service.", |node| {
+    observed("qmesh.service.queue.depth", "{call}", Gauge, "Calls queued or running at a service.", |node| {
         of_services(node, |endpoint| endpoint.depth() as u64)
     }),
     observed(
         "qmesh.service.queue.limit",
         "{call}",
         Gauge,
-        "Calls that may wait or run at a service.",
+        "Maximum number of calls queued or running at a service.",
         |node| of_services(node, |endpoint| endpoint.capacity() as u64),
     ),
     observed(
@@ -154,7 +154,7 @@ const OBSERVED: &[Observed] = &[
         "How long the oldest call has waited at a service.",
         |node| of_services(node, |endpoint| millis(endpoint.oldest_wait(Instant::now()))),
     ),
-    observed("qmesh.service.ready", "1", Gauge, "Whether a service takes calls.", |node| {
+    observed("qmesh.service.ready", "1", Gauge, "Whether a service is ready to accept calls.", |node| {
         of_services(node, |endpoint| u64::from(endpoint.is_ready()))
     }),
     observed("qmesh.service.restarts", "{restart}", Counter, "How often a service was restarted.", |node| {
@@ -170,7 +170,7 @@ const OBSERVED: &[Observed] = &[
         "qmesh.directory.age",
         "s",
         Seconds,
-        "How long ago this node last heard of another one.",
+        "Time since this node last saw a sign of life from any other node.",
         |node| {
             let heard = node.gopher_map().stats().heard_ago;
             heard.map_or_else(Vec::new, |ago| alone(millis(ago)))
@@ -182,27 +182,20 @@ const OBSERVED: &[Observed] = &[
     observed("qmesh.directory.changes", "{change}", Counter, "How often the directory changed.", |node| {
         alone(node.snapshot().version())
     }),
-    observed("qmesh.gossip.messages", "{message}", Counter, "Messages of gossip, by direction.", |node| {
+    observed("qmesh.gossip.messages", "{message}", Counter, "Gossip messages, by direction.", |node| {
         let stats = node.gopher_map().stats();
         directions(stats.messages_in, stats.messages_out)
     }),
-    observed("qmesh.gossip.io", "By", Counter, "Bytes of gossip, by direction.", |node| {
+    observed("qmesh.gossip.io", "By", Counter, "Gossip bytes, by direction.", |node| {
         let stats = node.gopher_map().stats();
         directions(stats.bytes_in, stats.bytes_out)
     }),
-    observed(
-        "qmesh.gossip.rejected",
-        "{rejection}",
-        Counter,
-        "Parts of gossip that were rejected, by reason.",
-        |node| {
-            let stats = node.gopher_map().stats();
-            let rejections = |reason| {
-                Reading::labelled(stats.rejections(reason), names::ERROR_TYPE, gossip::label(reason))
-            };
-            Rejection::ALL.map(rejections).into()
-        },
-    ),
+    observed("qmesh.gossip.rejected", "{rejection}", Counter, "Rejected gossip items, by reason.", |node| {
+        let stats = node.gopher_map().stats();
+        let rejections =
+            |reason| Reading::labelled(stats.rejections(reason), names::ERROR_TYPE, gossip::label(reason));
+        Rejection::ALL.map(rejections).into()
+    }),
     observed(
         "qmesh.certificate.expiry",
         "s",

@@ -163,15 +163,15 @@ impl NodeInner {
                 Err(error) => error.to_string(),
             },
             Some(Err(why)) => why,
-            None => "no node that holds the mesh's authority is there".to_owned(),
+            None => "no running node holds the mesh's authority".to_owned(),
         };
         let end = authority.intermediate_expires_at().unwrap_or(UNIX_EPOCH);
         let left = end.duration_since(self.date()).unwrap_or_default();
         if left < WARN_BEFORE {
             let (days, name) = (left.as_secs() / (24 * 60 * 60), self.name());
             let why = format!(
-                "the authority on this host ends in {days} days, and with it all certificates that it has issued: {why}; \
-                 start one, or make a new authority where the mesh's is, `qmesh ca delegate {name}`"
+                "the authority on this host expires in {days} days, and with it all certificates that it has issued: {why}; \
+                 start one, or create a new authority on the host with the root authority: `qmesh ca delegate {name}`"
             );
             self.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(why) });
         }

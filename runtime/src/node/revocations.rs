@@ -203,7 +203,7 @@ impl NodeInner {
         match lists {
             Ok(lists) => lists.iter().for_each(|list| self.take_list_of(peer, list)),
             Err(why) => {
-                tracing::debug!(target: "qmesh::runtime", peer, %why, "no list of revoked certificates came");
+                tracing::debug!(target: "qmesh::runtime", peer, %why, "no list of revoked certificates was received");
             }
         }
         if self.lacks_list_of(&link) {

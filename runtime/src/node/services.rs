@@ -220,7 +220,10 @@ impl NodeInner {
         // Insert before removing, so that a claim for its keys always finds it.
         self.services.given_up.insert(name.to_owned(), Arc::clone(&endpoint));
         self.services.offers.remove(name);
-        endpoint.close(&format!("{name} failed too often on {} and was given up: {reason}", self.name()));
+        endpoint.close(&format!(
+            "{name} failed too often on {} and is no longer restarted: {reason}",
+            self.name()
+        ));
         self.services_changed();
         if let Err(error) = self.announce_services() {
             tracing::error!(target: "qmesh::runtime", name, %error, "the service stays in the directory");

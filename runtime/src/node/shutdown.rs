@@ -197,7 +197,7 @@ impl NodeInner {
             what.push("the program's own work".to_owned());
         }
         if what.is_empty() {
-            what.push("one-way sends of its own".to_owned());
+            what.push("its own one-way sends".to_owned());
         }
         let more = what.len().saturating_sub(LISTED_MAX);
         what.truncate(LISTED_MAX);
@@ -223,7 +223,7 @@ impl NodeInner {
             listener.close();
         }
         for link in self.all_links() {
-            link.close(CloseCode::SHUTDOWN, "the node stops");
+            link.close(CloseCode::SHUTDOWN, "the node is stopping");
         }
         for endpoint in self.endpoints_with_callbacks() {
             endpoint.end(&format!("{} has stopped", self.name()));
@@ -250,7 +250,7 @@ impl NodeInner {
         });
         let links = self.links().into_iter().filter(|link| link.is_calling());
         let waits = links.map(|link| {
-            format!("calls or sends of {} to {} are under way", self.name(), link.session().peer().name())
+            format!("calls or sends of {} to {} are in flight", self.name(), link.session().peer().name())
         });
         held.chain(waits).collect()
     }

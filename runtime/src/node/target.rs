@@ -110,9 +110,10 @@ impl Target {
         let was_warming = node.is_warming(service);
         self.local(node, service).ok_or_else(|| match self.callback {
             Some(_) => node.callback_gone(),
-            None if was_warming || node.is_warming(service) => {
-                Failure::not_executed(Reason::Unavailable, format!("{service} warms up on {}", node.name()))
-            }
+            None if was_warming || node.is_warming(service) => Failure::not_executed(
+                Reason::Unavailable,
+                format!("{service} is warming up on {}", node.name()),
+            ),
             None => stale(&EndReason::Withdrawn),
         })
     }

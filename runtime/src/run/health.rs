@@ -32,7 +32,7 @@ fn is_running(actor: &ActorInfo) -> bool {
 fn describe(actor: &ActorInfo) -> String {
     let what = match actor.state {
         ActorState::Warming => "is warming up",
-        ActorState::Failed => "was given up",
+        ActorState::Failed => "has failed permanently",
         ActorState::Unknown => "is in a state that this version does not know",
         _ => "is restarting",
     };
@@ -82,7 +82,10 @@ mod tests {
         assert!(reasons_not_ready("ready", &well).is_empty(), "peers come and go");
         assert_eq!(reasons_not_ready("draining", &well), ["the node is draining"]);
         let given_up = reasons_not_ready("ready", &node("restarting", "failed", "running"));
-        assert_eq!(given_up, ["node/gossip is restarting", "node/service/a.B was given up: it panicked"]);
+        assert_eq!(
+            given_up,
+            ["node/gossip is restarting", "node/service/a.B has failed permanently: it panicked"]
+        );
         assert_eq!(
             reasons_not_ready("ready", &node("running", "warming", "running")),
             ["node/service/a.B is warming up"]

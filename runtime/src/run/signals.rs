@@ -84,7 +84,7 @@ pub(super) async fn end_or_abort(
     tokio::select! {
         biased;
         signal = signals.next() => {
-            tracing::warn!(target: "qmesh::run", "{signal} again: ended at once");
+            tracing::warn!(target: "qmesh::run", "{signal} again: exiting immediately");
             ExitCode::from(INTERRUPTED)
         }
         () = end => {

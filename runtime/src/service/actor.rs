@@ -290,7 +290,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         let Some(NamedJob { name, job }) = self.lifecycle.stopping.clone() else { return Ok(Ok(())) };
         let ended = match timeout(limit, self.runner.run_job(name, &*job)).await {
             Ok(ended) => ended?,
-            Err(_elapsed) => Err(format!("it did not end within {}", HumanDuration(limit))),
+            Err(_elapsed) => Err(format!("it did not finish within {}", HumanDuration(limit))),
         };
         Ok(ended.inspect_err(|why| self.report_failed_job(name, why.clone())))
     }

@@ -168,7 +168,8 @@ impl DrainedCall {
     /// Resolves when the streams are aborted, with the failure for their other ends. Cancel safe.
     pub(crate) async fn cut(&self) -> Failure {
         self.drain.streams_cut.cancelled().await;
-        let detail = format!("{} drains, and its time limit for open streams has passed", self.drain.node);
+        let detail =
+            format!("{} is draining, and its time limit for open streams has passed", self.drain.node);
         Failure::unknown(Reason::Unavailable, detail)
     }
 }

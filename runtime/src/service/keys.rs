@@ -307,7 +307,9 @@ impl Keys {
     #[cold]
     pub(super) fn still_held(&self, key: &Arc<str>) -> Failure {
         if !self.knows_mesh.load(Acquire) {
-            let detail = format!("this node has just started, and does not know yet who has the key `{key}`");
+            let detail = format!(
+                "this node has just started, and does not know yet which instance holds the key `{key}`"
+            );
             return Failure::not_executed(Reason::Moving, detail);
         }
         let claim = self.table().table.claim(key, &|node| self.host.session_with(node));

@@ -73,7 +73,7 @@ pub enum RawServerError {
     #[error("the service has {0} methods; a contract has at most 256")]
     TooManyMethods(usize),
     /// Two methods have this name.
-    #[error("the service has two methods of the name {0:?}")]
+    #[error("the service has two methods named {0:?}")]
     SameName(String),
     /// The signature of this method is malformed, or does not fit its name and its streams.
     #[error(

@@ -89,13 +89,13 @@ struct EntityLimits {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServiceStartError {
     /// The node serves another service of the same name.
-    #[error("{0} is served already")]
+    #[error("{0} is already served")]
     NameTaken(Arc<str>),
     /// The service name is invalid.
     #[error("{0}")]
     WrongName(String),
     /// A periodic job has a period of zero.
-    #[error("its job `{0}` would run without a pause: give `every` a period above zero")]
+    #[error("its job `{0}` would run continuously: give `every` a period above zero")]
     NoPeriod(&'static str),
     /// The supervisor could not start its actor.
     #[error("{0}")]

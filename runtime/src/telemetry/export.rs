@@ -56,7 +56,7 @@ use variables::Variables;
 /// `service.instance.id`, which differs for each `Export`. `qmesh.node` distinguishes the nodes of one
 /// process. Logs are not exported; use `tracing`.
 #[derive(Clone)]
-#[must_use = "telemetry is lost that is not shut down"]
+#[must_use = "buffered telemetry is lost unless `shutdown` is called"]
 pub struct Export {
     traces: Option<(SdkTracerProvider, Sampling)>,
     meters: Option<SdkMeterProvider>,

@@ -75,9 +75,11 @@ impl Meter {
             let histogram = meter.f64_histogram(name).with_unit("s").with_description(description);
             histogram.with_boundaries(names::DURATIONS.to_vec()).build()
         };
-        let client = duration(names::CLIENT_DURATION, "How long calls take, all attempts together.");
-        let server =
-            duration(names::SERVER_DURATION, "How long calls take at their service: queue and handler.");
+        let client = duration(names::CLIENT_DURATION, "Call duration at the caller, including all attempts.");
+        let server = duration(
+            names::SERVER_DURATION,
+            "Call duration at the service, including queue and handler time.",
+        );
         Self { meter, node, client, server, totals: CallTotals::default() }
     }
 

@@ -87,13 +87,13 @@ impl Meter {
         let (meter, node) = (Arc::clone(self), [KeyValue::new(names::NODE, self.node.clone())]);
         let counter = self.meter.u64_observable_counter("qmesh.calls.started").with_unit("{call}");
         let _known = counter
-            .with_description("Calls and sends of this node that were started.")
+            .with_description("Calls and one-way sends started by this node.")
             .with_callback(move |instrument| instrument.observe(meter.totals.read().started, &node))
             .build();
         let meter = Arc::clone(self);
         let counter = self.meter.u64_observable_counter("qmesh.calls.ended").with_unit("{call}");
         let _known = counter
-            .with_description("Calls that have ended, by outcome.")
+            .with_description("Completed calls, by outcome.")
             .with_callback(move |instrument| {
                 for (end, count) in names::ENDS.into_iter().zip(meter.totals.read().ended) {
                     let node = KeyValue::new(names::NODE, meter.node.clone());

@@ -51,7 +51,7 @@ fn check_queues(node: &Node, ledger: &Ledger) {
         let (depth, bound) = (endpoint.depth(), endpoint.capacity());
         if depth > bound {
             let (node, service) = (node.name(), endpoint.name());
-            ledger.violate(format!("{service} on {node} holds {depth} calls, and has {bound} places"));
+            ledger.violate(format!("{service} on {node} holds {depth} calls, but its capacity is {bound}"));
         }
     }
 }

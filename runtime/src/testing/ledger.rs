@@ -225,7 +225,7 @@ impl LedgerEntry {
                 Some("it was answered and not handled")
             }
             Some(end) if self.began > 0 && never_began.contains(&end) => {
-                Some("it was handled, and its caller was told that it was not")
+                Some("it was handled, but its caller saw it as not executed")
             }
             Some(_) if self.began > 1 && self.kind != CallKind::Idempotent => Some("it was handled twice"),
             Some(_) => None,
@@ -255,7 +255,7 @@ impl Drop for Ticket {
         let open = state.entries.get_mut(&self.id).filter(|entry| entry.end.is_none());
         if let Some(entry) = open {
             entry.end = Some(CallEnd::Cancelled);
-            state.tell(|| format!("call {} is given up", self.id));
+            state.tell(|| format!("call {} is abandoned", self.id));
         }
     }
 }

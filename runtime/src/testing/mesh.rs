@@ -249,7 +249,7 @@ impl Mesh {
         let (builder, name) = self.next_life(number);
         self.log.note(format!("start {name}"));
         let started = task::Process::simulated().run(builder.start()).await;
-        let node = started.unwrap_or_else(|error| panic!("{name} does not start: {error}"));
+        let node = started.unwrap_or_else(|error| panic!("{name} failed to start: {error}"));
         let mut slots = self.slots.lock();
         slots[number].incarnations.push(Arc::downgrade(node.inner()));
         slots[number].node = Some(node);

@@ -25,7 +25,7 @@ pub(crate) fn from_reset(code: ResetCode) -> Option<Failure> {
     match code {
         ResetCode::DRAINED => Some(Failure::unknown(
             Reason::Unavailable,
-            "the other node drains, and its time limit for open streams has passed",
+            "the other node is draining, and its time limit for open streams has passed",
         )),
         ResetCode::REFUSED => {
             Some(Failure::unknown(Reason::Refused, "the policies of the service no longer allow this call"))

@@ -166,7 +166,7 @@ impl Target {
                 (None, None) => unknown_node(name, any.node(), &nodes),
             };
             let is_refusing = about.is_some_and(|about| health::count_refused([&about]) > 0);
-            let others = "a node that runs is refused by others: qmesh doctor says why";
+            let others = "a running node is refused by its peers: qmesh doctor says why";
             return Err(if is_refusing { problem.more(others) } else { problem }.into());
         };
         connect_to_known(guest, node, name).await
@@ -226,7 +226,7 @@ const RESTART: &str = "check whether its process still runs, and restart it if n
 /// The error for a node that was recently alive.
 fn silent_node(gone: &NodeInfo) -> Problem {
     let since = text::duration_ms(gone.gone_ms.unwrap_or_default());
-    Problem::new(Exit::NoNode, format!("{} fell silent {since} ago", gone.name)).hint(RESTART)
+    Problem::new(Exit::NoNode, format!("{} stopped responding {since} ago", gone.name)).hint(RESTART)
 }
 
 /// The error for a node that ran on this host and exited without shutting down.
@@ -278,7 +278,7 @@ async fn connect_to_address(guest: &NamedIdentity, text: &str) -> anyhow::Result
     race::connect(guest.clone(), vec![candidate], NAMED_MAX).await.map_err(|tried| {
         let what = format!("no node of mesh `{}` answers at {address}", guest.identity.mesh());
         with_tried(Problem::new(Exit::NoNode, what), &tried)
-            .more("list the nodes that run: qmesh nodes")
+            .more("list the running nodes: qmesh nodes")
             .into()
     })
 }

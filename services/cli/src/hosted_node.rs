@@ -131,7 +131,7 @@ impl HostedNode {
 fn problem(error: StartError, plan: &Plan<'_>) -> Problem {
     match &error {
         StartError::DataDir(DataDirError::InUse { .. }) if plan.is_numbered => {
-            let what = format!("too many nodes that are named after {} run here", plan.name);
+            let what = format!("too many nodes named after {} are running here", plan.name);
             Problem::usage(what).hint("choose a name: --name NAME")
         }
         _ => error.into(),

@@ -114,7 +114,10 @@ fn request(schemas: &Schemas<'_>, method: &Method) -> Value {
 fn success(schemas: &Schemas<'_>, method: &Method, problem: &Value) -> (&'static str, Value) {
     let answer = schemas.ty(&method.answer);
     if method.one_way {
-        return ("202", json!({ "description": "The call is on its way. Nothing says whether it runs." }));
+        return (
+            "202",
+            json!({ "description": "The call was sent. There is no confirmation that it runs." }),
+        );
     }
     if !method.download {
         return (

@@ -79,8 +79,8 @@ impl Instance {
     fn report_lost_store(&self) {
         tracing::error!(
             target: "qmesh::mailbox",
-            "this node has another store than before, or an older copy, and serves no mailbox; start it with its own \
-             store, or accept the loss of its messages and settings by `qmesh mailbox forget {}`",
+            "this node has a different store than before, or an older copy, and serves no mailbox; start it with its own \
+             store, or accept the loss of its messages and settings with `qmesh mailbox forget {}`",
             self.node.name()
         );
     }
@@ -211,7 +211,7 @@ impl Instance {
                     tracing::warn!(target: "qmesh::mailbox", peer, why, "the messages of a mailbox may end up in two stores");
                 }),
                 Err(error) => {
-                    tracing::debug!(target: "qmesh::mailbox", peer, %error, "no meeting with another instance");
+                    tracing::debug!(target: "qmesh::mailbox", peer, %error, "the handshake with another instance failed");
                 }
             }
         };

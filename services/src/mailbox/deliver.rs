@@ -61,7 +61,7 @@ pub(super) async fn begin(
     });
     if !is_new.await? {
         return Err(MailboxError::Invalid(format!(
-            "the receiver {receiver} is in use; take a random number"
+            "the receiver {receiver} is in use; choose a random number"
         )));
     }
     let asked = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };

@@ -18,7 +18,7 @@ pub enum MailboxError {
     #[error("not executed: {0}")]
     Invalid(String),
     /// The named node holds the mailbox or some of its messages, and is unavailable.
-    #[error("not executed: the mailbox is on {0}, which is away")]
+    #[error("not executed: the mailbox is on {0}, which is unavailable")]
     Away(String),
     /// The lease had expired. Nothing changed, and the message will be redelivered.
     #[error("not executed: lease lost")]
@@ -27,7 +27,7 @@ pub enum MailboxError {
     #[error("not executed: the mailbox is on {0}; ask that node")]
     Elsewhere(String),
     /// The mailbox is moving between instances, or its instance is starting. Clients retry for ten seconds.
-    #[error("not executed: the mailbox moves to another node, or its node starts")]
+    #[error("not executed: the mailbox is moving to another node, or its node is starting")]
     Moving,
     /// The store failed. It may have stored the change.
     #[error("outcome unknown: the store failed: {0}")]

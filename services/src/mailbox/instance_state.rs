@@ -255,7 +255,7 @@ impl InstanceState {
 
     pub(super) fn check_disk(&self, bytes: u64) -> Result<(), MailboxError> {
         if self.unstored_bytes >= UNSTORED_BYTES_MAX {
-            return Err(MailboxError::Full(format!("the store of {} does not keep up", self.name)));
+            return Err(MailboxError::Full(format!("the store of {} cannot keep up", self.name)));
         }
         // Pages are half empty at worst.
         let needed = self.limits.disk_reserve.saturating_add(2 * (self.unstored_bytes + bytes));

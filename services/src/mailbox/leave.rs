@@ -32,7 +32,7 @@ impl Instance {
         let why = if let Some(away) = away {
             // Changing this instance's entry would invalidate that member's confirmation, and make empty
             // mailboxes unavailable after a restart.
-            format!("{away} is away")
+            format!("{away} is unavailable")
         } else {
             let time = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
             match timeout(time, self.hand_all_over()).await {
@@ -43,7 +43,7 @@ impl Instance {
         let (is_finished, mailboxes) = self.with(|state| (has_left(state), state.held().count()));
         if !is_finished {
             self.node.note_unfinished(format!(
-                "the hand-over of mailboxes is unfinished, since {why}: {mailboxes} stay on this node, and its share \
+                "the handover of mailboxes is unfinished, since {why}: {mailboxes} stay on this node, and its share \
                  is closed until it runs again; keep its file"
             ));
         }

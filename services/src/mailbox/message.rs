@@ -200,7 +200,7 @@ impl Message {
     pub fn check(&self) -> Result<(), MailboxError> {
         let invalid = |why: String| Err(MailboxError::Invalid(why));
         if Name::parse(&self.recipient)?.side == Side::Dead {
-            return invalid(format!("{} holds dead letters, and takes no messages", self.recipient));
+            return invalid(format!("{} holds dead letters, and accepts no messages", self.recipient));
         }
         let labels = [
             ("id", Some(&self.id)),

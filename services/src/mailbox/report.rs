@@ -144,7 +144,7 @@ pub(super) fn observe(node: &NodeRef, observed: &Observed) {
         "qmesh.mailbox.events",
         "{message}",
         MetricKind::Counter,
-        "What happened to messages of mailboxes.",
+        "Mailbox message events.",
         |instance| {
             let Counts { accepted, refused, delivered, acked, failed, dead } =
                 instance.with(|state| state.counts);

@@ -354,7 +354,7 @@ impl Mailbox for Handler {
 
     async fn settle(&self, mailbox: String, settlements: Vec<Settlement>) -> Result<Vec<bool>, MailboxError> {
         if settlements.len() > PREFETCH_MAX as usize {
-            return Err(MailboxError::Invalid(format!("a call ends at most {PREFETCH_MAX} leases")));
+            return Err(MailboxError::Invalid(format!("a call settles at most {PREFETCH_MAX} leases")));
         }
         let (mailbox, instance) = (Name::parse(&mailbox)?.mailbox, self.instance());
         let settle = |queues: &mut MailboxState, turn: &mut Turn<'_>| {
@@ -462,7 +462,7 @@ impl Mailbox for Handler {
             if state.members.away().any(|away| *away == node) {
                 state.change_members(|members| members.set(&node, Standing::Left));
             } else if state.members.standing(&node) != Some(Standing::Left) {
-                return Err(MailboxError::Invalid(format!("{node} is not a member that is away")));
+                return Err(MailboxError::Invalid(format!("{node} is not an unavailable member")));
             }
             Ok(state.commit(MEMBERS, [], true))
         });

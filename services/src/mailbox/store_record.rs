@@ -77,10 +77,10 @@ impl Remembered {
             None => None,
         };
         if let Some(before) = before {
-            let before = if before.is_empty() { "mailboxes.db in the node's folder" } else { before };
+            let before = if before.is_empty() { "mailboxes.db in the node's data directory" } else { before };
             tracing::warn!(
                 target: "qmesh::mailbox", before,
-                "the node has another store than before; messages and settings stay in the earlier one, unless \
+                "the node has a different store than before; messages and settings stay in the earlier one, unless \
                  `qmesh mailbox export` and `import` move them"
             );
         }

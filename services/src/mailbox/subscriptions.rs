@@ -144,7 +144,7 @@ async fn store(
             batch.push(forwarded(&instance, &binding, item));
         } else if let Err(error) = store_all(&instance, &writer, std::mem::take(&mut batch)).await {
             // The next subscription begins with a notice of the gap.
-            return tracing::debug!(target: "qmesh::mailbox", mailbox = binding.mailbox, %error, "a subscription ends");
+            return tracing::debug!(target: "qmesh::mailbox", mailbox = binding.mailbox, %error, "a subscription has ended");
         }
     }
 }

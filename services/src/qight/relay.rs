@@ -99,7 +99,7 @@ impl Relay {
         let limit = UNNAMED_BYTES_MAX + if self.caller(client).is_ok() { PAYLOAD_BYTES_MAX } else { 0 };
         let bytes = stream.read_to_end(limit).await;
         let answer = match bytes.as_deref().map(Command::parse) {
-            Err(_) => "ERROR: the command is too large, or was cut\n".to_owned(),
+            Err(_) => "ERROR: the command is too large or truncated\n".to_owned(),
             Ok(None) => String::new(),
             Ok(Some(Command::Unknown)) => "ERROR: Unknown command\n".to_owned(),
             Ok(Some(Command::Hello(id))) => {

@@ -99,7 +99,7 @@ impl Store for Postgres {
         if let Some(earlier) = self.session.replace(session)
             && let Err(why) = Box::pin(earlier.check_commits()).await
         {
-            tracing::error!(%why, "the database is not as this node has left it");
+            tracing::error!(%why, "the database differs from what this node last wrote");
         }
         Ok(())
     }

@@ -160,7 +160,7 @@ impl Topics {
         self.0.node().await?;
         let share = self.0.shares.take(&owner, request.units()).ok_or_else(|| {
             TopicError::Full(format!(
-                "{owner} has its share of the {SUBSCRIPTIONS_MAX} subscriptions of this node"
+                "{owner} has reached its share of the {SUBSCRIPTIONS_MAX} subscriptions of this node"
             ))
         })?;
         let (hub, has_queue) = (Arc::clone(&self.0), sink.is_none());
@@ -278,7 +278,7 @@ impl Hub {
         let is_due = publishing.table.give_up(offer, Instant::now());
         if let Some(subscriber) = is_due.then(|| publishing.table.blocked_by(offer, node)).flatten() {
             drop(publishing);
-            tracing::warn!(target: "qmesh::topics", topic, subscriber, "publishing fails: a subscriber that makes publishers wait has no room");
+            tracing::warn!(target: "qmesh::topics", topic, subscriber, "publishing fails: a subscriber that makes publishers wait has a full queue");
         }
         TopicError::Blocked(topic.to_owned())
     }

@@ -115,7 +115,7 @@ impl<'a> Parts<'a> {
         let bytes = self.headers.len() + self.payload.len();
         if bytes > PAYLOAD_BYTES_MAX {
             let why = format!(
-                "the message has {bytes} bytes, and a topic takes {PAYLOAD_BYTES_MAX}; use a mailbox or a stream"
+                "the message has {bytes} bytes, and a topic accepts at most {PAYLOAD_BYTES_MAX}; use a mailbox or a stream"
             );
             return Err(TopicError::Invalid(why));
         }

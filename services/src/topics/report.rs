@@ -108,7 +108,7 @@ impl Hub {
             let hub = Arc::downgrade(self);
             node.observe(&metric, move || hub.upgrade().map_or_else(Vec::new, |hub| read(hub.sums())));
         };
-        let (name, description) = ("qmesh.topics.messages", "Messages of topics, by what became of them.");
+        let (name, description) = ("qmesh.topics.messages", "Topic messages, by outcome.");
         observe(Metric { name, unit: "{message}", kind: MetricKind::Counter, description }, |sums| {
             let ends =
                 [("published", sums.published), ("delivered", sums.delivered), ("dropped", sums.dropped)];

@@ -189,7 +189,7 @@ impl TopicExchange for Exchange {
             qmesh::Caller::outside(caller.name()).is_some_and(|outside| outside.id() == caller.id());
         if is_outside && (request.when_slow == WhenSlow::Wait || request.capacity > OUTSIDE_CAPACITY_MAX) {
             return Err(TopicError::Invalid(format!(
-                "a caller from outside of the mesh cannot make publishers wait, and its capacity is at most \
+                "an external client cannot make publishers wait, and its capacity is at most \
                  {OUTSIDE_CAPACITY_MAX}; to miss nothing, let a mailbox subscribe"
             )));
         }
@@ -200,7 +200,9 @@ impl TopicExchange for Exchange {
             Err(TopicError::TooSlow) => {
                 Err(Failure::new(Outcome::Unknown, Reason::Overloaded, TopicError::TooSlow.to_string()))
             }
-            Err(_stopped) => Err(Failure::new(Outcome::Unknown, Reason::Unavailable, "the node shuts down")),
+            Err(_stopped) => {
+                Err(Failure::new(Outcome::Unknown, Reason::Unavailable, "the node is shutting down"))
+            }
         });
         Ok(Receiver::from_stream(stream::iter([Ok(first)]).chain(events)))
     }
@@ -213,7 +215,7 @@ impl TopicExchange for Exchange {
             None => {
                 let share = self.shares.take(&key.caller, 1).ok_or_else(|| {
                     TopicError::Full(format!(
-                        "{} has its share of this node's {WATCHES_MAX} watches",
+                        "{} has reached its share of this node's {WATCHES_MAX} watches",
                         key.caller
                     ))
                 })?;

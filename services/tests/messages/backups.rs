@@ -280,7 +280,7 @@ async fn an_export_names_a_node_that_is_away_and_has_what_a_second_node_kept_onc
     };
     assert_eq!(
         Box::pin(export_slowly(&bob, crash)).await.unwrap_err().to_string(),
-        "north has mailboxes, and is away"
+        "north has mailboxes, and is unavailable"
     );
     assert_eq!(bob.export().await.unwrap_err().node(), Some("north"));
     assert_eq!(bob.import(&old_backup(1, 1)).await.unwrap_err().node(), Some("north"));

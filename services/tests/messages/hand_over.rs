@@ -119,7 +119,7 @@ async fn a_forgotten_node_does_not_serve_its_old_rows_in_place_of_their_new_owne
     assert_eq!(of("south", &open(&bob).await), [""; 0]);
     let south = nodes.remove(1);
     south.shutdown().await;
-    assert!(south.unfinished().concat().contains("north is away"));
+    assert!(south.unfinished().concat().contains("north is unavailable"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,7 +180,7 @@ async fn a_restart_beside_a_dead_node_closes_nothing_more() {
     sleep(secs(10)).await;
     let north = nodes.remove(1);
     north.shutdown().await;
-    assert!(north.unfinished().concat().contains("south is away"));
+    assert!(north.unfinished().concat().contains("south is unavailable"));
     nodes.extend(start(&scene, &["north"]).await);
     let without_south = open(&bob).await;
     nodes.extend(start(&scene, &["south"]).await);

@@ -134,7 +134,7 @@ async fn a_drain_waits_for_streams_in_either_direction() {
 
 fn assert_drained(failure: &Failure) {
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Unavailable), "{failure}");
-    assert!(failure.detail().contains("drains"), "{failure}");
+    assert!(failure.detail().contains("is draining"), "{failure}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -301,7 +301,7 @@ async fn a_drain_says_what_it_waits_for() {
     let told = events.iter().filter(|event| matches!(event, MeshEvent::Waiting { .. }));
     assert_eq!(
         told.map(ToString::to_string).collect::<Vec<_>>(),
-        ["the node waits for 2 streams of tests.Tap/drops of guest, up to 1 s"]
+        ["the node is waiting for 2 streams of tests.Tap/drops of guest, up to 1 s"]
     );
     TestMesh::end([guest]).await;
 }

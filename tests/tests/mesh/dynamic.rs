@@ -190,11 +190,11 @@ async fn a_call_with_other_streams_than_its_method_says_what_to_do() {
         let wrong = [
             (
                 board.call("sum", &none).items().await.map(drop),
-                "`sum` takes a stream: give it one by `upload`",
+                "`sum` takes a stream: pass one with `upload`",
             ),
             (board.call("told", &none).items().await.map(drop), "`told` returns no stream"),
             (board.call("told", &none).upload(upload()).await.map(drop), "`told` takes no stream"),
-            (board.call("double", &none).upload(upload()).await.map(drop), "ask for it by `items`"),
+            (board.call("double", &none).upload(upload()).await.map(drop), "request it with `items`"),
             (board.call("never", &none).await.map(drop), "`never` has streams"),
         ];
         for (called, text) in wrong {

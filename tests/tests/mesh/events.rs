@@ -85,7 +85,7 @@ async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
     else {
         panic!("{gone:?}")
     };
-    assert!(why.contains("the node stops"), "{why}");
+    assert!(why.contains("the node is stopping"), "{why}");
     assert!(gone.iter().all(|event| event.peer() == Some("node-1")), "{gone:?}");
 
     let third = mesh.node("node-1").start().await.unwrap();

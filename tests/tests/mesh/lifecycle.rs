@@ -190,7 +190,7 @@ async fn a_job_without_a_pause_is_refused_at_the_start() {
     let restless = mesh.node("node-0").serve(server(&store).every(secs(0), Drawer::check));
     let said = restless.start().await.unwrap_err().to_string();
     let expected =
-        "service tests.Till: its job `check` would run without a pause: give `every` a period above zero";
+        "service tests.Till: its job `check` would run continuously: give `every` a period above zero";
     assert_eq!(said, expected);
 }
 

@@ -126,14 +126,14 @@ async fn a_wrong_name_is_refused_with_the_reason() {
     };
     let StartError::Service { name, reason } = start(&["region eu"]).await else { panic!() };
     assert_eq!(name, "tests.Region");
-    assert!(reason.contains("`region eu` is no name of a service"), "{reason}");
+    assert!(reason.contains("`region eu` is not a valid service name"), "{reason}");
     let twice = start(&["region.eu", "region.eu"]).await.to_string();
-    assert_eq!(twice, "service tests.Region: region.eu is served already");
+    assert_eq!(twice, "service tests.Region: region.eu is already served");
 
     let node = mesh.node("node-0").start().await.unwrap();
     let call = node.client_named::<RegionClient>("region/eu").name();
     let failure = tokio::time::timeout(secs(1), call).await.expect("it fails at once").unwrap_err();
-    assert!(failure.detail().contains("`region/eu` is no name of a service"), "{failure}");
+    assert!(failure.detail().contains("`region/eu` is not a valid service name"), "{failure}");
     node.shutdown().await;
 }
 

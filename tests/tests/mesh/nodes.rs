@@ -94,7 +94,7 @@ async fn two_nodes_with_one_data_directory_and_name_are_refused_with_a_reason() 
     let error = builder("twin").start().await.unwrap_err();
     assert!(matches!(error, StartError::DataDir(_)), "{error:?}");
     let told = error.to_string();
-    assert!(told.contains("`twin` runs already") && told.contains("another name"), "{told}");
+    assert!(told.contains("`twin` is already running") && told.contains("another name"), "{told}");
 
     // Nodes of one data directory find each other without a seed.
     watch::until(&other, secs(10), "both", |view| view.nodes().len() == 2).await;

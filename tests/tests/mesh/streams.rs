@@ -206,7 +206,7 @@ async fn a_stream_that_was_cut_never_looks_complete() {
         assert_eq!(items.len(), 4, "{items:?}");
         assert!(items[..3].iter().cloned().map(Result::unwrap).eq(0..3));
         let failure = items[3].as_ref().unwrap_err();
-        assert!(failure.detail().contains("dropped before its end"), "{failure}");
+        assert!(failure.detail().contains("dropped before it finished"), "{failure}");
 
         let (sender, numbers) = stream(4);
         sender.send(1).await.unwrap();
@@ -217,7 +217,7 @@ async fn a_stream_that_was_cut_never_looks_complete() {
         });
         match answer {
             Err(CallError::Service(Refusal::Broken(failure))) => {
-                assert!(failure.detail().contains("dropped before its end"), "{failure}");
+                assert!(failure.detail().contains("dropped before it finished"), "{failure}");
             }
             other => panic!("{other:?}"),
         }
@@ -436,7 +436,7 @@ async fn replaced_sessions_that_go_on_are_counted_and_the_oldest_beyond_eight_is
     sleep(secs(10)).await;
     let (oldest, _control, _channel) = sessions.remove(0);
     let why = timeout(millis(1), oldest.closed()).await.expect("it is cut").to_string();
-    assert!(why.contains("limit exceeded") && why.contains("replaced, and cut: 8 newer"), "{why}");
+    assert!(why.contains("limit exceeded") && why.contains("replaced and closed: 8 newer"), "{why}");
     for (_, _, channel) in &mut sessions {
         for _ in 0..3 {
             assert_eq!(read_frame(channel).await.unwrap().expect("it goes on").0, kind::ITEM);

@@ -87,7 +87,7 @@ async fn a_service_is_in_no_directory_until_it_is_warm() {
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     let (refused, why) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(refused, kind::REFUSED);
-    assert!(String::from_utf8_lossy(&why).contains("tests.Cache warms up on node-0"));
+    assert!(String::from_utf8_lossy(&why).contains("tests.Cache is warming up on node-0"));
 
     // Callers wait, on the same node and on another node.
     let calls = [&host, &guest].map(|node| {

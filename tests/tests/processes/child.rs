@@ -93,7 +93,7 @@ async fn a_program_that_is_no_node_is_named_with_what_it_wrote() {
     let folder = Folder::new();
     for (program, said) in [
         ("echo", "the child wrote `Usage: worker [OPTIONS]`"),
-        ("/nowhere/worker", "`/nowhere/worker` does not start"),
+        ("/nowhere/worker", "`/nowhere/worker` failed to start"),
     ] {
         let mut command = Command::new(program);
         command.arg("Usage: worker [OPTIONS]");

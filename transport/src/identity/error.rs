@@ -22,7 +22,7 @@ pub enum IdentityError {
     NoAuthority(PathBuf),
     /// The directory has a CA certificate, but not its key.
     #[error(
-        "{} has no key of an authority, so nothing can be issued here; use the host on which the authority was made",
+        "{} has no key of an authority, so nothing can be issued here; use the host on which the authority was created",
         .0.display()
     )]
     NoAuthorityKey(PathBuf),

@@ -91,7 +91,7 @@ async fn attempt(
     let failed = |error| match error {
         ReceiveError::Closed => DialError::RefusedByPeer {
             address: address.clone(),
-            reason: "it accepts no sessions now".to_owned(),
+            reason: "it is not accepting sessions".to_owned(),
         },
         ReceiveError::Unexpected => {
             DialError::Transport { address: address.clone(), reason: "an unexpected frame".to_owned() }
@@ -164,7 +164,7 @@ async fn verify(
             return Err(HandshakeError::RefusedByPeer { remote: remote.clone(), reason });
         }
         Ok(_) | Err(ReceiveError::Unexpected) => return Err(failed("an unexpected frame")),
-        Err(ReceiveError::Closed) => return Err(failed("the dialer gave up")),
+        Err(ReceiveError::Closed) => return Err(failed("the dialer abandoned the handshake")),
     }
     let their_hello = Frame::decode(their_hello).map_err(|error| failed(&error.to_string()))?;
     let chain = chain_of(&their_hello).ok_or_else(|| failed("an unexpected frame"))?;

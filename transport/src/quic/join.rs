@@ -26,8 +26,8 @@ pub(super) async fn receive(
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| failed(&error.to_string()))?;
     let request = recv.read_to_end(REQUEST_BYTES_MAX).await.ok().and_then(|bytes| proven.request(&bytes));
     let Some(request) = request else {
-        connection.close(CloseCode::PROTOCOL.0.into(), b"this is no request to join");
-        return Err(failed("a new host has sent no valid request to join"));
+        connection.close(CloseCode::PROTOCOL.0.into(), b"this is not a join request");
+        return Err(failed("a new host did not send a valid join request"));
     };
     Ok(Newcomer::new(request, remote, move |answer| {
         Box::pin(async move {

@@ -38,7 +38,7 @@ pub(super) fn dial_error(error: &ConnectionError, verdict: &Verdict, address: &A
         ConnectionError::ConnectionClosed(close)
             if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
         {
-            DialError::RefusedByPeer { address, reason: "it accepts no sessions now".to_owned() }
+            DialError::RefusedByPeer { address, reason: "it is not accepting sessions".to_owned() }
         }
         ConnectionError::ApplicationClosed(close) => {
             let reason = format!("it closed ({}): {}", close_code(close).0, close_reason(close));

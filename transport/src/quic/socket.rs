@@ -21,7 +21,7 @@ pub(super) fn bind(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> 
         warn!(
             target: "qmesh::transport",
             wanted = buffer, given,
-            "the system gives smaller UDP buffers than asked for, and bursts may lose packets; \
+            "the system granted smaller UDP buffers than requested, and bursts may lose packets; \
              on Linux raise net.core.rmem_max and net.core.wmem_max"
         );
     }

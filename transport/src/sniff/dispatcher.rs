@@ -55,7 +55,7 @@ enum Ended {
     Gone,
     #[error("it speaks no protocol of this port")]
     Unknown,
-    #[error("it was told that this port is for nodes")]
+    #[error("it was sent a notice that this port is for nodes")]
     Answered,
     #[error("it was handed to a program")]
     Visitor,

@@ -77,7 +77,7 @@ pub struct VisitorStream(Box<dyn ByteStream>);
 #[non_exhaustive]
 pub enum ProtocolError {
     /// The protocol is already registered, or its prefix overlaps that of a registered protocol.
-    #[error("{0} is spoken here already, or begins like one that is")]
+    #[error("{0} is already registered, or shares a prefix with a registered protocol")]
     Taken(Protocol),
     /// The name or prefix conflicts with qmesh's own protocols, or has an invalid length.
     #[error("{protocol} cannot be added: {rule}")]

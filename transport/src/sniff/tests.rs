@@ -233,9 +233,9 @@ fn a_protocol_that_could_be_mistaken_for_another_is_not_added() {
     let _chat = protocols.add(Protocol::alpn("chat/1")).unwrap();
     let _ssh = protocols.add(Protocol::first_bytes("SSH-")).unwrap();
     for (protocol, why) in [
-        (Protocol::alpn("chat/1"), "the protocol `chat/1` is spoken here already"),
-        (Protocol::first_bytes("SSH-2"), "begins like one that is"),
-        (Protocol::first_bytes("SS"), "begins like one that is"),
+        (Protocol::alpn("chat/1"), "the protocol `chat/1` is already registered"),
+        (Protocol::first_bytes("SSH-2"), "shares a prefix with a registered protocol"),
+        (Protocol::first_bytes("SS"), "shares a prefix with a registered protocol"),
         (Protocol::first_bytes("GE"), "use `Protocol::http`"),
         (Protocol::first_bytes(b"\x16\x03\x01"), "use `Protocol::alpn`"),
         (Protocol::first_bytes(""), "1 to 64 bytes"),

@@ -19,7 +19,7 @@ pub(super) enum GreetError {
     Wire(#[from] WireError),
     #[error(transparent)]
     Hello(#[from] HelloError),
-    #[error("a new host has sent no valid request to join")]
+    #[error("a new host did not send a valid join request")]
     NoRequest,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn dial_error(
     match peers_alert(error) {
         Some(alert) => DialError::RefusedByPeer { address, reason: describe_alert(alert) },
         None if received == 0 && has_ended(error) => {
-            DialError::RefusedByPeer { address, reason: "it accepts no sessions now".to_owned() }
+            DialError::RefusedByPeer { address, reason: "it is not accepting sessions".to_owned() }
         }
         None => DialError::Transport { address, reason: error.to_string() },
     }

@@ -150,7 +150,12 @@ pub(crate) fn is_unbound(path: &Path) -> bool {
 fn remove_dead(path: &Path) -> io::Result<()> {
     let inode = match fs::symlink_metadata(path) {
         Ok(file) if file.file_type().is_socket() => file.ino(),
-        Ok(_) => return Err(io::Error::new(ErrorKind::AlreadyExists, "there is a file that is no socket")),
+        Ok(_) => {
+            return Err(io::Error::new(
+                ErrorKind::AlreadyExists,
+                "a file that is not a socket exists at this path",
+            ));
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };

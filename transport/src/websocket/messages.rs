@@ -79,7 +79,7 @@ impl<S: ByteStream> AsyncRead for MessageBytes<S> {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
                 Some(Ok(Message::Close(_))) | None => return Poll::Ready(Ok(())),
                 Some(Ok(Message::Text(_) | Message::Frame(_))) => {
-                    let what = "the peer sent text, where binary messages are spoken";
+                    let what = "the peer sent text, but only binary messages are supported";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, what)));
                 }
                 Some(Err(tungstenite::Error::Protocol(ProtocolError::ResetWithoutClosingHandshake))) => {

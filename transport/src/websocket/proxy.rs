@@ -69,7 +69,7 @@ impl HttpProxy {
         }
         let hint = match (status.starts_with("407"), &self.user) {
             (true, None) => ": write http://user:password@host:port",
-            (true, Some(_)) => ": it does not take this user and password",
+            (true, Some(_)) => ": it does not accept this user and password",
             (false, _) => "",
         };
         let status = status.replace(char::is_control, " ");

@@ -185,7 +185,7 @@ async fn the_end_tells_what_was_sent_from_what_was_not() {
     let sent = start(&caller).unwrap();
     caller.outbox.take().await.unwrap();
     let queued = start(&caller).unwrap();
-    caller.end(&channel_end::connection_lost("the peer fell silent"));
+    caller.end(&channel_end::connection_lost("the peer stopped responding"));
     assert_eq!(sent.await.result.unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!(queued.await.result.unwrap_err().outcome(), Outcome::NotSent);
     assert_eq!(start(&caller).unwrap_err().outcome(), Outcome::NotSent);

@@ -177,9 +177,9 @@ async fn call_there<T: Send + 'static>(
 /// The streams do not match: *not sent*.
 fn check<T>(method: &str, shape: Shape, streams: &NamedStreams<T>) -> Result<(), Failure> {
     let wrong = match (shape, streams.upload.is_some(), streams.has_items) {
-        (Shape { upload: true, .. }, false, _) => "takes a stream: give it one by `upload`",
+        (Shape { upload: true, .. }, false, _) => "takes a stream: pass one with `upload`",
         (Shape { upload: false, .. }, true, _) => "takes no stream: leave `upload` out",
-        (Shape { items: true, .. }, _, false) => "returns a stream: ask for it by `items`",
+        (Shape { items: true, .. }, _, false) => "returns a stream: request it with `items`",
         (Shape { items: false, .. }, _, true) => "returns no stream: await the call without `items`",
         _ => return Ok(()),
     };

@@ -37,7 +37,10 @@ pub(crate) fn names(route: &Route) -> MethodName<'_> {
 /// Renders the arguments for a tap.
 fn shown(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
     if codec != Codec::Json {
-        return Err(format!("they came as {}, and the caller knows no contract", codec.name()));
+        return Err(format!(
+            "they are encoded as {}, and the caller has no contract to decode them",
+            codec.name()
+        ));
     }
     let json: &RawValue =
         serde_json::from_slice(arguments).map_err(|error| format!("they are not JSON: {error}"))?;

@@ -76,7 +76,7 @@ function troubles(reports, rows) {
     ...(refusing.length > 0 ? [`No room for more messages in ${few(refusing)}.`] : []),
   ];
   const away = [...new Set(reports.flatMap((report) => report.away))].filter((node) => !lost.includes(node))
-    .map((node) => `${node} is away with its mailboxes, which are not in these numbers.`);
+    .map((node) => `${node} is unavailable, so these numbers omit its mailboxes.`);
   const stuck = rows.filter((row) => row.stuck > 0).map((row) => `${row.name}.dead`);
   const room = `No room for more dead letters in ${few(stuck)}: ${things(sum(rows, (row) => row.stuck), "message")} cannot move there. Retry or purge the dead letters.`;
   return [...full, ...stores, ...away, ...(stuck.length > 0 ? [room] : [])];

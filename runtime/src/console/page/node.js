@@ -79,7 +79,7 @@ function aboutFacts(node, about) {
     ["Certificate expires", about?.certificate_expires && day(about.certificate_expires)],
     ["Authority expires", about?.authority_expires && day(about.authority_expires)],
     ["Cannot reach", about?.unreachable.map(({ peer, addresses, why }) => `${peer ?? addresses.join(", ")}: ${why}`).join("; ")],
-    ["Services given up", Object.entries(about?.given_up ?? {}).map(([service, why]) => `${service}: ${why}`).join("; ")],
+    ["Permanently failed services", Object.entries(about?.given_up ?? {}).map(([service, why]) => `${service}: ${why}`).join("; ")],
     ["Protocols", about?.protocols.join(", ")],
     ["Rejected gossip", rejected.map(([why, times]) => `${why} ${count(times)}`).join(", ")],
   ];

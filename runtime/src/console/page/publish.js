@@ -64,7 +64,7 @@ export class PublishForm {
 
 /** @param {Published} published */
 function reach({ nodes, subscribers }) {
-  return subscribers === 0 ? "nobody subscribes" : `to ${things(subscribers, "subscriber")} on ${things(nodes, "node")}`;
+  return subscribers === 0 ? "no subscribers" : `to ${things(subscribers, "subscriber")} on ${things(nodes, "node")}`;
 }
 
 /**
@@ -76,6 +76,6 @@ export function whyNot({ kind, content }) {
   if (kind === "failed") return `${words(content.reason)}: ${content.detail}`;
   const error = /** @type {TopicError} */ (content);
   if (typeof error === "string") return kind === "service_error" ? words(error) : error;
-  if (error.blocked) return `a subscriber of ${error.blocked} makes publishers wait, and had no room in time`;
+  if (error.blocked) return `a subscriber of ${error.blocked} makes publishers wait, and its queue stayed full`;
   return Object.values(error).join();
 }

@@ -177,14 +177,14 @@ pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure
 
 /// Returns the control client on whose behalf the peer calls, if any.
 fn named_guest(request: &Open) -> Result<Option<Caller>, Failure> {
-    let invalid = || Failure::not_executed(Reason::Protocol, "the request names an invalid guest");
+    let invalid = || Failure::not_executed(Reason::Protocol, "the request names an invalid delegated caller");
     let named = request.guest.clone();
     named.map(|named| delegated_caller::from_wire(named).ok_or_else(invalid)).transpose()
 }
 
 /// The failure for calls and channels that start while the node is draining.
 pub(crate) fn drains(node: &NodeInner) -> Failure {
-    Failure::not_executed(Reason::Unavailable, format!("{} drains", node.name()))
+    Failure::not_executed(Reason::Unavailable, format!("{} is draining", node.name()))
 }
 
 /// Returns the request's target on this node, if the call is by reference.
@@ -207,7 +207,7 @@ fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<dyn crate::service::
         return target.find_here(node, service);
     }
     if node.is_warming(service) {
-        let detail = format!("{service} warms up on {}", node.name());
+        let detail = format!("{service} is warming up on {}", node.name());
         return Err(Failure::not_executed(Reason::Unavailable, detail));
     }
     node.service(service).ok_or_else(|| {

@@ -221,7 +221,7 @@ fn check(own: LocalHello<'_>, theirs: &Hello) -> Result<(), String> {
     {
         let (theirs, name) = (&theirs.name, credentials.name());
         return Err(format!(
-            "{theirs} gossips by {gossips}, {name} by {own}; all nodes of a mesh must use the same protocol"
+            "{theirs} gossips with {gossips}, {name} with {own}; all nodes of a mesh must use the same protocol"
         ));
     }
     Ok(())
@@ -284,7 +284,7 @@ mod tests {
         let meet = |ours, theirs| check(own(&one, ours), &hello(own(&other, theirs), String::new()));
         assert_eq!(
             meet(chitchat, pulse).unwrap_err(),
-            "other gossips by pulse, one by chitchat; all nodes of a mesh must use the same protocol"
+            "other gossips with pulse, one with chitchat; all nodes of a mesh must use the same protocol"
         );
         for (ours, theirs) in [(chitchat, chitchat), (pulse, pulse), (pulse, None), (None, chitchat)] {
             assert_eq!(meet(ours, theirs), Ok(()));

@@ -199,8 +199,9 @@ impl Peer {
         let oldest = if retired.len() > RETIRED_MAX { retired.pop_front() } else { None };
         drop(retired);
         let Some(oldest) = oldest.and_then(|oldest| oldest.upgrade()) else { return false };
-        let why =
-            format!("replaced, and cut: {RETIRED_MAX} newer replaced sessions of these two nodes go on");
+        let why = format!(
+            "replaced and closed: {RETIRED_MAX} newer replaced sessions of these two nodes are still open"
+        );
         oldest.close(CloseCode::LIMIT, &why);
         true
     }
@@ -287,7 +288,7 @@ impl Peer {
     /// Stops routing new calls to the peer, because it is draining.
     pub(crate) fn stop_new_calls(&self) {
         self.lost.store(true, Relaxed);
-        "the node drains".clone_into(&mut self.last_error.lock());
+        "the node is draining".clone_into(&mut self.last_error.lock());
     }
 
     /// Allows calls again, after the peer has restarted.

@@ -49,7 +49,7 @@ pub(super) fn find(seen: &Seen) -> Vec<Finding> {
     let away: BTreeSet<_> = reports.iter().flat_map(|report| &report.away).collect();
     found.extend(away.into_iter().filter(|node| !has_lost_store(node)).map(|node| {
         let advice = format!("start it again; if it is lost for good: `qmesh mailbox forget {node}`");
-        warning("mailboxes_away", node, format!("{node} has mailboxes, and is away"), advice)
+        warning("mailboxes_away", node, format!("{node} has mailboxes, and is unavailable"), advice)
     }));
     found.into_iter().map(Finding::error).collect()
 }
@@ -61,14 +61,15 @@ fn of_mailbox(MailboxRow { name, stuck, damaged, has_lost_settings, full }: &Mai
         let stuck = count(*stuck, "message");
         let what = format!("{name}.dead is full, so {name} holds {stuck} that will not be delivered");
         let advice = format!(
-            "see why by `qmesh mailbox dead {name} --as {owner}`; then `qmesh mailbox retry {name} --as {owner}` \
+            "see why with `qmesh mailbox dead {name} --as {owner}`; then `qmesh mailbox retry {name} --as {owner}` \
              or `qmesh mailbox purge {name}.dead --as {owner}`"
         );
         found.push(warning("dead_letters_full", name, what, advice));
     }
     if *has_lost_settings {
-        let what = format!("the store has damaged the settings of {name}, so only its owner may use it");
-        let advice = format!("import a backup, or set them again by `qmesh mailbox set {name} --as {owner}`");
+        let what = format!("the stored settings of {name} are damaged, so only its owner may use it");
+        let advice =
+            format!("import a backup, or set them again with `qmesh mailbox set {name} --as {owner}`");
         found.push(warning("mailbox_damaged", name, what, advice));
     } else if *damaged > 0 {
         let what = format!("the store has damaged {} of {name}", count(*damaged, "row"));
@@ -100,9 +101,10 @@ fn of_instance(report: &MailboxReport) -> Vec<Finding> {
         found.push(warning("mailboxes_full", node, what, advice));
     }
     if report.has_lost_store {
-        let what = format!("{node} has another store than before, or an older copy, and serves no mailbox");
+        let what =
+            format!("{node} has a different store than before, or an older copy, and serves no mailbox");
         let advice = format!(
-            "start it with its own store; or accept the loss of its messages and settings by \
+            "start it with its own store; or accept the loss of its messages and settings with \
              `qmesh mailbox forget {node}`, and import a backup"
         );
         found.push(warning("mailbox_store_lost", node, what, advice));

@@ -27,7 +27,7 @@ pub(super) fn instances(seen: &Seen) -> Vec<Finding> {
     let mut found = Vec::new();
     for (node, about) in &seen.abouts {
         for (service, why) in &about.given_up {
-            let what = format!("{service} on {node} failed too often and was given up: {why}");
+            let what = format!("{service} on {node} failed too often and is no longer restarted: {why}");
             let advice =
                 "fix the cause, then restart the node; `qmesh events --service NAME` shows the failures";
             found.push(warning("given_up", format!("{service} on {node}"), what, advice).error());

@@ -217,7 +217,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         let starting = self.waiter(None).run(state.handle(ServiceMessage::Start, self.mailbox()));
         timeout(self.start_limit, starting).await.map_err(|_elapsed| {
             let name = self.blueprint.lifecycle.started.as_ref().map_or("", |job| job.name);
-            format!("its job `{name}` at the start did not end within {}", HumanDuration(self.start_limit))
+            format!("its job `{name}` at the start did not finish within {}", HumanDuration(self.start_limit))
         })??;
         self.mail.lock().is_fenced =
             self.core.life.as_ref().is_some_and(|life| life.uses_epoch.load(Acquire));

@@ -492,8 +492,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     fn without_key(&self) -> Failure {
         let service = &self.parts.core.name;
         let detail = format!(
-            "{service} has an entity for each key, and the call names no key: call it by a client for one, \
-             `client.by_key(\"…\")`, by `qmesh call --by-key …`, or through a gateway with the header \
+            "{service} has an entity for each key, and the call names no key: pass one with `client.by_key(\"…\")`, with `qmesh \
+             call --by-key …`, or through a gateway with the header \
              `qmesh-key` or GraphQL's argument `_key`"
         );
         Failure::not_executed(Reason::BadArguments, detail)

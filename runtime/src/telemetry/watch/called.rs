@@ -180,7 +180,7 @@ pub(crate) fn shown(arguments: &impl Serialize) -> Payload {
     match arguments.serialize(serde_stacker::Serializer::new(&mut json)) {
         Ok(()) => serde_json::from_slice(&bytes.0).map_err(|error| error.to_string()),
         Err(error) if error.is_io() => Err(format!("they are more than {PAYLOAD_BYTES_MAX} bytes of JSON")),
-        Err(error) => Err(format!("they have no form in JSON: {error}")),
+        Err(error) => Err(format!("they cannot be serialized as JSON: {error}")),
     }
 }
 

@@ -110,7 +110,7 @@ fn arguments_are_shown_up_to_a_size() {
     let large = shown(&Arguments { text: &"x".repeat(4096) });
     assert_eq!(large.unwrap_err(), "they are more than 2048 bytes of JSON");
     let odd = shown(&std::collections::BTreeMap::from([((1, 2), 3)]));
-    assert!(odd.unwrap_err().starts_with("they have no form in JSON"));
+    assert!(odd.unwrap_err().starts_with("they cannot be serialized as JSON"));
 }
 
 async fn ask(watch: &Arc<Watch>, tasks: &Tasks, after: u64) -> Tap {

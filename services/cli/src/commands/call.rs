@@ -165,7 +165,7 @@ fn check_key(key: Option<&String>, method: &MethodInfo) -> anyhow::Result<()> {
     }
     let what =
         format!("{}/{} is a streaming method, which --by-key does not support", method.service, method.name);
-    Err(Problem::usage(what).hint("call it from a program, by `client.by_key(…)`").into())
+    Err(Problem::usage(what).hint("call it from a program, with `client.by_key(…)`").into())
 }
 
 /// Rejects `--idle` for a non-streaming method.

@@ -37,7 +37,11 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let (wanted, reasons): (_, Vec<_>) = if args.live {
         (
             "alive",
-            about.given_up.iter().map(|(service, why)| format!("{service} was given up: {why}")).collect(),
+            about
+                .given_up
+                .iter()
+                .map(|(service, why)| format!("{service} has failed permanently: {why}"))
+                .collect(),
         )
     } else {
         let shut_out = about.reason_shut_out().map(|why| format!("the node is shut out: {why}"));

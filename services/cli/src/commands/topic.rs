@@ -164,7 +164,7 @@ async fn publish(args: Publish, output: OutputFormat) -> anyhow::Result<ExitCode
     let count = |number: u32, one| text::count(number as usize, one);
     match output {
         OutputFormat::Json => output::json(&published)?,
-        OutputFormat::Table if published.subscribers == 0 => output::line("published; nobody subscribes")?,
+        OutputFormat::Table if published.subscribers == 0 => output::line("published; no subscribers")?,
         OutputFormat::Table => {
             output::line(format!(
                 "published to {} on {}",

@@ -192,8 +192,8 @@ mod tests {
     fn a_node_without_an_answer_is_named() {
         let told =
             |reason, detail| unanswered("b", &Failure::new(Outcome::Unknown, reason, detail)).to_string();
-        assert_eq!(told(Reason::ConnectionLost, "the peer fell silent"), "b does not answer");
-        assert_eq!(told(Reason::Unreachable, "b fell silent 3s ago"), "b fell silent 3s ago");
+        assert_eq!(told(Reason::ConnectionLost, "the peer stopped responding"), "b does not answer");
+        assert_eq!(told(Reason::Unreachable, "b stopped responding 3s ago"), "b stopped responding 3s ago");
     }
 
     #[test]

@@ -79,7 +79,7 @@ fn expect_authority(data_dir: &DataDir) -> anyhow::Result<()> {
     Err(Problem::new(Exit::NoNode, what)
         .hint(
             "start one with `qmesh dev`\n\
-             or name the data directory of a node that runs: --data-dir DIR\n\
+             or name the data directory of a running node: --data-dir DIR\n\
              or ask a node on another host: --node HOST:PORT --cert FILE (from `qmesh ca issue NAME --client`)",
         )
         .into())

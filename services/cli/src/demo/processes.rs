@@ -58,7 +58,7 @@ impl Processes {
         self.start(name)?;
         let received = timeout(START_STOP_TIMEOUT, self.hear()).await;
         let received = received.with_context(|| {
-            format!("{name} does not start; its log ends with: {}", self.last_log_lines(name))
+            format!("{name} failed to start; its log ends with: {}", self.last_log_lines(name))
         })?;
         let Received { message: Some(Message::Listens(address)), .. } = received else {
             bail!(self.describe_end(name))
@@ -112,7 +112,7 @@ impl Processes {
     /// Makes a worker fail each call from now on.
     pub(crate) async fn make_sick(&mut self, name: &str) -> anyhow::Result<()> {
         let input = self.living.get_mut(name).and_then(|child| child.stdin.as_mut());
-        let input = input.with_context(|| format!("no process {name} to make sick"))?;
+        let input = input.with_context(|| format!("no process {name} to make unhealthy"))?;
         input.write_all(b"\n").await.with_context(|| format!("cannot write to {name}"))
     }
 

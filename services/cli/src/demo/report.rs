@@ -131,7 +131,7 @@ impl Report {
                 name if name == self.figures.killed => {
                     (format!("killed with {} in flight", things(self.in_flight_at_kill, "call")), Shade::Bad)
                 }
-                name if name == self.figures.sick => ("made sick, and ejected".to_owned(), Shade::Odd),
+                name if name == self.figures.sick => ("made unhealthy, and ejected".to_owned(), Shade::Odd),
                 REPLACEMENT => ("started after the kill".to_owned(), Shade::Good),
                 name if name == WORKERS[0] => {
                     ("the seed, through which all others joined".to_owned(), Shade::Faint)
@@ -172,7 +172,7 @@ impl Report {
             ("retried", format!("{}, since {} no longer answered", number(figures.retried), figures.killed)),
             ("executed twice", format!("{}, counted once", number(figures.executed_twice as u64))),
             ("death noticed", format!("{dead} after {} was killed", figures.killed)),
-            ("ejected", format!("{ejected} after {} fell sick{padded}", figures.sick)),
+            ("ejected", format!("{ejected} after {} became unhealthy{padded}", figures.sick)),
             (
                 "sent again",
                 format!("{}, which {} answered with Unavailable", number(figures.resent), figures.sick),

@@ -303,7 +303,7 @@ impl<'a> Run<'a> {
             && let Some(name) = self.setup.workers.iter().rfind(|name| **name != kill.name)
         {
             self.setup.processes.make_sick(name).await?;
-            self.progress.event(Tone::Bad, name, "sick", "and answers each call with Unavailable");
+            self.progress.event(Tone::Bad, name, "failing", "and answers each call with Unavailable");
             self.gray_failure = Some(GrayFailure::new(name.clone()));
         }
         Ok(())
@@ -340,7 +340,7 @@ impl<'a> Run<'a> {
         );
         let replacement = &self.setup.replacement;
         ensure!(self.ledger.answered_by(replacement).len() > 0, "{replacement} joined, but got no call");
-        let Some(gray_failure) = self.gray_failure else { bail!("no process was made sick") };
+        let Some(gray_failure) = self.gray_failure else { bail!("no process was made unhealthy") };
         let retried = self.setup.node.counts().retries;
         Ok(Outcome { ledger: self.ledger, kill, gray_failure, took: self.took, retried })
     }

@@ -43,7 +43,7 @@ fn a_killed_process_and_a_sick_one_cost_no_answer() {
     let killed = figures["killed"].as_str().unwrap();
     let sick = figures["sick"].as_str().unwrap();
     for event in [
-        format!("{sick}  sick"),
+        format!("{sick}  failing"),
         format!("{sick}  ejected"),
         format!("{killed}  killed"),
         format!("{killed}  gone"),

@@ -54,7 +54,7 @@ async fn events_of_all_nodes_are_told_and_followed() {
         events(&host.run(&["events", "-o", "json", "--kind", "joined", "--of", "b", "-n", "1"]).await);
     assert_eq!(filtered.len(), 1);
     let people = host.run(&["events", "--kind", "service_ready", "--service", "clock.Clock"]).await.stdout;
-    assert!(people.ends_with("  dev  clock.Clock takes calls\n") && people.lines().count() == 1, "{people}");
+    assert!(people.ends_with("  dev  clock.Clock is ready\n") && people.lines().count() == 1, "{people}");
 
     let mut follower = host.talk(&["events", "--follow", "-o", "json", "--node", "dev", "--of", "b"]);
     second.signal("KILL");

@@ -49,7 +49,7 @@ async fn an_unfinished_hand_over_ends_with_an_error_and_a_node_that_keeps_its_ma
     assert_eq!(keeping.ended().await, 0);
     leaving.signal("TERM");
     let ended = leaving.ended().await;
-    assert!(ended.code == 1 && ended.stderr.contains("hand-over of mailboxes is unfinished"), "{ended:?}");
+    assert!(ended.code == 1 && ended.stderr.contains("handover of mailboxes is unfinished"), "{ended:?}");
 }
 
 #[tokio::test]

@@ -140,6 +140,6 @@ async fn the_liveness_probe_fails_when_a_service_was_given_up() {
     node.client::<DividerClient>().share(0_u32).await.unwrap_err();
     host.eventually(&["tree"], |tree| tree.to_string().contains(r#""failed""#)).await;
     let dead = host.run(&["health", "--live"]).await;
-    assert!(dead.code == 1 && dead.stderr.contains("tests.Divider was given up"), "{dead:?}");
+    assert!(dead.code == 1 && dead.stderr.contains("tests.Divider has failed permanently"), "{dead:?}");
     node.shutdown().await;
 }

@@ -35,7 +35,7 @@ async fn a_killed_node_is_missed_and_one_that_left_is_not() {
         let ran = host.run(question).await;
         assert_eq!(ran.code, 3, "{ran:?}");
         assert!(
-            ran.stderr.starts_with("error: killed fell silent ") && ran.stderr.contains(" ago\n"),
+            ran.stderr.starts_with("error: killed stopped responding ") && ran.stderr.contains(" ago\n"),
             "{ran:?}"
         );
     }

@@ -270,7 +270,7 @@ async fn a_call_whose_streams_are_still_for_too_long_ends() {
         let ran =
             scene.host.run(&["call", "clock.Clock/ticks", arguments, "--idle", "3", "--node", node]).await;
         assert_eq!((ran.code, ran.stdout.lines().count()), (7, 1), "{node}: {ran:?}");
-        assert!(ran.stderr.contains("no item came or went for 3s"), "{node}: {}", ran.stderr);
+        assert!(ran.stderr.contains("no item was sent or received for 3s"), "{node}: {}", ran.stderr);
     }
     // An upload is aborted, and the service is notified.
     let mut talk = scene.host.talk(&["call", "tests.Flow/take", "--idle", "3", "--node", "dev"]);
@@ -279,7 +279,7 @@ async fn a_call_whose_streams_are_still_for_too_long_ends() {
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
     let ran = talk.ended_by_itself().await;
-    assert!(ran.code == 7 && ran.stderr.contains("no item came or went for 3s"), "{ran:?}");
+    assert!(ran.code == 7 && ran.stderr.contains("no item was sent or received for 3s"), "{ran:?}");
     scene.until(|seen| seen.end.is_some()).await;
     let seen = scene.seen.borrow().clone();
     assert!(

@@ -149,7 +149,7 @@ impl RawService for ImportedService {
         let ending = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
             // Some servers reset a call whose time is over, and send no status.
             if cx.remaining() == Some(Duration::ZERO) {
-                Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer within the call's time")
+                Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer before the deadline")
             } else {
                 failure
             }

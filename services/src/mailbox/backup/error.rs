@@ -41,7 +41,7 @@ pub enum BackupError {
     #[error(transparent)]
     Directory(MailboxError),
     /// The named node holds mailboxes and is unavailable.
-    #[error("{0} has mailboxes, and is away")]
+    #[error("{0} has mailboxes, and is unavailable")]
     Away(String),
     /// The named node runs a version that does not support backups.
     #[error("{0} does not serve {SERVICE}; update it to a version of qmesh with backups")]
@@ -50,7 +50,7 @@ pub enum BackupError {
     #[error("{0} and {1} differ in their stores, or in the instances that they know")]
     Divided(String, String),
     /// The named node holds another node's messages, and the handover has stalled.
-    #[error("{0} does not finish its hand-over")]
+    #[error("{0} has not finished its handover")]
     HandOver(String),
     /// The named node was forgotten during the export, or its store was replaced.
     #[error("{0} was forgotten during the export, or has another store now")]

@@ -51,7 +51,7 @@ impl MailboxState {
         let has_own = self.settings != Settings::default();
         if has_own && settings != self.settings {
             let mailbox = &*self.name;
-            tracing::warn!(target: "qmesh::mailbox", mailbox, "two instances have different settings; the later ones hold");
+            tracing::warn!(target: "qmesh::mailbox", mailbox, "two instances have different settings; the newer settings apply");
         }
         let is_taken = !has_own || origin.set_at > self.origin.set_at;
         if is_taken {

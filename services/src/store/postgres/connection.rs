@@ -87,7 +87,7 @@ impl Connection {
     pub(super) async fn close(mut self) {
         drop(self.client);
         if timeout(CLOSE_MAX, self.driver.join_next()).await.is_err() {
-            tracing::debug!("PostgreSQL was not told that the connection ends");
+            tracing::debug!("the PostgreSQL connection was not closed gracefully");
         }
     }
 

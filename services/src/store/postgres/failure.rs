@@ -52,7 +52,7 @@ impl From<tokio_postgres::Error> for Failure {
             }
             Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 format!(
-                    "{why}; let the role own the database, or make the tables and grants of docs/operate/postgres.md"
+                    "{why}; let the role own the database, or create the tables and grants of docs/operate/postgres.md"
                 )
             }
             _ => why,

@@ -123,11 +123,13 @@ impl Session {
                 Err(failure) => return Err(failure.into()),
             };
             if failed_at.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MAX {
-                return Err(Failure::Transient(format!("away for {} s: {why}", OUTAGE_MAX.as_secs())).into());
+                return Err(
+                    Failure::Transient(format!("unavailable for {} s: {why}", OUTAGE_MAX.as_secs())).into()
+                );
             }
             // One failure is routine: servers and poolers close idle connections.
             if pause == FIRST_PAUSE {
-                tracing::warn!(%why, "PostgreSQL is away; reconnecting");
+                tracing::warn!(%why, "PostgreSQL is unavailable; reconnecting");
             } else {
                 tracing::debug!(%why, "reconnecting to PostgreSQL");
             }

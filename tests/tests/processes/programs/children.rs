@@ -26,6 +26,6 @@ async fn a_child_that_does_not_start_is_named() {
     let parent = TestMesh::new().quic_node("parent", None).start().await.unwrap();
     let failure = parent.start_child(Command::new("/nowhere/worker")).await.unwrap_err();
     assert_eq!(failure.outcome(), Outcome::NotSent);
-    assert!(failure.to_string().contains("`/nowhere/worker` does not start"), "{failure}");
+    assert!(failure.to_string().contains("`/nowhere/worker` failed to start"), "{failure}");
     parent.shutdown().await;
 }

@@ -39,7 +39,7 @@ pub(super) async fn channel(peer: Peer, channel: Channel) {
     } else if let Some(rest) = rest {
         writer.close_write();
         if timeout(peer.0.config.request_timeout, skip(rest)).await.is_err() {
-            tracing::debug!("a caller went on with a refused frame until the timeout");
+            tracing::debug!("a caller kept sending a refused frame until the timeout");
         }
     }
 }

@@ -181,7 +181,7 @@ pub(crate) async fn a_peer_turned_away_learns_it(fixture: &impl Fixture) {
     let [a, b] = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap()));
     let dialed = a.dial(&b.address(), None);
     drop(b.listener.accept().await.unwrap());
-    assert_eq!(they_refused(&dialed.await.unwrap_err()), "it accepts no sessions now");
+    assert_eq!(they_refused(&dialed.await.unwrap_err()), "it is not accepting sessions");
 }
 
 pub(crate) async fn a_handshake_that_never_finishes_ends_and_holds_up_no_other(fixture: &impl Fixture) {

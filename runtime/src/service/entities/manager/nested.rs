@@ -74,7 +74,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             Err(Failure::not_executed(reason, why))
         };
         let Some(held) = held else {
-            let why = format!("the key `{key}` may be at another instance, and all instances stop");
+            let why = format!("the key `{key}` may be at another instance, and all instances are stopping");
             if self.blocked_since.get_or_insert_with(Instant::now).elapsed() < OTHERS_MAX {
                 return Err(Failure::not_executed(Reason::Moving, why));
             }

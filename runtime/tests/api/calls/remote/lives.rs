@@ -96,7 +96,7 @@ async fn a_reference_is_stale_when_its_node_has_left_or_died() {
     assert_eq!(assert_stale(&leaves).await, "the reference is stale: its node left the mesh");
     mesh.crash(1);
     mesh.agree(SOON).await;
-    assert_eq!(assert_stale(&dies).await, "the reference is stale: its node fell silent");
+    assert_eq!(assert_stale(&dies).await, "the reference is stale: its node stopped responding");
     assert_eq!(dies.monitor().await.certainty, Certainty::Presumed);
     mesh.shutdown().await;
 }

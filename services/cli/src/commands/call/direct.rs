@@ -101,7 +101,7 @@ async fn relay(
     let ended = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
     if ended.is_err() && !args.raw {
         // A plain half-close would look like a complete stream. This fails if the stream already completed.
-        let _complete = timeout(CLOSE_TIMEOUT, writer.fail("the caller has given up")).await;
+        let _complete = timeout(CLOSE_TIMEOUT, writer.fail("the caller abandoned the call")).await;
     }
     ended
 }
@@ -242,7 +242,7 @@ fn not_sent(what: String) -> Problem {
 }
 
 fn cut(why: &FrameError) -> Problem {
-    broken(format!("the call broke: {why}"))
+    broken(format!("the call was interrupted: {why}"))
 }
 
 fn broken(what: String) -> Problem {

@@ -167,7 +167,7 @@ pub(super) fn problem(error: MailboxError) -> Problem {
         ),
         MailboxError::Refused(_) => (
             Exit::NotExecuted,
-            "a mailbox belongs to the node or client of its name: act as that client by --as NAME or --cert FILE\n\
+            "a mailbox belongs to the node or client of its name: act as that client with --as NAME or --cert FILE\n\
              its owner can allow others with `qmesh mailbox set`",
         ),
         MailboxError::Full(_) => {

@@ -113,8 +113,8 @@ impl Report {
     fn advice(&self) -> String {
         match &self.salvaged_to {
             Some(new_file) => format!(
-                "start the node with {new_file} in its place, confirm the loss by `qmesh mailbox forget NODE`, \
-                 and check the settings by `qmesh mailbox set`"
+                "start the node with {new_file} in its place, confirm the loss with `qmesh mailbox forget NODE`, \
+                 and check the settings with `qmesh mailbox set`"
             ),
             None if self.found.problems.is_empty() => {
                 "a node opens the file, and sets the damaged rows aside as dead letters".to_owned()

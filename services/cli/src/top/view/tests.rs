@@ -163,12 +163,12 @@ fn without_colours_a_row_is_inverted_as_a_whole() {
 
 #[test]
 fn findings_stand_above_the_tables_and_their_advice_is_a_key_away() {
-    let finding = r#"{"severity": "error", "kind": "gone", "about": "b", "what": "b fell silent", "advice": "restart b"}"#;
+    let finding = r#"{"severity": "error", "kind": "gone", "about": "b", "what": "b stopped responding", "advice": "restart b"}"#;
     let mut look = ViewState::new();
     look.diagnosed(Ok(vec![serde_json::from_str(finding).unwrap(); 4]));
     let tables = screen(&look, &shop(), (80, 24));
     assert!(
-        has(&tables[1], &["error", "b fell silent"]) && has(&tables[4], &["d", "4 findings"]),
+        has(&tables[1], &["error", "b stopped responding"]) && has(&tables[4], &["d", "4 findings"]),
         "{tables:#?}"
     );
     assert!(holds(&tables, "Tab: the other tables") && !holds(&tables, "restart b"), "{tables:#?}");

@@ -109,7 +109,7 @@ async fn a_peer_publishes_only_the_names_of_its_rule() {
     assert_eq!(endpoints(&stage.mesh.front, "shop.Cart"), 1);
     publish(&peer, "peer.Who", json!(["name"])).await.unwrap();
 
-    for (rule, part) in [("", "may not publish"), ("*", "serves another service")] {
+    for (rule, part) in [("", "may not publish"), ("*", "already serves a service")] {
         let listeners = Listeners::open(for_tools(rule), &stage.mesh.back).await;
         let peer = listeners.dial(Codec::Json, Handlers::new()).await;
         let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
@@ -125,11 +125,11 @@ async fn a_wrong_request_gets_a_text_that_says_what_is_wrong() {
     let many: Vec<_> = (0..257).map(|number| format!("m{number}")).collect();
     for (name, methods, part) in [
         ("peer.Who", json!(["name"]), "publishes peer.Who already"),
-        ("a b", json!(["name"]), "is no name of a service"),
+        ("a b", json!(["name"]), "is not a valid service name"),
         ("a.B", json!("name"), "takes a name and a list of methods"),
         ("a.B", json!([]), "at least one method"),
         ("a.B", json!(["a(b: u8)"]), "is no name of a method"),
-        ("a.B", json!(["AddItem", "add_item"]), "two methods of the name"),
+        ("a.B", json!(["AddItem", "add_item"]), "two methods named"),
         ("a.B", json!([{"name": "a", "parameters": []}]), "unknown field `parameters`"),
         ("a.B", json!([{"name": "a", "stream": "down"}]), "`download`"),
         ("a.B", json!([{"name": "a", "selector": "x".repeat(257)}]), "more than 256 bytes"),
